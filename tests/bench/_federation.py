@@ -1,26 +1,25 @@
 """What a federation gives: nine institutes as three networks of three hospitals, beside other ways to learn.
 
-All in one process, with the project's own learner and folds, and without NVFlare or Flower, which change no
-number. Every way begins with the same adapter and takes the same steps. Central training has all hospitals'
-records in one place, and each of its steps as many of them as all hospitals' steps together; a network alone
-folds its three hospitals only.
+Every way begins with the same adapter and takes the same steps. Central training has all hospitals' records
+in one place, and each of its steps as many of them as all hospitals' steps together; a network alone folds
+its three hospitals only.
 
 Shapes: B held-out records of everybody.
 """
 
-import os
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from contracts.aggregation import Contribution, aggregate
-from contracts.aggregation.spec import Mean, Space
+from contracts.aggregation.spec import Space
 from contracts.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
 from deploy.local.own_data import DEMO_MODEL, SomeRows
+from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row
 from tests.task_specs import task_spec
 from tier_local.evaluating.intervals import mean
@@ -28,7 +27,6 @@ from tier_local.learning import model_cache
 
 if TYPE_CHECKING:
     from tier_local.learning.encoding import Encoder, Example
-    from tier_local.learning.learner import Learner
 
 HOSPITALS, HOSPITALS_PER_NETWORK = 9, 3
 ROUNDS, STEPS, BATCH_RECORDS = 3, 8, 4
@@ -68,6 +66,7 @@ def _spec(steps: int, batch_records: int, rounds: int) -> TaskSpec:
         training={
             "steps": steps,
             "batch_records": batch_records,
+            "micro_batch_records": BATCH_RECORDS,
             "learning_rate": 1e-3,
             "schedule": {"warmup_steps": 2, "shape": "cosine", "rounds": rounds},
             "seed": 1,
@@ -82,7 +81,6 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
     from tier_local.learning.adapters import genesis
     from tier_local.learning.encoding import Encoder, load_tokenizer
     from tier_local.learning.language_model import load
-    from tier_local.learning.learner import Learner
 
     torch.manual_seed(1)
     model = model_cache.folder_of(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
@@ -95,23 +93,40 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
     train, heldout = zip(*(_records(file, spec, encoder, tokenizer) for file in files), strict=True)
     first = genesis(spec.adapter, load(model, "float32", torch.device("cpu")), seed=1)
 
-    threads = os.cpu_count() or 1
-    consortium = _Consortium(Learner(model, spec, encoder, threads), first, train)
-    networks = [
-        range(start, start + HOSPITALS_PER_NETWORK) for start in range(0, HOSPITALS, HOSPITALS_PER_NETWORK)
-    ]
-    adapters: dict[str, Tensors] = {"base": first}
-    adapters["federated"] = consortium.train(networks, "updates")
-    adapters["by factors"] = consortium.train(networks, "factors")
-    for number, network in enumerate(networks, start=1):
-        adapters[f"alone {number}"] = consortium.train([network], "updates")
-    # One run, so that the optimiser keeps its memory, as it would.
-    central = Learner(model, _spec(STEPS * ROUNDS, HOSPITALS * BATCH_RECORDS, 1), encoder, threads)
-    together = [example for examples in train for example in examples]
-    adapters["central"] = central.train(first, together, "central", 1, lambda *_: None).tensors
-    everybody = [example for examples in heldout for example in examples]
-    measured = central.measure_each(adapters, everybody, lambda *_: None)
-    return {name: of_records.losses_nats for name, of_records in measured.items()}
+    with processes() as pool:
+        # One run, so that the optimiser keeps its memory, as it would.
+        central = Consortium(model, _spec(STEPS * ROUNDS, HOSPITALS * BATCH_RECORDS, 1), pool).train(
+            first, [example for examples in train for example in examples], "central", 1
+        )
+        consortium = Consortium(model, spec, pool)
+        adapters = {"base": first, **_in_rounds(consortium, first, train), "central": central.result()}
+        measured = [consortium.measure(adapters, examples) for examples in heldout]
+    return {name: np.concatenate([each.result()[name].losses_nats for each in measured]) for name in adapters}
+
+
+def _in_rounds(
+    consortium: Consortium, first: Tensors, train: Sequence[Sequence["Example"]]
+) -> dict[str, Tensors]:
+    """What all networks have after all rounds, by either fold, and what each has alone."""
+
+    def of_network(network: int, parent: Tensors, number: int) -> list[Future[Tensors]]:
+        hospitals = range(network * HOSPITALS_PER_NETWORK, (network + 1) * HOSPITALS_PER_NETWORK)
+        return [
+            consortium.train(parent, train[each], f"{each} in round {number}", number) for each in hospitals
+        ]
+
+    everybody = range(HOSPITALS // HOSPITALS_PER_NETWORK)
+    # The first round is the same, whoever is folded with whom.
+    after_first = [of_network(network, first, 1) for network in everybody]
+
+    def last(networks: Sequence[int], space: Space) -> Tensors:
+        parent = next_parent([after_first[network] for network in networks], first, space)
+        for number in range(2, ROUNDS + 1):
+            parent = next_parent([of_network(network, parent, number) for network in networks], parent, space)
+        return parent
+
+    alone = {f"alone {network + 1}": last([network], "updates") for network in everybody}
+    return {"federated": last(everybody, "updates"), "by factors": last(everybody, "factors"), **alone}
 
 
 def _records(
@@ -135,40 +150,3 @@ def _records(
             :HELDOUT_RECORDS
         ],
     )
-
-
-class _Consortium:
-    """Hospitals that learn in turn on one model."""
-
-    def __init__(self, learner: "Learner", first: Tensors, examples: Sequence[Sequence["Example"]]) -> None:
-        self._learner, self._first, self._examples = learner, first, examples
-        self._after_first: dict[int, Tensors] = {}
-
-    def train(self, networks: Sequence[Sequence[int]], space: Space) -> Tensors:
-        """What these networks have after all rounds; each folds its hospitals, then all are folded."""
-        parent = self._first
-        for number in range(1, ROUNDS + 1):
-            proposals = [
-                _fold([self._site(hospital, parent, number) for hospital in network], parent, space)
-                for network in networks
-            ]
-            parent = _fold(proposals, parent, space)
-        return parent
-
-    def _site(self, hospital: int, parent: Tensors, number: int) -> Tensors:
-        # The first round is the same, whoever is folded with whom.
-        if number == 1 and hospital in self._after_first:
-            return self._after_first[hospital]
-        seed = f"{hospital} in round {number}"
-        trained = self._learner.train(parent, self._examples[hospital], seed, number, lambda *_: None).tensors
-        if number == 1:
-            self._after_first[hospital] = trained
-        return trained
-
-
-def _fold(adapters: Sequence[Tensors], parent: Tensors, space: Space) -> Tensors:
-    contributions = [
-        Contribution(f"0x{number:040x}", str(number), adapter)
-        for number, adapter in enumerate(adapters, start=1)
-    ]
-    return aggregate(Mean(rule="mean", space=space), contributions, parent=parent)

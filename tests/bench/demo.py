@@ -1,0 +1,64 @@
+"""How well the demo learns: its task and its data, dealt by five seeds.
+
+Every proposal counts as accepted, as in a demo without a poisoner. The seed draws the proposers.
+"""
+
+import random
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from statistics import fmean
+
+from contracts.manifest import Tensors, adapter_digest
+from contracts.parent import adapter_of
+from contracts.task.base_model import parse_source
+from deploy.local import icd10
+from deploy.local.hospitals import HOSPITALS
+from deploy.local.own_data import DEMO_MODEL
+from deploy.local.profile import DEMO, NETWORK_NAMES
+from tests.bench._consortium import Consortium, next_parent, processes
+from tests.bench._rows import Row
+from tests.bench.training import MODEL_CACHE
+from tier_local.commands import genesis
+from tier_local.learning import model_cache
+from tier_local.learning.encoding import Encoder, Example, load_tokenizer
+from tier_local.learning.learner import batch_seed
+from tier_local.learning.records import TRAINING_FILE, read_records
+
+SEEDS = range(1, 6)
+
+
+def run() -> list[Row]:
+    """``demo.accuracy``."""
+    model = model_cache.folder_of(model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE), MODEL_CACHE)
+    with tempfile.TemporaryDirectory() as name, processes() as pool, ThreadPoolExecutor(2) as seeds:
+        folder = Path(name)
+        spec = pool.submit(genesis, DEMO.draft, MODEL_CACHE, folder).result()
+        first = adapter_of(spec, (folder / "adapter.safetensors").read_bytes())
+        found = list(seeds.map(partial(_accuracy, Consortium(model, spec, pool), first, folder), SEEDS))
+    how = "mean of seeds 1 to 5 after the last round: " + ", ".join(f"{each:.3f}" for each in found)
+    return [Row.at_least("demo.accuracy", fmean(found), "share", 0.60, how)]
+
+
+def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) -> float:
+    spec, data = consortium.spec, folder / str(seed)
+    icd10.build(seed, data, NETWORK_NAMES, len(HOSPITALS))
+    encoder = Encoder(load_tokenizer(consortium.model), spec.data)
+
+    def examples(*path: str) -> list[Example]:
+        return list(encoder.encode(read_records(data.joinpath(*path), spec.data)).examples)
+
+    draw = random.Random(seed)
+    for number in range(1, DEMO.task_config["rounds"] + 1):
+        digest = adapter_digest(spec.manifest.encode(parent))
+        seeds = {site: batch_seed(spec.training.seed, site, digest) for site in HOSPITALS}
+        trained = [
+            [
+                consortium.train(parent, examples(name, site, TRAINING_FILE), seeds[site], number)
+                for site in seeds
+            ]
+            for name in draw.sample(NETWORK_NAMES, DEMO.task_config["proposers"])
+        ]
+        parent = next_parent(trained, parent, spec.aggregation.space)
+    return float(consortium.measure({"last": parent}, examples("test.jsonl")).result()["last"].right.mean())
