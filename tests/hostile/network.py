@@ -37,6 +37,20 @@ def attack(copy: RunningCopy, tally: Tally, times: int) -> None:
                     tally.note(NAME, f"read by {operation.name}", refused=False, answer=answer.text)
             for path, body in _forged(copy, victim):
                 tally.judge(NAME, path, client.post(path, json=body))
+            for path, body in _idle(copy):
+                answer = client.post(path, json=body)
+                tally.note(NAME, path, refused="nothing_changes" in answer.text, answer=answer.text)
+
+
+def _idle(copy: RunningCopy) -> Iterator[tuple[str, dict[str, object]]]:
+    """Its own messages, well signed, which would cost the relayer gas and change nothing."""
+    domain = Deployment.parse(copy.layout.deployment.read_bytes()).registry_domain
+    key, node = copy.key(HOSTILE), copy.node(HOSTILE).address
+    late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
+    messages = {"returns": Return(node=node, **late), "rotations": Rotation(node=node, signer=node, **late)}
+    for place, message in messages.items():
+        body = {"message": message.model_dump(mode="json"), "signature": message.sign(domain, key.reveal())}
+        yield f"/v1/nodes/{node}/{place}", body
 
 
 def _forged(copy: RunningCopy, victim: str) -> Iterator[tuple[str, dict[str, object]]]:
