@@ -81,8 +81,11 @@ def test_nobody_works_before_enough_would(
     said: list[list[tuple[str, Meta]]], worked: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[list[str]] = []
+    standing: list[object] = []
 
-    def announced(_job: object, _task: object, sites: Collection[str], _stop: object) -> Iterator[FLModel]:
+    def announced(_job: object, task: object, sites: Collection[str], _stop: object) -> Iterator[FLModel]:
+        assert not standing, "with two tasks at a time, a site can end NVFlare's task monitor"
+        standing.append(task)
         asked.append([site for site in ("one", "two", "three") if site in sites])
         for site, meta in said.pop(0):
             yield FLModel(metrics={}, meta=meta | {"client_name": site})
@@ -91,6 +94,7 @@ def test_nobody_works_before_enough_would(
     controller.abort_signal = None
     controller.engine = SimpleNamespace(get_cell=lambda: None)
     monkeypatch.setattr(controller, "_announced", announced)
+    monkeypatch.setattr(controller, "cancel_all_tasks", lambda **_: standing.clear())
     monkeypatch.setattr("tier_local.controller._offered", lambda *_: {})
     monkeypatch.setattr("tier_local.controller.CellWire", lambda *_: SimpleNamespace(close=lambda: None))
     answers = controller._ask(make_job(2), SPEC, tmp_path, tmp_path)
