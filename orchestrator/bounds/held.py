@@ -3,9 +3,12 @@
 from orchestrator.api import connections, deadlines, downloads, uploads
 from orchestrator.api.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, MOST_PARAMETERS, URL_LIMIT_BYTES
 from orchestrator.api.limits import BODY_DEADLINE_S, BODY_LIMIT_BYTES, MOST_VALUES, STRANGERS_BODY_LIMIT_BYTES
+from orchestrator.api.paging import MOST_ITEMS
 from orchestrator.bounds.table import Bound, duration, size
+from orchestrator.dashboard.build import SHOWN_ROUNDS
 from orchestrator.services import feed, throttle, turns
 from orchestrator.services.audit import MOST_SEARCHED
+from orchestrator.services.listings import MOST_ROUNDS
 from orchestrator.services.node_sign_in import CHALLENGE_S
 from orchestrator.services.pace import MOST_KEYS
 from orchestrator.settings import Settings
@@ -89,6 +92,20 @@ HELD = (
         bound=f"{MOST_SEARCHED:,} for a page",
         past_it="`next_cursor` goes on",
         test="tests/integration/test_orchestrator_audit.py::test_a_search_looks_at_so_many_rows_for_a_page",
+    ),
+    Bound(
+        what="Items on a page of a list",
+        who=_MEMBERS,
+        bound=f"{MOST_ITEMS}; of rounds {MOST_ROUNDS}",
+        past_it="`next_cursor` goes on",
+        test="tests/integration/test_orchestrator_paging.py::test_a_page_has_few_rounds_whatever_is_asked",
+    ),
+    Bound(
+        what="Rounds that a task's page shows with their votes",
+        who=_MEMBERS,
+        bound=f"{SHOWN_ROUNDS}",
+        past_it="a link leads to earlier ones",
+        test="tests/integration/test_dashboard_pages.py::test_many_rounds_show_the_newest_and_a_way_to_the_rest",
     ),
     Bound(
         what="Sums over whole tables, for metrics",

@@ -35,14 +35,14 @@ LATE_ADVANCE_S = 30
 """An open round so far past its deadline is worth a warning: nobody advances it."""
 
 
-def task_page(facts: TaskFacts, all_rounds: bool = False) -> TaskPage:
+def task_page(facts: TaskFacts, before: int | None = None) -> TaskPage:
     """The whole page."""
     return TaskPage(
         header=header_panel(facts),
         decisions=decisions_panel(facts),
         accuracy=accuracy_panel(facts),
         nodes=nodes_panel(facts),
-        rounds=rounds_panel(facts, all_rounds),
+        rounds=rounds_panel(facts, before),
         rewards=rewards_panel(facts),
         events=events_panel(facts),
         last_event_id=facts.last_event_id,
@@ -129,10 +129,11 @@ def nodes_panel(facts: TaskFacts) -> NodesPanel:
     )
 
 
-def rounds_panel(facts: TaskFacts, all_rounds: bool = False) -> RoundsPanel:
-    """The newest rounds, or all of them."""
-    newest_first = sorted(facts.rounds, key=lambda each: -each.round)
-    shown = newest_first if all_rounds else newest_first[:SHOWN_ROUNDS]
+def rounds_panel(facts: TaskFacts, before: int | None = None) -> RoundsPanel:
+    """The newest rounds, or the newest ``before`` a number: a few, because cards can be large."""
+    wanted = (each for each in facts.rounds if before is None or each.round < before)
+    newest_first = sorted(wanted, key=lambda each: -each.round)
+    shown = newest_first[:SHOWN_ROUNDS]
     return RoundsPanel(
         cards=tuple(
             round_card(
@@ -150,6 +151,7 @@ def rounds_panel(facts: TaskFacts, all_rounds: bool = False) -> RoundsPanel:
             for state in shown
         ),
         earlier=len(newest_first) - len(shown),
+        later=len(facts.rounds) - len(newest_first),
     )
 
 

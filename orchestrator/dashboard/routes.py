@@ -18,7 +18,7 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 PanelName = Literal["header", "decisions", "accuracy", "nodes", "rounds", "rewards", "events"]
 TaskNumber = Annotated[int, Path(ge=1, lt=1 << 63)]
-Rounds = Annotated[Literal["newest", "all"], Query()]
+Before = Annotated[int | None, Query(ge=2, lt=1 << 63)]
 
 
 @router.get("/")
@@ -32,7 +32,7 @@ def show_first_page(session: Session, setting: Setting) -> Response:
 
 
 @router.get("/tasks/{task}")
-def show_task(task: TaskNumber, session: Session, setting: Setting, rounds: Rounds = "newest") -> Response:
+def show_task(task: TaskNumber, session: Session, setting: Setting, before: Before = None) -> Response:
     """A task's page."""
     missing = pages.missing_vendor_files()
     if missing:
@@ -41,8 +41,8 @@ def show_task(task: TaskNumber, session: Session, setting: Setting, rounds: Roun
             "The dashboard is not installed",
             f"Browser libraries are missing ({', '.join(missing)}): run npm ci in orchestrator/dashboard.",
         )
-    page = _page(setting, task, rounds)
-    query = "?rounds=all" if rounds == "all" else ""
+    page = _page(setting, task, before)
+    query = "" if before is None else f"?before={before}"
     return HTMLResponse(
         pages.render(
             "task.html",
@@ -57,10 +57,10 @@ def show_task(task: TaskNumber, session: Session, setting: Setting, rounds: Roun
 
 @router.get("/tasks/{task}/panels/{panel}")
 def show_panel(
-    task: TaskNumber, panel: PanelName, _: Session, setting: Setting, rounds: Rounds = "newest"
+    task: TaskNumber, panel: PanelName, _: Session, setting: Setting, before: Before = None
 ) -> Response:
     """One panel of a task's page."""
-    page = _page(setting, task, rounds)
+    page = _page(setting, task, before)
     return HTMLResponse(pages.render(f"panel_{panel}.html", panel=getattr(page, panel)))
 
 
@@ -85,5 +85,5 @@ async def follow_task(
     return ClosingStream(lines, {"X-Accel-Buffering": "no"}, "text/event-stream")
 
 
-def _page(setting: DashboardSetting, task: int, rounds: str) -> TaskPage:
-    return task_page(setting.task_facts.read(task), all_rounds=rounds == "all")
+def _page(setting: DashboardSetting, task: int, before: int | None) -> TaskPage:
+    return task_page(setting.task_facts.read(task), before)

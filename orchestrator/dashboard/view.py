@@ -253,10 +253,11 @@ class RoundCard:
 
 @dataclass(frozen=True)
 class RoundsPanel:
-    """Newest round first; ``earlier`` rounds exist and are not shown."""
+    """Newest round first; ``earlier`` and ``later`` rounds exist and are not shown."""
 
     cards: tuple[RoundCard, ...]
     earlier: int
+    later: int
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,8 @@ from orchestrator.services.queries import (
     task_view,
 )
 
+MOST_ROUNDS = 20
+"""On one page: a large round has hundreds of stakes and a thousand scores."""
 _ON_CHAIN, _ORDERED = 0, 1
 
 
@@ -84,6 +86,7 @@ class ListingService:
 
     def rounds(self, task: int, after: Key | None, limit: int) -> Page[RoundView]:
         """A task's rounds, by number. Raises NotFound when there is no such task."""
+        limit = min(limit, MOST_ROUNDS)
         with self.records.read() as unit:
             task_of_unit(unit, task)
             found = unit.projection.rounds_after(task, 0 if after is None else int(after[0]), limit + 1)

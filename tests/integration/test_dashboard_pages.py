@@ -278,10 +278,13 @@ def test_many_rounds_show_the_newest_and_a_way_to_the_rest(story: Story, browser
     newest = browser.get(f"/tasks/{TASK}").text
     assert 'id="round-10"' in newest
     assert 'id="round-1"' not in newest
-    assert "Show 2 earlier rounds" in newest
-    everything = browser.get(f"/tasks/{TASK}?rounds=all").text
-    assert 'id="round-1"' in everything
-    assert "panels/rounds?rounds=all" in everything
+    assert '"?before=3#title-rounds">2 earlier rounds' in newest
+    assert "The newest rounds" not in newest
+    for before, shown in ((3, range(2, 0, -1)), (10, range(9, 1, -1))):
+        page = browser.get(f"/tasks/{TASK}?before={before}").text
+        assert [int(number) for number in re.findall(r'id="round-(\d+)"', page)] == list(shown)
+        assert f"panels/rounds?before={before}" in page
+        assert "The newest rounds" in page
 
 
 @pytest.mark.parametrize(

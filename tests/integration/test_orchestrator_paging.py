@@ -198,6 +198,13 @@ def test_pages_hold_every_item_once_and_in_order(rig: Rig, path: str, limit: int
     assert keys == sorted(keys)
 
 
+def test_a_page_has_few_rounds_whatever_is_asked(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orchestrator.services.listings.MOST_ROUNDS", 3)
+    # A limit of its own: answers are cached.
+    found = pages(rig, "/v1/tasks/1/rounds", MOST_ITEMS - 1)
+    assert [[item["round"] for item in page] for page in found] == [[1, 2, 3], [4, 5, 6], [7]]
+
+
 def test_orders_come_oldest_first_and_only_until_their_task_is_on_chain(
     tmp_path: Path, databases: Databases
 ) -> None:
