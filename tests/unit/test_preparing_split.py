@@ -1,6 +1,7 @@
 """Records stay on their side, near copies together, and every stratum is on both."""
 
 import random
+from datetime import date, timedelta
 
 import numpy as np
 import pytest
@@ -63,6 +64,20 @@ def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are
     groups = groups_of([*letters, *texts(others)]).tolist()
     assert len(set(groups[:300])) == 1
     assert len(set(groups)) == 1 + others
+
+
+@pytest.mark.parametrize("form", ["%Y-%m-%d", "%d.%m.%Y %H:%M", "%m/%d/%y", "%d %B %Y", "%B %d, %Y"])
+def test_one_letter_with_many_dates_at_its_end_is_no_instruction(form: str) -> None:
+    letter = " ".join(["my", *WORDS[:100]])
+    letters = [f"{letter} Seen on {date(2026, 1, 1) + timedelta(day):{form}}." for day in range(300)]
+    groups = groups_of([*letters, *texts(60)]).tolist()
+    assert (len(set(groups[:300])), len(set(groups))) == (1, 61)
+
+
+def test_measurements_behind_an_instruction_are_no_dates() -> None:
+    instruction = " ".join(WORDS[:100])
+    records = [f"{instruction} {100 + step}/{60 + step}, {36 + step / 10}" for step in range(40)]
+    assert len(set(groups_of(records).tolist())) == 40
 
 
 def test_a_near_copy_of_what_most_records_are_is_found() -> None:

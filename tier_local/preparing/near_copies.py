@@ -4,11 +4,12 @@ MinHash (Broder 1997) over all runs of eight bytes, so that it needs no words an
 candidates come from bands of equal minima (locality-sensitive hashing: Leskovec, Rajaraman, Ullman, *Mining
 of Massive Datasets*, ch. 3). What nearly all texts begin with, such as one instruction in front of each,
 tells nothing about a text and is left out. What they have in common elsewhere counts: most may be copies of
-one.
+one. Dates are left out first, or one letter with many dates at its end would be taken for an instruction.
 
 Shapes: N texts, D of them with other minima, S runs of a text, H hash functions, R of them in a band.
 """
 
+import re
 from collections.abc import Sequence
 from itertools import takewhile
 
@@ -24,6 +25,14 @@ _OTHER_BEGINNINGS = 0.1
 """Of the texts, so many may lack the beginning that the others share, at either end of their order."""
 _MOST_RUNS = 256
 """Of a text; more would take longer and tell hardly more."""
+_DATE = re.compile(
+    # The look ahead is for speed.
+    r"(?=\d)(?<!\d)(?:"
+    r"(?:19|20)\d\d[-./]\d\d?[-./]\d\d?"  # 2026-03-14
+    r"|\d\d?[-./]\d\d?[-./](?:19|20)?\d\d"  # 14.03.2026, 3/14/26
+    r"|\d\d?(?:\.|st|nd|rd|th)?(?:[ -][^\W\d]{3,10}\.?[ -]|, )(?:19|20)\d\d"  # 14 March 2026, March 14, 2026
+    r")(?:[ tT]\d\d?(?::\d\d)+)?(?!\d)"
+)
 
 # RandomState and not Generator: numpy promises that its stream never changes.
 _RANDOM = np.random.RandomState(20260101)
@@ -37,6 +46,7 @@ def groups_of(texts: Sequence[str]) -> NDArray[np.int64]:
 
     The groups do not depend on the order of the texts.
     """
+    texts = [_DATE.sub("", text) for text in texts]
     beginning = _shared_beginning(texts)
     minima_NH = np.empty((len(texts), _H), dtype=np.uint32)
     for place, text in enumerate(texts):
