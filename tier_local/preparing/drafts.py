@@ -226,7 +226,7 @@ blocks = "all"
 
 [data]
 {_data_lines(data)}
-# {math.floor(100 * fitting)} of 100 records have at most so many tokens; more take more memory.
+# {math.floor(100 * fitting)} % of the records have at most so many tokens; more take more memory.
 # Of longer ones the end is cut off ("cut"), or they are left out ("skip").
 max_tokens = {most}
 too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _NEARLY_ALL else "skip")}
