@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 import torch
-from transformers import AutoConfig, AutoModelForCausalLM, PreTrainedModel
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, PreTrainedModel
 
 from contracts.task.adapter import Lora
 from tier_local.learning.adapters import attach
@@ -29,6 +29,7 @@ MIXED = {"head_dim": 8, "sliding_window": 4}
 FAMILIES: dict[str, dict[str, Any]] = {
     "llama": {},
     "mistral": {"sliding_window": 4},
+    "mistral3": {"model_type": "mistral", "head_dim": 8},
     "mixtral": {"num_local_experts": 4},
     "qwen2": {},
     "qwen3": {"head_dim": 8},
@@ -77,6 +78,9 @@ TOKENS_BT = torch.randint(1, 127, (3, 12), generator=torch.Generator().manual_se
 
 def model_of(family: str) -> PreTrainedModel:
     torch.manual_seed(1)
+    if family == "mistral3":
+        whole = AutoConfig.for_model(family, text_config=TINY | FAMILIES[family], vision_config=dict(TINY))
+        return AutoModelForImageTextToText.from_config(whole).eval().requires_grad_(False)
     config = AutoConfig.for_model(family, **(TINY | FAMILIES[family]))
     return AutoModelForCausalLM.from_config(config).eval().requires_grad_(False)
 

@@ -1,20 +1,24 @@
 """What is taken home computes what was trained, for every method; loaded by PEFT and transformers alone."""
 
+import re
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
 import torch
-from transformers import AutoModelForCausalLM
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
 
 from contracts.manifest import Manifest
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
 from contracts.task.base_model import BaseModelSpec, FolderSource
 from contracts.task.data import ChatData
 from deploy.local import random_llama
+from tests.integration.test_learning_families import TINY
 from tests.task_specs import task_spec
+from tests.unit.test_learning_encoding import tokenizer_of
 from tier_local.errors import BadInput
-from tier_local.learning import adapters
+from tier_local.learning import adapters, model_cache
 from tier_local.learning.language_model import load_as_stored
 from tier_local.learning.peft_alone import peft
 from tier_local.learning.take_home import BaseName, write_adapter, write_merged
@@ -83,6 +87,30 @@ def test_a_merged_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     loaded = AutoModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits, atol=1e-4, rtol=1e-4)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
+
+
+def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = TINY | {"vocab_size": 300, "model_type": "mistral", "head_dim": 8, "max_position_embeddings": 128}
+    vision = {"hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 4, "num_attention_heads": 4}
+    config = AutoConfig.for_model("mistral3", text_config=text, vision_config=vision)
+    base, adapter, merged = tmp_path / "base", tmp_path / "adapter", tmp_path / "merged"
+    torch.manual_seed(1)
+    AutoModelForImageTextToText.from_config(config).save_pretrained(base)
+    tokenizer_of().save_pretrained(base)
+    model_cache.named(str(base), tmp_path / "cache")
+    trained = Trained(WEIGHTS[0], base)
+    assert all(".language_model." in name for name in trained.tensors)
+    adapter.mkdir()
+    write_adapter(trained.spec, trained.tensors, base, BaseName(str(base)), None, adapter)
+    write_merged(trained.spec, trained.tensors, base, None, merged)
+    for folder in (adapter, merged):
+        monkeypatch.chdir(folder)
+        (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
+        names: dict[str, Any] = {}
+        exec(code, names)
+        torch.testing.assert_close(logits(names["model"]), trained.logits, atol=1e-4, rtol=1e-4)
 
 
 def test_what_cannot_be_is_said_with_a_way_out(model: Path, tmp_path: Path) -> None:

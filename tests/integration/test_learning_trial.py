@@ -1,26 +1,23 @@
 """Models that cannot be trained, or would learn nothing, are refused when they come to a machine."""
 
 import json
-import re
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
-from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
+from transformers import AutoConfig, AutoModelForCausalLM
 
 from contracts.task.base_model import FolderSource
 from deploy.local import random_llama
 from tests.integration.local_world import draft
 from tests.integration.test_learning_families import GPT, TINY
-from tests.integration.test_train_document import DOCUMENT
 from tests.unit.test_learning_encoding import tokenizer_of
 from tier_local import commands
 from tier_local.errors import BadInput
 from tier_local.learning import model_cache
 from tier_local.learning.encoding import Encoder, load_tokenizer
-from tier_local.learning.language_model import load_as_stored
 from tier_local.learning.learner import Learner
 from tier_local.learning.records import Message, Record
 
@@ -103,27 +100,6 @@ def test_a_model_that_reads_ahead_is_refused(tmp_path: Path) -> None:
     write(tmp_path / "made", "bert")
     with pytest.raises(BadInput, match="a bert reads ahead"):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
-
-
-def test_the_text_model_in_one_that_reads_pictures_too_can_be_taken(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    text = TINY | {"vocab_size": 300, "model_type": "mistral", "head_dim": 8}
-    vision = {"hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 1, "num_attention_heads": 4}
-    config = AutoConfig.for_model("mistral3", text_config=text, vision_config=vision)
-    whole = AutoModelForImageTextToText.from_config(config)
-    whole.save_pretrained(tmp_path / "whole")
-    tokenizer_of().save_pretrained(tmp_path / "whole")
-    with pytest.raises(BadInput, match="save the text model in it alone"):
-        model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "whole")
-
-    (code,) = re.findall(r"^```python\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
-    monkeypatch.chdir(tmp_path)
-    exec(re.sub('name = ".*"', 'name = "whole"', code), {})
-    digest = model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "my-model")
-    alone = load_as_stored(model_cache.folder_of(digest, tmp_path / "cache"))
-    tokens = torch.tensor([[5, 6, 7]])
-    assert torch.equal(alone(tokens).logits, whole.eval()(tokens).logits)
 
 
 def test_a_name_stands_for_one_model(tmp_path: Path) -> None:

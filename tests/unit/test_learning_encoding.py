@@ -1,5 +1,7 @@
 """From records to token rows: templates, learnt tokens, and text that looks like a control token."""
 
+import json
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -9,7 +11,7 @@ from transformers import PreTrainedTokenizerFast
 
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.errors import BadInput, Refused
-from tier_local.learning.encoding import PAD, Batch, Encoder, Example, batches_by_length
+from tier_local.learning.encoding import PAD, Batch, Encoder, Example, batches_by_length, load_tokenizer
 from tier_local.learning.records import Message, Record
 from tier_local.rules import Rule
 
@@ -270,3 +272,14 @@ def test_batches_by_length_hold_every_example_once_with_little_padding() -> None
 def test_the_rows_of_one_record_stay_neighbours_in_the_batches() -> None:
     rows = [example(length) for length in (5, 7, 2, 3, 6, 6)]
     assert [places for places, _ in batches_by_length(rows, 20, group=2)] == [[2, 3, 4], [5, 0], [1]]
+
+
+@pytest.mark.parametrize(
+    ("own", "processors", "taken"),
+    [(None, CHATML, CHATML), (DATED, CHATML, DATED), (None, "{{ messages[0].content[0].text }}", None)],
+    ids=["the only one", "beside the tokenizer's", "for lists of parts"],
+)
+def test_a_processors_template(tmp_path: Path, own: str | None, processors: str, taken: str | None) -> None:
+    tokenizer_of(own).save_pretrained(tmp_path)
+    (tmp_path / "chat_template.json").write_text(json.dumps({"chat_template": processors}))
+    assert load_tokenizer(tmp_path).chat_template == taken

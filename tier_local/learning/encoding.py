@@ -13,6 +13,7 @@ Shapes: B records of a batch, T tokens of its longest row.
 
 from __future__ import annotations
 
+import json
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
@@ -26,6 +27,7 @@ from numpy.typing import NDArray
 
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.errors import BadInput
+from tier_local.learning.model_files import PROCESSOR_TEMPLATE_FILE
 from tier_local.learning.records import Message, Record
 
 if TYPE_CHECKING:
@@ -108,6 +110,8 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
 
     try:
         tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+        if tokenizer.chat_template is None:
+            _take_processors_template(tokenizer, folder / PROCESSOR_TEMPLATE_FILE)
     except Exception as error:  # The library tokenizers has no errors of its own.
         reason = next(iter(str(error).splitlines()), type(error).__name__)
         raise BadInput(f"the base model's tokenizer cannot be read: {reason}") from error
@@ -116,6 +120,17 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
     tokenizer.backend_tokenizer.no_truncation()
     tokenizer.backend_tokenizer.no_padding()
     return tokenizer
+
+
+def _take_processors_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> None:
+    """Some models that read pictures too have their template only in this file, which no tokenizer reads."""
+    if not file.is_file():
+        return
+    template = json.loads(file.read_bytes())["chat_template"]
+    said = [{"role": "user", "content": _CUT}]
+    # Those that want a list of parts drop a plain text without a word.
+    if _CUT in tokenizer.apply_chat_template(said, chat_template=template, tokenize=False):
+        tokenizer.chat_template = template
 
 
 def template_of(tokenizer: PreTrainedTokenizerFast) -> str:

@@ -19,6 +19,7 @@ import torch
 from contracts.task.base_model import Precision
 from tier_local.errors import BadInput, JobFailed
 from tier_local.learning import packing
+from tier_local.learning.loaders import loader_of
 from tier_local.learning.model_files import CONFIG_FILE
 
 if TYPE_CHECKING:
@@ -64,12 +65,14 @@ def _without_dropout(config: PretrainedConfig) -> None:
 
 
 def _from_files(folder: Path, **options: Any) -> PreTrainedModel:
-    from transformers import AutoModelForCausalLM
+    import transformers
     from transformers.utils.logging import disable_progress_bar
 
     # A command's standard error is for what went wrong.
     disable_progress_bar()
-    model, found = AutoModelForCausalLM.from_pretrained(
+    config = transformers.AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+    model: PreTrainedModel
+    model, found = getattr(transformers, loader_of(config)).from_pretrained(
         folder,
         local_files_only=True,
         trust_remote_code=False,

@@ -7,9 +7,7 @@ from contracts.hostile_text import printable
 from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
 from contracts.task.data import ChoicesData
-
-_LOADS_ADAPTER = ("peft", "AutoPeftModelForCausalLM")
-_LOADS_MODEL = ("transformers", "AutoModelForCausalLM")
+from tier_local.learning.loaders import Loader
 
 
 @dataclass(frozen=True)
@@ -20,13 +18,14 @@ class Card:
     base: str
     rounds: int | None
     is_merged: bool
+    loader: Loader
 
     def text(self, takes_system: bool) -> str:
         """The file; ``takes_system``: the chat template has a place for a system message."""
         return f"{self._front_matter()}\n{self._facts()}\n{self._use(takes_system)}\n{_LIMITS}"
 
     def _front_matter(self) -> str:
-        library, _ = _LOADS_MODEL if self.is_merged else _LOADS_ADAPTER
+        library = "transformers" if self.is_merged else "peft"
         lines = [f"library_name: {library}", "pipeline_tag: text-generation"]
         if isinstance(self.spec.base_model.source, HubSource):
             relation = "finetune" if self.is_merged else "adapter"
@@ -55,13 +54,26 @@ class Card:
             f"hospital.\n\n| | |\n|---|---|\n{table}\n"
         )
 
-    def _use(self, takes_system: bool) -> str:
-        package, loader = _LOADS_MODEL if self.is_merged else _LOADS_ADAPTER
-        imports = (
-            "from transformers import AutoModelForCausalLM, AutoTokenizer, GenerationConfig"
-            if self.is_merged
-            else f"from {package} import {loader}\nfrom transformers import AutoTokenizer, GenerationConfig"
+    def _loading(self) -> tuple[str, str]:
+        """The imports, and the lines that load the model, as Python."""
+        imports = f"from transformers import {self.loader}, AutoTokenizer, GenerationConfig"
+        if self.is_merged:
+            return imports, f"model = {self.loader}.from_pretrained(folder)"
+        if self.loader == "AutoModelForCausalLM":
+            return (
+                "from peft import AutoPeftModelForCausalLM\n"
+                "from transformers import AutoTokenizer, GenerationConfig",
+                "model = AutoPeftModelForCausalLM.from_pretrained(folder)",
+            )
+        return (
+            f"from peft import PeftConfig, PeftModel\n{imports}",
+            "named = PeftConfig.from_pretrained(folder)\n"
+            f"base = {self.loader}.from_pretrained(named.base_model_name_or_path, revision=named.revision)\n"
+            "model = PeftModel.from_pretrained(base, folder)",
         )
+
+    def _use(self, takes_system: bool) -> str:
+        imports, loads = self._loading()
         question, messages = self._question(takes_system)
         return f"""## Use
 
@@ -69,7 +81,7 @@ class Card:
 {imports}
 
 folder = "."  # where this file is
-model = {loader}.from_pretrained(folder)
+{loads}
 tokenizer = AutoTokenizer.from_pretrained(folder)
 
 text = "Your question"

@@ -27,6 +27,7 @@ CONFIG_FILE = "config.json"
 WEIGHTS_FILE = "model.safetensors"
 TOKENIZER_FILE = "tokenizer.json"
 INDEX_FILE = "model.safetensors.index.json"
+PROCESSOR_TEMPLATE_FILE = "chat_template.json"
 SMALL_FILES = (
     CONFIG_FILE,
     "generation_config.json",
@@ -39,7 +40,7 @@ SMALL_FILES = (
     "vocab.txt",
     "tokenizer.model",
     "chat_template.jinja",
-    "chat_template.json",
+    PROCESSOR_TEMPLATE_FILE,
 )
 _TOKENIZER_FILES = (TOKENIZER_FILE, "tokenizer.model", "vocab.json", "vocab.txt")
 _PICKLED = ("*.bin", "*.pt", "*.pth", "*.ckpt")

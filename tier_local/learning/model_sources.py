@@ -1,7 +1,7 @@
 """Where base models come from: a folder, a hub, or a Python package; whatever the source, the same files.
 
 Taken is what ``model_files`` counts as the model; it can be used if transformers has the architecture as a
-causal language model of its own. Nothing that comes with a model is run.
+causal language model of its own, or as one that reads pictures too. Nothing that comes with a model is run.
 """
 
 import importlib.metadata
@@ -16,6 +16,7 @@ from typing import Any
 from contracts.collecting import without_collecting
 from contracts.task.base_model import FolderSource, HubSource, PackageSource, Source
 from tier_local.errors import BadInput
+from tier_local.learning.loaders import loader_of
 from tier_local.learning.model_files import (
     CONFIG_FILE,
     INDEX_FILE,
@@ -184,7 +185,6 @@ def _from_gguf(file: Path, target: Path) -> None:
 def _require_causal_language_model(folder: Path) -> None:
     os.environ.setdefault("HF_HUB_OFFLINE", "1")
     from transformers import AutoConfig
-    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
 
     try:
         config = AutoConfig.from_pretrained(folder, trust_remote_code=False, local_files_only=True)
@@ -193,13 +193,7 @@ def _require_causal_language_model(folder: Path) -> None:
             f"this version of transformers does not know the model's architecture, and code that comes with "
             f"a model is not run: {str(error).strip().splitlines()[0]}"
         ) from error
-    if type(config) not in MODEL_FOR_CAUSAL_LM_MAPPING:
-        if type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING:
-            raise BadInput(
-                f"a {config.model_type} is more than a language model; docs/train.md shows how to save the "
-                "text model in it alone"
-            )
-        raise BadInput(f"a {config.model_type} is no causal language model of transformers")
+    loader_of(config)
     stored = (getattr(config, "quantization_config", None) or {}).get("quant_method")
     if stored not in (None, "bitsandbytes"):
         raise BadInput(

@@ -2,6 +2,8 @@
 
 What makes an answer end goes with it: the chat template as it was in training, and the tokens that end an
 answer in the generation configuration. With others a model is fine in training and babbles in use.
+
+Some models that read pictures too are loaded by other classes than are named here; their cards say by which.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from tier_local.learning.adapters import attach
 from tier_local.learning.answering import ends_of
 from tier_local.learning.encoding import Encoder, load_tokenizer, template_of
 from tier_local.learning.language_model import load_as_stored
+from tier_local.learning.loaders import loader_of
 from tier_local.learning.model_card import Card
 from tier_local.learning.model_files import copy_licences
 from tier_local.learning.records import Message
@@ -65,7 +68,8 @@ def write_adapter(
     write_whole(folder / _WEIGHTS_FILE, spec.manifest.encode(tensors))
     generation.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
-    _write_tokenizer_and_card(tokenizer, Card(spec, base.name, rounds, is_merged=False), folder)
+    card = Card(spec, base.name, rounds, is_merged=False, loader=loader_of(model.config))
+    _write_tokenizer_and_card(tokenizer, card, folder)
 
 
 def write_merged(
@@ -90,7 +94,7 @@ def write_merged(
     merged.generation_config = generation
     merged.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
-    card = Card(spec, str(spec.base_model.source), rounds, is_merged=True)
+    card = Card(spec, str(spec.base_model.source), rounds, is_merged=True, loader=loader_of(model.config))
     _write_tokenizer_and_card(tokenizer, card, folder)
 
 

@@ -1,0 +1,37 @@
+"""Which class of transformers loads a base model.
+
+Of the models that read pictures too, transformers counts some as causal language models (Gemma 3) and others
+not (Mistral Small 3.1). Given text alone, both are one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+from tier_local.errors import BadInput
+
+if TYPE_CHECKING:
+    from transformers import PretrainedConfig
+
+Loader = Literal["AutoModelForCausalLM", "AutoModelForImageTextToText"]
+
+
+def loader_of(config: PretrainedConfig) -> Loader:
+    """The name of the class that loads a model of this configuration.
+
+    Raises:
+        BadInput: the model is no causal language model, and has none in it.
+    """
+    from transformers.models.auto.modeling_auto import (
+        MODEL_FOR_CAUSAL_LM_MAPPING,
+        MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING,
+    )
+
+    if type(config) in MODEL_FOR_CAUSAL_LM_MAPPING:
+        return "AutoModelForCausalLM"
+    if (
+        type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING
+        and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
+    ):
+        return "AutoModelForImageTextToText"
+    raise BadInput(f"a {config.model_type} is no causal language model of transformers")
