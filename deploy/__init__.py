@@ -1,1 +1,5 @@
 """How Collegium is run: the one-machine launcher."""
+
+from contracts.collecting import spare_imports_of_program
+
+spare_imports_of_program()

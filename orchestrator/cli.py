@@ -2,6 +2,7 @@
 
 import typer
 
+from contracts.collecting import spare_imports
 from orchestrator.commands import (
     artifacts,
     audit,
@@ -51,4 +52,5 @@ app.add_typer(webhooks.webhooks, name="webhooks")
 
 def main() -> None:
     """Run the command line."""
+    spare_imports()
     app()

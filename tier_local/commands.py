@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from contracts.collecting import without_collecting
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation
 from contracts.files import write_whole
@@ -72,20 +71,19 @@ def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
     make_output_folder(out_folder)
     digest = models.digest_from(draft.base_model.source, model_cache)
     # Late: torch is needed to ask PEFT for the adapter's tensors, and bad drafts are refused before.
-    with without_collecting():
-        import torch
+    import torch
 
-        from tier_local.learning import adapters
-        from tier_local.learning.encoding import Encoder, load_tokenizer
-        from tier_local.learning.language_model import load
-        from tier_local.preparing.sizes import require_room
+    from tier_local.learning import adapters
+    from tier_local.learning.encoding import Encoder, load_tokenizer
+    from tier_local.learning.language_model import load
+    from tier_local.preparing.sizes import require_room
 
-        limit_to_free_memory()
-        folder = models.folder_of(digest, model_cache)
-        require_room(draft, folder)
-        Encoder(load_tokenizer(folder), draft.data)
-        base = load(folder, draft.base_model.precision, torch.device("cpu"))
-        tensors = adapters.genesis(draft.adapter, base, draft.training.seed)
+    limit_to_free_memory()
+    folder = models.folder_of(digest, model_cache)
+    require_room(draft, folder)
+    Encoder(load_tokenizer(folder), draft.data)
+    base = load(folder, draft.base_model.precision, torch.device("cpu"))
+    tensors = adapters.genesis(draft.adapter, base, draft.training.seed)
     manifest = Manifest.of(tensors)
     adapter = manifest.encode(tensors)
     completed = draft.model_copy(

@@ -6,7 +6,6 @@ from typing import Annotated
 
 import typer
 
-from contracts.collecting import without_collecting
 from tier_local.errors import BadInput
 from tier_local.imports import do_without_torch
 from tier_local.output import JsonOption, finish, telling
@@ -56,11 +55,11 @@ def check(
             raise BadInput("--show takes a record of one file")
         # Late: transformers is needed for the tokenizer only, and bad files are refused before.
         do_without_torch()
-        with without_collecting():
-            from tier_local.learning.encoding import load_tokenizer
-            from tier_local.preparing.check import Checker, write_split
-            from tier_local.preparing.findings import facts_of, words_of
-            from tier_local.preparing.sizes import require_room
+        from tier_local.learning.encoding import load_tokenizer
+        from tier_local.preparing.check import Checker, write_split
+        from tier_local.preparing.findings import facts_of, words_of
+        from tier_local.preparing.sizes import require_room
+
         require_room(spec, folder)
         checker = Checker(spec.data, load_tokenizer(folder))
         checked = checker.check(layouts, _say_progress)

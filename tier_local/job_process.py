@@ -79,10 +79,7 @@ def _begin_to_load(site: str) -> None:
 
 
 def _load_learner() -> None:
-    from contracts.collecting import without_collecting
-
-    with without_collecting():
-        import tier_local.learning.learner  # noqa: F401 # the trainer imports it again
+    import tier_local.learning.learner  # noqa: F401 # the trainer imports it again
 
 
 if __name__ == "__main__":

@@ -22,7 +22,6 @@ from typing import Any
 import psutil
 from nvflare.private.fed.app.simulator import simulator_runner
 
-from contracts.collecting import without_collecting
 from tier_local.processes import runs
 
 _NVFLARES_OWN = "nvflare.private.fed.app.simulator"
@@ -87,9 +86,8 @@ def _start_sites(asked: Connection) -> None:
     """A fork for each command that is asked for, until nobody is there to ask."""
     # Else torch would begin to use a GPU when it looks for one, and forks could not.
     os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"
-    with without_collecting():
-        import_module(f"{_NVFLARES_OWN}.simulator_worker")
-        import_module("tier_local.learning.learner")
+    import_module(f"{_NVFLARES_OWN}.simulator_worker")
+    import_module("tier_local.learning.learner")
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the system need not keep their exit codes
     with suppress(EOFError):
         while True:

@@ -5,7 +5,6 @@ from typing import Annotated
 
 import typer
 
-from contracts.collecting import without_collecting
 from contracts.files import write_whole
 from tier_local.data_cli import ColumnOption, FilesArgument
 from tier_local.errors import BadInput
@@ -43,9 +42,9 @@ def draft(
         folder = models.folder_of(models.digest_from(source, model_cache), model_cache)
         # Late: transformers is needed for the tokenizer only, and bad files are refused before.
         do_without_torch()
-        with without_collecting():
-            from tier_local.learning.encoding import load_tokenizer
-            from tier_local.preparing import drafts
+        from tier_local.learning.encoding import load_tokenizer
+        from tier_local.preparing import drafts
+
         text = drafts.draft(source, folder, load_tokenizer(folder), layouts)
         write_whole(out, text.encode())
     finish(

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from contracts.collecting import without_collecting
 from contracts.hostile_text import readable
 from tier_local.data_cli import ColumnOption
 from tier_local.errors import BadInput
@@ -82,8 +81,7 @@ def evaluate(
         )
         folder = _model_of(spec, model_cache)
         # Late, as in ``commands.genesis``.
-        with without_collecting():
-            from tier_local.evaluating import evaluation
+        from tier_local.evaluating import evaluation
 
         amounts = evaluation.Amounts(records=limit, written=written, shown=answers)
         with progress_bars() as say:
@@ -120,8 +118,7 @@ def export(
         folder = _model_of(spec, model_cache)
         make_output_folder(out)
         # Late, as in ``commands.genesis``.
-        with without_collecting():
-            from tier_local.learning import take_home
+        from tier_local.learning import take_home
 
         if name is None:
             take_home.write_merged(spec, tensors, folder, rounds, out)
@@ -146,9 +143,8 @@ def chat(
         tensors = {} if adapter is None else {"adapter": commands.tensors_in(spec, adapter, "adapter")}
         folder = _model_of(spec, model_cache)
         # Late, as in ``commands.genesis``.
-        with without_collecting():
-            from tier_local.evaluating.comparison import BASE, Models
-            from tier_local.evaluating.conversation import Conversation
+        from tier_local.evaluating.comparison import BASE, Models
+        from tier_local.evaluating.conversation import Conversation
 
         models = Models(spec, spec.data, folder, tensors, _threads(threads))
         names = [BASE, *tensors] if compare or not tensors else list(tensors)

@@ -13,7 +13,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-from contracts.collecting import without_collecting
 from contracts.errors import ContractViolation
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
@@ -81,20 +80,19 @@ class _Hospital:
         self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
         records = _records(site, assignment, self._spec)
         # Late, so that bad records are reported without the seconds that these imports take.
-        with without_collecting():
-            # First, because a thread may be at it (job_process): whoever comes into transformers by another
-            # door meanwhile, finds it half made.
-            import tier_local.learning.learner  # noqa: F401
-            from tier_local.learning.encoding import Encoder, load_tokenizer
+        # First, because a thread may be at it (job_process): whoever comes into transformers by another
+        # door meanwhile, finds it half made.
+        import tier_local.learning.learner  # noqa: F401
+        from tier_local.learning.encoding import Encoder, load_tokenizer
 
-            self._encoder = Encoder(load_tokenizer(self._model_folder), self._spec.data)
-            self._encoded = self._encoder.encode(records, guard.keep_going)
-            if assignment.kind == "train":
-                self._encoded = self._encoded.only(guard.learnable(self._encoded.answer_tokens))
-            guard.begin(len(self._encoded.examples))
-            # Imports torch, which everything from here on needs.
-            guard.limit_gpu()
-            limit_to_free_memory()
+        self._encoder = Encoder(load_tokenizer(self._model_folder), self._spec.data)
+        self._encoded = self._encoder.encode(records, guard.keep_going)
+        if assignment.kind == "train":
+            self._encoded = self._encoded.only(guard.learnable(self._encoded.answer_tokens))
+        guard.begin(len(self._encoded.examples))
+        # Imports torch, which everything from here on needs.
+        guard.limit_gpu()
+        limit_to_free_memory()
 
     def answer(self) -> Reply:
         """The answer to the server's task."""

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from contracts.collecting import without_collecting
 from orchestrator.commands.output import Answer, CommandError, ExitCode, JsonOption, answering, reporting
 
 if TYPE_CHECKING:
@@ -22,20 +21,19 @@ _DEPLOY_TIMEOUT_S = 180.0
 @reporting
 def serve() -> None:
     """Serve the REST API and the dashboard (COLLEGIUM_HOST, COLLEGIUM_PORT)."""
-    with without_collecting():
-        import uvicorn
+    import uvicorn
 
-        from orchestrator.api.connections import IDLE_S, MOST_CONNECTIONS, Connections
-        from orchestrator.app import create_app_from_environment
+    from orchestrator.api.connections import IDLE_S, MOST_CONNECTIONS, Connections
+    from orchestrator.app import create_app_from_environment
 
-        settings = settings_or_error()
-        _require_strength(settings)
-        checked(settings.deployment)
-        checked(settings.app_options)
-        require_schema(settings)
-        most = min(MOST_CONNECTIONS, _allow_many_connections() - _OTHER_FILES)
-        proxies = checked(settings.proxies)
-        app = create_app_from_environment()
+    settings = settings_or_error()
+    _require_strength(settings)
+    checked(settings.deployment)
+    checked(settings.app_options)
+    require_schema(settings)
+    most = min(MOST_CONNECTIONS, _allow_many_connections() - _OTHER_FILES)
+    proxies = checked(settings.proxies)
+    app = create_app_from_environment()
     uvicorn.run(
         app,
         host=settings.host,
@@ -57,12 +55,11 @@ def serve() -> None:
 @reporting
 def worker() -> None:
     """Follow the chain, relay what nodes signed, and keep rounds moving."""
-    with without_collecting():
-        from orchestrator.worker import run
+    from orchestrator.worker import run
 
-        settings = settings_or_error()
-        _require_strength(settings)
-        require_schema(settings)
+    settings = settings_or_error()
+    _require_strength(settings)
+    require_schema(settings)
     checked(lambda: run(settings))
 
 

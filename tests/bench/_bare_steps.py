@@ -10,6 +10,7 @@ import sys
 import time
 from pathlib import Path
 
+from contracts.collecting import spare_imports
 from contracts.parent import adapter_of
 from contracts.task import TaskSpec
 from tier_local.learning import model_cache as cache
@@ -19,11 +20,9 @@ from tier_local.learning.records import TRAINING_FILE, read_records
 def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data_folders: str) -> None:
     """Train, and say how long it took."""
     began_s = time.perf_counter()
-    from contracts.collecting import without_collecting
 
-    with without_collecting():
-        from tier_local.learning.encoding import Encoder, load_tokenizer
-        from tier_local.learning.learner import Learner, batch_seed
+    from tier_local.learning.encoding import Encoder, load_tokenizer
+    from tier_local.learning.learner import Learner, batch_seed
 
     imports_s = time.perf_counter() - began_s
     spec = TaskSpec.parse(Path(spec_file).read_bytes())
@@ -45,4 +44,5 @@ def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data
 
 
 if __name__ == "__main__":
+    spare_imports()
     main(*sys.argv[1:])

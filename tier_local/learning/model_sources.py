@@ -13,7 +13,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from contracts.collecting import without_collecting
 from contracts.task.base_model import FolderSource, HubSource, PackageSource, Source
 from tier_local.errors import BadInput
 from tier_local.learning.loaders import loader_of
@@ -63,8 +62,7 @@ def require_usable(folder: Path) -> None:
     """
     _require_causal_language_model(folder)
     # Late: torch is needed, and what is no model is refused before.
-    with without_collecting():
-        from tier_local.learning.trial import try_out
+    from tier_local.learning.trial import try_out
 
     try_out(folder)
 
