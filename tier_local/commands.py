@@ -8,14 +8,14 @@ from pathlib import Path
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation
 from contracts.files import write_whole
-from contracts.manifest import Manifest, Tensors
+from contracts.manifest import Buffer, Manifest, Tensors
 from contracts.network_policy import NetworkPolicy
 from contracts.parent import adapter_of
 from contracts.task import TaskSpec
 from tier_local.errors import BadInput, ExitCode, JobFailed, RefusedBySite
 from tier_local.exchange import PARENT, JobKind, Outcome
 from tier_local.federation import run_deployed
-from tier_local.files import make_output_folder, read_input
+from tier_local.files import make_output_folder, mapped, mapped_copy, read_input
 from tier_local.job import LOG_FILE, JobRequest
 from tier_local.learning import model_cache as models
 from tier_local.network import Network
@@ -57,7 +57,7 @@ class JobResult:
     """The network's figures and, from a train job, the network's adapter (canonical file)."""
 
     outcome: Outcome
-    adapter: bytes | None
+    adapter: Buffer | None
     seconds: float
 
 
@@ -85,7 +85,7 @@ def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
     base = load(folder, draft.base_model.precision, torch.device("cpu"))
     tensors = adapters.genesis(draft.adapter, base, draft.training.seed)
     manifest = Manifest.of(tensors)
-    adapter = manifest.encode(tensors)
+    adapter = mapped(manifest.pieces(tensors), out_folder)
     completed = draft.model_copy(
         update={
             "base_model": draft.base_model.model_copy(update={"digest": digest}),
@@ -176,7 +176,7 @@ def network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
     return policy
 
 
-def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, bytes]:
+def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, Buffer]:
     spec = read_spec(options.spec_file)
     network = approved(Network.read(options.network_file), options.policy_digest)
     parent = read_adapter(spec, options.parent_file, PARENT)
@@ -188,7 +188,7 @@ def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, bytes]:
 
 
 def _run(
-    options: JobOptions, kind: JobKind, spec: TaskSpec, network: Network, adapters: dict[str, bytes]
+    options: JobOptions, kind: JobKind, spec: TaskSpec, network: Network, adapters: Mapping[str, Buffer]
 ) -> JobResult:
     return run_job(
         JobRequest(
@@ -242,15 +242,17 @@ def read_spec(path: Path) -> TaskSpec:
         raise BadInput(f"task spec {path}: {error}") from error
 
 
-def read_adapter(spec: TaskSpec, path: Path, name: str) -> bytes:
+def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
     """An artifact with an adapter in it; a parent's may hold an outer optimiser's momentum beside.
 
     Raises:
         BadInput.
     """
-    data = read_input(path, f"the adapter {name}")
     try:
+        data = mapped_copy(path)
         adapter_of(spec, data)
+    except OSError as error:
+        raise BadInput(f"cannot read the adapter {name} {path}: {error.strerror}") from error
     except ContractViolation as error:
         raise BadInput(f"adapter {name} ({path}): {error}") from error
     return data

@@ -8,10 +8,8 @@ in the order of the sites' names, so that the same answers give the same bytes w
 """
 
 import contextlib
-import mmap
 import queue
 import shutil
-import tempfile
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -43,6 +41,7 @@ from tier_local.exchange import (
     is_failure,
     refused_rule_in,
 )
+from tier_local.files import mapped
 from tier_local.job_folder import CONFIG_FOLDER, MEASURE_TASK, TRAIN_TASK
 from tier_local.learning.scoring import StratumSums
 from tier_local.report import LeftOut, finite
@@ -191,12 +190,7 @@ def _offered(job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: Wire)
 
 def _adapter_in(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
     """One of the job's adapters, whose artifact came in these pieces; mapped, not read."""
-    with tempfile.TemporaryFile(dir=work) as whole:
-        for file in files:
-            with (inputs / file).open("rb") as piece:
-                shutil.copyfileobj(piece, whole)
-        whole.flush()
-        return adapter_of(spec, memoryview(mmap.mmap(whole.fileno(), 0, access=mmap.ACCESS_READ)))
+    return adapter_of(spec, mapped(((inputs / file).read_bytes() for file in files), work))
 
 
 def _site_of(answer: FLModel) -> str:

@@ -21,6 +21,7 @@ from contracts.patience import patiently
 from tier_local.admin_session import CONNECT_SECONDS, ServerAway, admin_session
 from tier_local.errors import BadInput, DeadlinePassed, JobFailed
 from tier_local.exchange import OUTCOME_FILE, RESULT_FILE, Outcome
+from tier_local.files import mapped_copy
 from tier_local.job import LOG_FILE, JobRequest
 from tier_local.kit import Kit
 from tier_local.report import PROGRESS_FILE, Progress, Stage
@@ -39,7 +40,7 @@ class _OutcomeLost(JobFailed):
     """The server has finished the job, and cannot give out what came of it."""
 
 
-def run_deployed(request: JobRequest) -> tuple[Outcome, bytes | None]:
+def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     """The outcome and the adapter of the job with the request's token.
 
     When this process is killed, the job goes on. While the server is away, it is waited for.
@@ -50,14 +51,14 @@ def run_deployed(request: JobRequest) -> tuple[Outcome, bytes | None]:
         JobFailed: the server is away, refuses the job, or ended it without an outcome.
     """
 
-    def run() -> tuple[Outcome, bytes | None]:
+    def run() -> tuple[Outcome, memoryview | None]:
         with session_of(request) as session:
             return run_in(session, request)
 
     return patiently(run, ServerAway, request.deadline_unix_s - time.time())
 
 
-def run_in(session: Any, request: JobRequest) -> tuple[Outcome, bytes | None]:
+def run_in(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | None]:
     """As ``run_deployed``, in a session that is there."""
     for attempt in count(1):
         token = f"{_token(request)}.{attempt}"
@@ -172,7 +173,7 @@ def _follow(session: Any, request: JobRequest, job_id: str) -> str:
         time.sleep(_POLL_SECONDS)
 
 
-def _download(session: Any, job_id: str) -> tuple[Outcome, bytes | None]:
+def _download(session: Any, job_id: str) -> tuple[Outcome, memoryview | None]:
     """What came of a finished job. Raises _OutcomeLost."""
     from nvflare.fuel.flare_api.api_spec import InternalError
 
@@ -186,7 +187,7 @@ def _download(session: Any, job_id: str) -> tuple[Outcome, bytes | None]:
         if not outcomes:
             raise _OutcomeLost(f"the job {job_id} ended without an outcome")
         adapter = outcomes[0].with_name(RESULT_FILE)
-        return Outcome.read(outcomes[0]), adapter.read_bytes() if adapter.exists() else None
+        return Outcome.read(outcomes[0]), mapped_copy(adapter) if adapter.exists() else None
 
 
 @contextlib.contextmanager

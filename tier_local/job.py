@@ -5,9 +5,11 @@ and their answers are folded in the order of their names: the same inputs give t
 """
 
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from contracts.manifest import Buffer
 from tier_local.errors import DeadlinePassed
 from tier_local.exchange import JobFile, JobKind
 from tier_local.job_folder import piece_names, write_job_folder
@@ -28,7 +30,7 @@ class JobRequest:
     spec: bytes
     parent_digest: str
     round_number: int
-    adapters: dict[str, bytes]
+    adapters: Mapping[str, Buffer]
     network: Network
     out_folder: Path
     asked_unix_s: float

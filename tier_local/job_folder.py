@@ -9,6 +9,7 @@ import math
 from collections.abc import Mapping
 from pathlib import Path
 
+from contracts.manifest import Buffer
 from tier_local.exchange import JOB_FILE, JobFile
 
 JOB_NAME = "inner-round"
@@ -26,7 +27,7 @@ _SERVER_APP, _SITE_APP = "server", "site"
 _NVFLARE_SERVER_NAME = "server"
 
 
-def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[str, bytes]) -> Path:
+def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[str, Buffer]) -> Path:
     """Write the job below ``parent``; equal arguments give equal files. Returns the job's folder.
 
     ``adapters`` are the bytes of the files that ``job.adapters`` names, by the same names.
@@ -63,7 +64,7 @@ def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[
     return folder
 
 
-def piece_names(prefix: str, data: bytes) -> tuple[str, ...]:
+def piece_names(prefix: str, data: Buffer) -> tuple[str, ...]:
     """The files that hold an adapter in a job's folder, in their order."""
     return tuple(f"{prefix}-{number}" for number in range(math.ceil(len(data) / _PIECE_BYTES)))
 

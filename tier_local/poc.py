@@ -39,7 +39,7 @@ _PROJECT = "poc"
 _POLL_SECONDS = 0.1
 
 
-def run_poc(request: JobRequest) -> tuple[Outcome, bytes | None]:
+def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     """The job's outcome and adapter; no process of it lives when this returns or raises.
 
     Raises:
@@ -62,7 +62,7 @@ def run_poc(request: JobRequest) -> tuple[Outcome, bytes | None]:
             )
             deployed = replace(request, network=network)
 
-            def run() -> tuple[Outcome, bytes | None]:
+            def run() -> tuple[Outcome, memoryview | None]:
                 with session_of(deployed) as session:
                     _wait_for_sites(request, session, processes)
                     return run_in(session, deployed)

@@ -20,15 +20,17 @@ import hashlib
 import hmac
 import math
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 
 import numpy as np
-from numpy.typing import NDArray
 
+from contracts.aggregation.blocks import Wide, blocks
 from contracts.files import write_whole
-from contracts.manifest import FloatArray, Tensors
+from contracts.manifest import FloatArray, Manifest, Tensors
 from tier_local.errors import Refused
+from tier_local.files import mapped
 from tier_local.policy import PrivacyFloor
 from tier_local.rules import Rule
 
@@ -40,7 +42,9 @@ _ROUNDING = 1 + 1e-9
 """More than all that the arithmetic here is wrong by, so that an ε errs to the safe side."""
 _LARGE = 25.0
 """From here on erfcx is computed from its asymptotic series, whose error is below 1e-15 by then."""
-_PURPOSE = b"collegium.noise/1"
+_PURPOSE = b"collegium.noise/2"
+_BLOCK = 1 << 15
+"""So many numbers get their noise at a time; with another size it is other noise."""
 _UNIFORM_BITS = 53
 
 
@@ -81,20 +85,31 @@ def epsilon_of(total_mu_squared: float, delta: float) -> float:
 def clipped_and_noised(
     parent: Tensors, trained: Tensors, floor: PrivacyFloor, key: bytes, context: bytes
 ) -> dict[str, FloatArray]:
-    """What may leave in place of ``trained``; ``context`` names task, parent and hospital."""
-    update = {
-        name: trained[name].astype(np.float64) - parent[name].astype(np.float64) for name in sorted(trained)
-    }
-    update = _clipped(update, floor.clip_norm)
-    seed = _seed(key, context, floor, update)
+    """What may leave in place of ``trained``, read-only; ``context`` names task, parent and hospital.
+
+    With full fine-tuning the update is as large as the model. So it is never held, but made block by block
+    three times: for its norm, for the seed of the noise, and for the result, which goes into a file.
+
+    Raises:
+        OSError: there is no room for it.
+    """
+    manifest = Manifest.of(trained)
+    norm = math.sqrt(math.fsum(float(np.square(update).sum()) for _, update in _updates(parent, trained)))
+
+    def clipped(update: Wide) -> Wide:
+        if not math.isfinite(norm):
+            # No bound holds for it, so that nothing of it may count.
+            return np.zeros_like(update)
+        return update * (floor.clip_norm / max(norm, floor.clip_norm))
+
+    about = [_PURPOSE, context, floor.model_dump_json().encode(), manifest.head()]
+    seed = _seed(key, chain(about, (clipped(update).tobytes() for _, update in _updates(parent, trained))))
     deviation = floor.noise_multiplier * floor.clip_norm
-    return {
-        name: _as_type_of(
-            trained[name],
-            parent[name].astype(np.float64) + values + deviation * _normals(seed, name, values.shape),
-        )
-        for name, values in update.items()
-    }
+    noised = (
+        _as_type_of(old, old + clipped(update) + deviation * _normals(seed, number, len(old))).tobytes()
+        for number, (old, update) in enumerate(_updates(parent, trained))
+    )
+    return manifest.decode(mapped(chain([manifest.head()], noised)))
 
 
 def noise_key(folder: Path) -> bytes:
@@ -116,59 +131,38 @@ def noise_key(folder: Path) -> bytes:
     return key
 
 
-def _as_type_of(like: FloatArray, values: NDArray[np.float64]) -> FloatArray:
+def _as_type_of(like: FloatArray, values: Wide) -> FloatArray:
     # Noise may lead beyond what a float16 can hold, and infinities are no adapter.
     most = float(np.finfo(like.dtype).max)
     bounded = np.clip(values, -most, most)
     return bounded.astype(np.float16) if like.dtype == np.float16 else bounded.astype(np.float32)
 
 
-def _clipped(update: Mapping[str, NDArray[np.float64]], clip_norm: float) -> dict[str, NDArray[np.float64]]:
-    if not all(np.isfinite(values).all() for values in update.values()):
-        # No bound holds for it, so that nothing of it may count.
-        return {name: np.zeros_like(values) for name, values in update.items()}
-    largest = max((float(np.abs(values).max(initial=0.0)) for values in update.values()), default=0.0)
-    if largest == 0.0:
-        return dict(update)
-    # Scaled first: squares of large numbers would overflow.
-    norm = largest * math.sqrt(math.fsum(float(np.square(v / largest).sum()) for v in update.values()))
-    if norm <= clip_norm:
-        return dict(update)
-    return {name: values * (clip_norm / norm) for name, values in update.items()}
+def _updates(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Wide]]:
+    """Each block of the parent and what training changed in it; in float64 no square of that overflows."""
+    for new, old in blocks([trained, parent], _BLOCK):
+        yield old, new.astype(np.float64) - old.astype(np.float64)
 
 
-def _seed(
-    key: bytes, context: bytes, floor: PrivacyFloor, update: Mapping[str, NDArray[np.float64]]
-) -> bytes:
+def _seed(key: bytes, parts: Iterable[bytes]) -> bytes:
     keyed = hmac.new(key, digestmod=hashlib.sha256)
-    for part in _parts(context, floor, update):
+    for part in parts:
         keyed.update(len(part).to_bytes(8, "big"))
         keyed.update(part)
     return keyed.digest()
 
 
-def _parts(context: bytes, floor: PrivacyFloor, update: Mapping[str, NDArray[np.float64]]) -> Iterator[bytes]:
-    yield _PURPOSE
-    yield context
-    yield floor.model_dump_json().encode()
-    for name in sorted(update):
-        yield name.encode()
-        yield str(update[name].shape).encode()
-        yield np.ascontiguousarray(update[name], dtype="<f8").tobytes()
-
-
-def _normals(seed: bytes, name: str, shape: tuple[int, ...]) -> NDArray[np.float64]:
-    """Standard normal numbers by Box and Muller (1958) from a stream of SHAKE-256."""
-    count = math.prod(shape)
+def _normals(seed: bytes, block_number: int, count: int) -> Wide:
+    """Standard normal numbers by Box and Muller (1958) from the block's own stream of SHAKE-256."""
     pairs = (count + 1) // 2
-    stream = hashlib.shake_256(seed + name.encode()).digest(16 * pairs)
+    stream = hashlib.shake_256(seed + block_number.to_bytes(8, "big")).digest(16 * pairs)
     integers = np.frombuffer(stream, dtype="<u8") >> np.uint64(64 - _UNIFORM_BITS)
     # In (0, 1]: the logarithm of 0 is no number.
     uniforms = (integers.astype(np.float64) + 1.0) / float(1 << _UNIFORM_BITS)
     radii = np.sqrt(-2.0 * np.log(uniforms[:pairs]))
     angles = 2.0 * np.pi * uniforms[pairs:]
     normals = np.concatenate([radii * np.cos(angles), radii * np.sin(angles)])
-    return normals[:count].reshape(shape)
+    return normals[:count]
 
 
 def _erfcx(t: float) -> float:

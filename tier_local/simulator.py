@@ -19,6 +19,7 @@ from typing import Literal
 from tier_local.environment import federation_environment
 from tier_local.errors import KILLED, BadInput, JobFailed
 from tier_local.exchange import OUTCOME_FILE, RESULT_FILE, Outcome, SiteFile
+from tier_local.files import mapped_copy
 from tier_local.job import LOG_FILE, JobRequest
 from tier_local.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 from tier_local.processes import ProcessTree, runs
@@ -31,7 +32,7 @@ _SECONDS_BETWEEN_STARTS = 60.0
 _SERVER_RUN_FOLDER = Path("server", "simulate_job")
 
 
-def run_simulated(request: JobRequest) -> tuple[Outcome, bytes | None]:
+def run_simulated(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     """The job's outcome and adapter; no process of it lives when this returns or raises.
 
     Raises:
@@ -56,7 +57,7 @@ class SiteNotStarted(JobFailed):
     """
 
 
-def _attempt(request: JobRequest) -> tuple[Outcome, bytes | None]:
+def _attempt(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     request.check_deadline()
     with tempfile.TemporaryDirectory(prefix="collegium-inner-") as folder:
         scratch = Path(folder)
@@ -70,7 +71,7 @@ def _attempt(request: JobRequest) -> tuple[Outcome, bytes | None]:
                 raise type(failure)(f"{failure}; the log is {request.out_folder / LOG_FILE}") from failure
         # The tree is stopped here, and it was still writing a moment ago; the outcome was written last.
         result = scratch / "nvflare" / _SERVER_RUN_FOLDER / RESULT_FILE
-        return outcome, result.read_bytes() if result.exists() else None
+        return outcome, mapped_copy(result) if result.exists() else None
 
 
 def _start(request: JobRequest, scratch: Path, tree: ProcessTree) -> subprocess.Popen[bytes]:

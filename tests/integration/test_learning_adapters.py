@@ -16,6 +16,7 @@ from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora, PrefixTuning
 from contracts.task.base_model import Precision
 from tests.integration.test_learning_families import FAMILIES, GPT, TINY, TOKENS_BT, model_of
+from tests.memory import peak_bytes
 from tests.task_specs import document, task_spec
 from tier_local.errors import BadInput
 from tier_local.learning.adapters import AttachedAdapter, attach, genesis
@@ -234,3 +235,8 @@ def test_a_method_by_which_a_family_cannot_learn_is_bad_input(family: str) -> No
     model = AutoModelForCausalLM.from_config(AutoConfig.for_model(family, **TINY)).requires_grad_(False)
     with pytest.raises(BadInput, match=f"the method prefix_tuning does not fit a {family}; "):
         genesis(PrefixTuning(method="prefix_tuning", virtual_tokens=3), model, 1)
+
+
+def test_the_difference_of_all_weights_is_not_in_memory(llama: Path) -> None:
+    attached, _ = adapted(llama, "full", first(llama, "full"))
+    assert peak_bytes(attached.extract) < sum(weight.nbytes for weight in attached.parameters.values()) / 2

@@ -302,3 +302,15 @@ def test_the_learning_rate_goes_over_the_whole_task() -> None:
     assert constant == [0.05, 0.1, 0.1, 0.1, 0.1, 0.1]
     cosine = rates(Schedule(warmup_steps=2, shape="cosine", rounds=2))
     assert cosine == pytest.approx([0.05, 0.1, 0.1, 0.055, 0.01, 0.01])
+
+
+def test_all_weights_keep_no_gradients_and_a_result_outlasts_the_next(folder: Path, spec: TaskSpec) -> None:
+    spec = changed(spec, adapter={"method": "full"}, aggregation={"rule": "mean"})
+    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    learner, encoder = learner_of(folder, spec)
+    examples, manifest = encoder.encode(questions(8)).examples, Manifest.of(parent)
+    first = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
+    saved = manifest.encode(first)
+    second = learner.train(first, examples, "2", 2, lambda *_: None).tensors
+    assert manifest.encode(first) == saved != manifest.encode(second)
+    assert all(weight.grad is None for weight in learner.with_adapter(None).parameters())

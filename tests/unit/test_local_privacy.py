@@ -8,6 +8,7 @@ import mpmath
 import numpy as np
 import pytest
 
+from tests.memory import peak_bytes
 from tests.unit.local_policies import FLOOR, make_tensors
 from tier_local.errors import Refused
 from tier_local.policy import PrivacyFloor
@@ -164,3 +165,14 @@ def test_half_a_key_is_none(tmp_path: Path) -> None:
 
 def equal(one: dict[str, np.ndarray], other: dict[str, np.ndarray]) -> bool:
     return all(np.array_equal(one[name], other[name]) for name in one)
+
+
+def test_a_large_update_is_never_in_memory() -> None:
+    parent, trained = ({"w": np.full(1 << 21, value, dtype=np.float32)} for value in (0, 1))
+    assert peak_bytes(lambda: clipped_and_noised(parent, trained, floor(), KEY, b"")) < parent["w"].nbytes / 2
+
+
+def test_no_part_of_an_update_has_the_noise_of_another() -> None:
+    parent = {name: np.zeros(1 << 17, dtype=np.float32) for name in "ab"}
+    noise = np.concatenate(list(clipped_and_noised(parent, parent, floor(), KEY, b"").values()))
+    assert len(np.unique(noise)) > 0.99 * len(noise)

@@ -116,6 +116,9 @@ class Learner:
             learnt_tokens += tokens
             progress(step + 1, training.steps)
         self._adapter.outer.eval()
+        # Gradients and moments are three times as large as what was trained.
+        optimizer.zero_grad(set_to_none=True)
+        optimizer.state.clear()
         ends = max(1, training.steps // 4)
         return TrainedAdapter(
             tensors=self._adapter.extract(),

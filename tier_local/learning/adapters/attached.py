@@ -44,7 +44,7 @@ class AttachedAdapter(ABC):
 
     @abstractmethod
     def extract(self) -> dict[str, FloatArray]:
-        """The adapter's values as new arrays."""
+        """The adapter's values as new arrays, which may be read-only."""
 
     def _require_own(self, tensors: Tensors) -> None:
         """A manifest may say what it likes: nothing but the model knows which tensors its adapter has."""

@@ -4,7 +4,8 @@ The differences are float32, as the weights are while they are trained. Float16 
 steps are 6e-8 at the least: a round changes many weights by less than that, and all of it would be lost.
 
 A weight that the model uses twice (tied embeddings) is one tensor. The base weights are not held: they are
-the pages of the model's file, and are read again for each difference.
+the pages of the model's file, and are read again for each difference. Nor are the differences: one after the
+other goes into a file.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import numpy as np
 import torch
 
 from contracts.manifest import FloatArray, Tensors
-from tier_local.learning.adapters.attached import AttachedAdapter, to_numpy
+from tier_local.files import mapped
+from tier_local.learning.adapters.attached import AttachedAdapter
 from tier_local.learning.language_model import load_as_stored
 
 if TYPE_CHECKING:
@@ -44,12 +47,17 @@ class FullWeights(AttachedAdapter):
 
     def extract(self) -> dict[str, FloatArray]:
         """As in ``AttachedAdapter``. A difference is rounded; the model goes on with what its file says."""
-        tensors = {}
-        with torch.no_grad():
-            for name, parameter in self.parameters.items():
-                tensors[name] = to_numpy(parameter.cpu() - self._base[name])
+        values = np.frombuffer(mapped(map(self._difference, self.parameters)), dtype=np.float32)
+        tensors: dict[str, FloatArray] = {}
+        for name, parameter in self.parameters.items():
+            own, values = np.split(values, [parameter.numel()])
+            tensors[name] = own.reshape(parameter.shape)
         self.load(tensors)
         return tensors
+
+    def _difference(self, name: str) -> memoryview:
+        difference = self.parameters[name].detach().cpu() - self._base[name].detach()
+        return difference.float().flatten().numpy().data
 
 
 def attach(model: PreTrainedModel) -> FullWeights:

@@ -1,0 +1,69 @@
+"""The process that asks for a round, with a double of the federation's server."""
+
+import contextlib
+import json
+import shutil
+import time
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from contracts.manifest import Manifest
+from tests.memory import peak_bytes
+from tests.task_specs import task_spec
+from tier_local import commands, federation
+from tier_local.exchange import OUTCOME_FILE, RESULT_FILE, Outcome
+from tier_local.report import ADAPTER_FILE
+
+
+class Session:
+    """Ends every job at once, with this file as its adapter."""
+
+    def __init__(self, result: Path) -> None:
+        self._result = result
+
+    def list_jobs(self, submit_token: str) -> list[object]:
+        return []
+
+    def submit_job(self, folder: str, submit_token: str) -> str:
+        return "job"
+
+    def get_job_status(self, job_id: str) -> str:
+        return "FINISHED:COMPLETED"
+
+    def download_job_result(self, job_id: str, destination: str) -> str:
+        Path(destination).mkdir()
+        Outcome(losses_nats={"first": 2.0, "last": 1.0}).write(Path(destination, OUTCOME_FILE))
+        shutil.copy(self._result, Path(destination, RESULT_FILE))
+        return destination
+
+
+@pytest.fixture
+def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> commands.JobOptions:
+    tensors = {name: np.ones(1 << 18, dtype=np.float32) for name in "abcdefgh"}
+    spec = task_spec(Manifest.of(tensors), adapter={"method": "full"})
+    network = {"name": "aurora", "environment": "production", "admin_kit": "kit", "sites": [{"name": "one"}]}
+    (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    (tmp_path / "network.json").write_text(json.dumps(network))
+    (tmp_path / "parent").write_bytes(spec.manifest.encode(tensors))
+    session = Session(tmp_path / "parent")
+    monkeypatch.setattr(federation, "session_of", lambda _: contextlib.nullcontext(session))
+    return commands.JobOptions(
+        spec_file=tmp_path / "task.json",
+        network_file=tmp_path / "network.json",
+        parent_file=tmp_path / "parent",
+        out_folder=tmp_path / "out",
+        round_number=1,
+        asked_unix_s=time.time(),
+        deadline_unix_s=time.time() + 60,
+        exit_with_parent=None,
+        purpose="test",
+    )
+
+
+def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) -> None:
+    # The first time, NVFlare is imported.
+    size_bytes = commands.train(options).adapter_bytes
+    assert peak_bytes(lambda: commands.train(options)) < size_bytes / 2
+    assert (options.out_folder / ADAPTER_FILE).read_bytes() == options.parent_file.read_bytes()
