@@ -113,6 +113,7 @@ def train(options: JobOptions) -> TrainReport:
     result = _run(options, "train", spec, network, {PARENT: parent})
     if result.adapter is None:
         raise JobFailed("the job ended without an adapter")
+    training = spec.training
     report = TrainReport(
         task_digest=spec.digest,
         network=network.name,
@@ -123,10 +124,17 @@ def train(options: JobOptions) -> TrainReport:
         sites_left_out=result.outcome.sites_left_out,
         records=result.outcome.records,
         records_too_long=result.outcome.records_too_long,
-        trainer=spec.training.trainer,
+        trainer=training.trainer,
         precision=spec.base_model.precision,
         sites_on_gpu=result.outcome.sites_on_gpu,
-        steps_per_site=spec.training.steps,
+        steps_per_site=training.steps,
+        batch_records=training.batch_records,
+        micro_batch_records=min(
+            training.micro_batch_records or training.batch_records, training.batch_records
+        ),
+        checkpointing=training.checkpointing,
+        learning_rate=training.learning_rate,
+        schedule=training.schedule,
         learnt_tokens=result.outcome.learnt_tokens,
         first_loss_nats=result.outcome.losses_nats["first"],
         last_loss_nats=result.outcome.losses_nats["last"],

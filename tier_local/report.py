@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from contracts.digests import Digest
 from contracts.files import write_whole
 from contracts.task.base_model import Precision
+from contracts.task.training import Schedule
 from tier_local.files import replace_quickly
 from tier_local.network import SiteName
 
@@ -61,6 +62,12 @@ class TrainReport(_Written):
     precision: Precision
     sites_on_gpu: int
     steps_per_site: int
+    batch_records: int
+    micro_batch_records: int
+    """So many of a batch are computed at a time; where that is not all, gradients are accumulated."""
+    checkpointing: bool
+    learning_rate: float
+    schedule: Schedule
     learnt_tokens: int
     """Answer tokens that the steps of all sites learnt from; 0 where a trainer of others does not count."""
     first_loss_nats: Loss

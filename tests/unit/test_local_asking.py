@@ -14,7 +14,7 @@ from tests.memory import peak_bytes
 from tests.task_specs import task_spec
 from tier_local import commands, federation
 from tier_local.exchange import OUTCOME_FILE, RESULT_FILE, Outcome
-from tier_local.report import ADAPTER_FILE
+from tier_local.report import ADAPTER_FILE, REPORT_FILE
 
 
 class Session:
@@ -67,3 +67,30 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
     size_bytes = commands.train(options).adapter_bytes
     assert peak_bytes(lambda: commands.train(options)) < size_bytes / 2
     assert (options.out_folder / ADAPTER_FILE).read_bytes() == options.parent_file.read_bytes()
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        {},
+        {
+            "micro_batch_records": 2,
+            "checkpointing": True,
+            "schedule": {"warmup_steps": 3, "shape": "cosine", "rounds": 5},
+        },
+    ],
+)
+def test_the_report_says_how_it_was_trained(options: commands.JobOptions, said: dict[str, object]) -> None:
+    task = json.loads(options.spec_file.read_bytes())
+    task["training"] |= {"batch_records": 8} | said
+    options.spec_file.write_text(json.dumps(task))
+    commands.train(options)
+    report = json.loads((options.out_folder / REPORT_FILE).read_bytes())
+    wanted = {
+        "batch_records": 8,
+        "micro_batch_records": 8,
+        "checkpointing": False,
+        "learning_rate": 0.1,
+        "schedule": {"warmup_steps": 0, "shape": "constant", "rounds": None},
+    } | said
+    assert {name: report[name] for name in wanted} == wanted
