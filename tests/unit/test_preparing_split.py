@@ -6,6 +6,9 @@ from datetime import date, timedelta
 import numpy as np
 import pytest
 
+from tests.task_specs import task_spec
+from tier_local.preparing.check import Checked
+from tier_local.preparing.findings import facts_of, words_of
 from tier_local.preparing.near_copies import groups_of
 from tier_local.preparing.split import split
 
@@ -111,3 +114,14 @@ def test_every_stratum_with_two_unlike_records_is_on_both_sides() -> None:
 def test_without_records_there_is_nothing_to_part() -> None:
     parted = split([], np.array([], dtype=np.int64))
     assert (len(parted.is_held_out), parted.kept_by_copies) == (0, 0)
+
+
+@pytest.mark.parametrize(("shared", "own", "is_said"), [(100, 2, True), (30, 30, False), (0, 30, False)])
+def test_the_check_says_when_what_it_took_for_an_instruction_may_be_a_letter(
+    shared: int, own: int, is_said: bool
+) -> None:
+    records = [" ".join([*WORDS[:shared], text]) for text in texts(200, words=own)]
+    checked = Checked(lines=[record.encode() for record in records], strata=[0] * len(records))
+    parted = split(records, np.array(checked.strata))
+    assert parted.alike_by_beginning == (parted.is_held_out.sum() if is_said else 0)
+    assert ("one letter many times" in words_of(facts_of({}, task_spec().data, checked, parted))) is is_said

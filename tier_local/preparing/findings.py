@@ -48,6 +48,7 @@ def facts_of(
         },
         "strata": strata,
         "kept_by_copies": 0 if split is None else split.kept_by_copies,
+        "alike_by_beginning": 0 if split is None else split.alike_by_beginning,
         "least_stratum_records": data.least_stratum_records,
     }
 
@@ -73,6 +74,12 @@ def words_of(facts: Mapping[str, Any]) -> str:
         lines += _strata_lines(facts["strata"], facts["least_stratum_records"])
     if kept := facts["kept_by_copies"]:
         lines.append(f"{kept} more would be held out, but near copies of them are to train")
+    if alike := facts["alike_by_beginning"]:
+        lines += [
+            f"{alike} held-out records are nearly the same as some to train, by what nearly all begin with",
+            "  if that is an instruction, all is well",
+            "  if it is one letter many times, keep only one of them: else the model seems better than it is",
+        ]
     return "\n".join(lines)
 
 

@@ -47,7 +47,19 @@ def groups_of(texts: Sequence[str]) -> NDArray[np.int64]:
     The groups do not depend on the order of the texts.
     """
     texts = [_DATE.sub("", text) for text in texts]
-    beginning = _shared_beginning(texts)
+    return _groups(texts, _shared_beginning(texts))
+
+
+def groups_with_beginning(texts: Sequence[str]) -> NDArray[np.int64] | None:
+    """The groups (N) if what nearly all begin with is no instruction, and counts; None if there is no such.
+
+    One letter with a name behind it looks just like one instruction with a word behind it: only people know.
+    """
+    texts = [_DATE.sub("", text) for text in texts]
+    return _groups(texts, "") if _shared_beginning(texts) else None
+
+
+def _groups(texts: Sequence[str], beginning: str) -> NDArray[np.int64]:
     minima_NH = np.empty((len(texts), _H), dtype=np.uint32)
     for place, text in enumerate(texts):
         minima_NH[place] = _minima(_runs(text.removeprefix(beginning)))

@@ -14,7 +14,7 @@ from hashlib import sha256
 import numpy as np
 from numpy.typing import NDArray
 
-from tier_local.preparing.near_copies import groups_of
+from tier_local.preparing.near_copies import groups_of, groups_with_beginning
 
 _HELD_OUT = 0.1
 
@@ -25,6 +25,8 @@ class Split:
 
     is_held_out: NDArray[np.bool_]
     kept_by_copies: int
+    alike_by_beginning: int
+    """Held-out records with near copies in training, unless what nearly all begin with is an instruction."""
 
 
 def split(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
@@ -44,7 +46,11 @@ def split(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
         elif len(members) > 1 and is_held_out[members].all():
             is_held_out[members[highest[members].argmax()]] = False
     is_held_out_N = is_held_out[group_N]
-    return Split(is_held_out_N, kept_by_copies=int((is_kept_N & ~is_held_out_N).sum()))
+    whole_N = groups_with_beginning(texts)
+    alike = 0 if whole_N is None else int(np.isin(whole_N[is_held_out_N], whole_N[~is_held_out_N]).sum())
+    return Split(
+        is_held_out_N, kept_by_copies=int((is_kept_N & ~is_held_out_N).sum()), alike_by_beginning=alike
+    )
 
 
 def _part_of_one(text: str) -> float:
