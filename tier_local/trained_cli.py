@@ -236,4 +236,6 @@ def _words(report: "EvaluationReport") -> str:
 
 
 def _interval(found: "Interval", sign: str = "") -> str:
+    if found.low is None or found.high is None:
+        return f"{found.value:{sign}.3f} [too few unlike values]"
     return f"{found.value:{sign}.3f} [{found.low:{sign}.3f}, {found.high:{sign}.3f}]"

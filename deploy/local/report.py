@@ -28,7 +28,7 @@ class TestSetReport(_Part):
     metric: Metric
     base: float
     rounds: tuple[float, ...]
-    intervals: Mapping[str, tuple[float, float]]
+    intervals: Mapping[str, tuple[float | None, float | None]]
     """``base`` or the round's number → 95 % interval."""
     test_records: int
     alone: Mapping[str, float] | None = None
@@ -194,7 +194,8 @@ def _test_set_table(report: TestSetReport) -> Table:
     ]
     for name, figure, key in rows:
         low, high = report.intervals[key]
-        table.add_row(name, f"{figure:.3f}", f"{low:.3f} to {high:.3f}")
+        ends = "too few unlike values" if low is None or high is None else f"{low:.3f} to {high:.3f}"
+        table.add_row(name, f"{figure:.3f}", ends)
     for network, figure in (report.alone or {}).items():
         table.add_row(f"{network} alone", f"{figure:.3f}", "")
     return table

@@ -117,7 +117,7 @@ def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: P
     assert better["chrf"]["value"] == pytest.approx(100.0)
     difference = better["loss_nats"]["minus_base"]
     assert difference["value"] == pytest.approx(better["loss_nats"]["value"] - base["loss_nats"]["value"])
-    assert difference["high"] < 0
+    assert difference["value"] < 0 < better["exact_match"]["minus_base"]["low"] < 1
     assert [shown["written"]["taught"] for shown in report["answers"]] == [SAID, SAID]
     # The same from a table.
     lines = [json.loads(line)["messages"][0]["content"] for line in taught.records.read_text().splitlines()]
@@ -125,6 +125,7 @@ def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: P
     table = ("--records", tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
     words = local("evaluate", *files, *table, "--adapter", f"taught={taught.adapter}")
     assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   against base: \+1\.000", words)
+    assert "100.000 [too few unlike values]" in words
 
 
 def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path: Path) -> None:
@@ -145,7 +146,9 @@ def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path
     assert (report["records"], report["always_commonest"]) == (20, 0.5)
     base, zero = report["models"]["base"], report["models"]["zero"]
     assert {name: zero[name]["value"] for name in zero} == {name: base[name]["value"] for name in base}
-    assert zero["accuracy"]["minus_base"] == {"value": 0.0, "low": 0.0, "high": 0.0}
+    assert zero["accuracy"]["minus_base"] == pytest.approx(
+        {"value": 0, "low": -0.126, "high": 0.126}, abs=1e-3
+    )
 
 
 def test_a_medical_set_is_scored_both_ways(taught: Taught, tmp_path: Path) -> None:

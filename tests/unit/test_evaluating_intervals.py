@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from tier_local.evaluating.intervals import mean, share
+from tier_local.evaluating.intervals import mean, share, share_difference
 
 
 @pytest.mark.parametrize(
@@ -21,6 +21,8 @@ def test_a_means_interval_is_that_of_the_normal_law_where_there_are_many_records
     found = mean(values)
     half_width = 1.96 * values.std() / len(values) ** 0.5
     assert found.value == pytest.approx(values.mean())
+    assert found.low is not None
+    assert found.high is not None
     assert found.high - found.value == pytest.approx(half_width, rel=0.1)
     assert found.value - found.low == pytest.approx(half_width, rel=0.1)
     assert mean(values) == found
@@ -28,5 +30,19 @@ def test_a_means_interval_is_that_of_the_normal_law_where_there_are_many_records
 
 def test_every_stratum_weighs_the_same() -> None:
     values, strata = np.array([1.0] * 100 + [3.0] * 2), np.array([0] * 100 + [1] * 2)
-    found = mean(values, strata)
-    assert (found.value, found.low, found.high) == (2.0, 2.0, 2.0)
+    assert mean(values, strata).value == 2.0
+
+
+@pytest.mark.parametrize(
+    ("values", "strata"), [([1, 2], [0, 0]), ([7] * 50, [0] * 50), ([*range(20)], [*range(20)])]
+)
+def test_records_that_cannot_show_a_spread_give_no_interval(values: list[int], strata: list[int]) -> None:
+    found = mean(np.array(values, dtype=np.float64), np.array(strata))
+    assert (found.low, found.high) == (None, None)
+
+
+# By hand: 0 ± 1.96 · √(0.5 / 4), and 0.5 ± 1.96 · √(0.75 / 4).
+@pytest.mark.parametrize(("more", "low", "high"), [(0.0, -0.693, 0.693), (1.0, -0.349, 1.0)])
+def test_two_records_that_agree_prove_no_difference_of_shares(more: float, low: float, high: float) -> None:
+    found = share_difference(np.full(2, more))
+    assert (found.value, found.low, found.high) == pytest.approx((more, low, high), abs=1e-3)

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from contracts.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.evaluating.intervals import Interval, mean, share
+from tier_local.evaluating.intervals import Interval, mean, share, share_difference
 from tier_local.learning.answering import ends_of, greedy, write_answers
 from tier_local.learning.encoding import Encoder, Example, load_tokenizer
 from tier_local.learning.learner import Learner, OfRecords
@@ -71,9 +71,14 @@ def figures_of(columns: Sequence[Column]) -> dict[str, dict[Metric, Figure]]:
     figures: dict[str, dict[Metric, Figure]] = {}
     for column in columns:
         for name, values_B in column.values.items():
-            found = share(values_B > 0) if column.metric in _SHARES else mean(values_B, column.strata)
-            more = None if name == BASE else mean(values_B - column.values[BASE], column.strata)
-            figures.setdefault(name, {})[column.metric] = Figure(**found.model_dump(), minus_base=more)
+            more_B = values_B - column.values[BASE]
+            if column.metric in _SHARES:
+                found, more = share(values_B > 0), share_difference(more_B)
+            else:
+                found, more = mean(values_B, column.strata), mean(more_B, column.strata)
+            figures.setdefault(name, {})[column.metric] = Figure(
+                **found.model_dump(), minus_base=None if name == BASE else more
+            )
     return figures
 
 
