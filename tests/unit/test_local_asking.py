@@ -8,6 +8,8 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from nvflare.apis.utils.job_utils import convert_legacy_zipped_app_to_job
+from nvflare.fuel.utils.zip_utils import zip_directory_to_bytes
 
 from contracts.manifest import Manifest
 from tests.memory import peak_bytes
@@ -94,3 +96,17 @@ def test_the_report_says_how_it_was_trained(options: commands.JobOptions, said: 
         "schedule": {"warmup_steps": 0, "shape": "constant", "rounds": None},
     } | said
     assert {name: report[name] for name in wanted} == wanted
+
+
+def test_nvflare_need_not_pack_a_job_again(
+    options: commands.JobOptions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    packed = []
+
+    def submit_job(_session: Session, folder: str, submit_token: str) -> str:
+        packed.append(zip_directory_to_bytes("", folder))
+        return "job"
+
+    monkeypatch.setattr(Session, "submit_job", submit_job)
+    commands.train(options)
+    assert convert_legacy_zipped_app_to_job(packed[0]) is packed[0]
