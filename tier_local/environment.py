@@ -28,8 +28,14 @@ OF_A_SERVER = {
     "MALLOC_MMAP_THRESHOLD_": "131072",
     "MALLOC_TRIM_THRESHOLD_": "131072",
 }
-"""For the processes of a deployed server; sites compute, and are faster without. glibc's (mallopt(3)); other
-C libraries do not look at it."""
+"""For the processes of a deployed server. glibc's (mallopt(3)); other C libraries do not look at it."""
+OF_A_SITE = {
+    # A step frees all its tensors, and the next one needs as many. To get their pages from the kernel again,
+    # 4 kB at a time, takes a tenth of the step. So they are kept, in one heap of large pages.
+    "GLIBC_TUNABLES": "glibc.malloc.arena_max=1:glibc.malloc.hugetlb=1"
+    f":glibc.malloc.mmap_threshold={32 << 20}:glibc.malloc.trim_threshold={256 << 20}",
+}
+"""For the processes that compute ("Memory Allocation Tunables" in glibc's manual)."""
 
 _NOT_INHERITED = ("NVFLARE_SIMULATOR_WORKSPACE_ROOT", "NVFL_WORKSPACE")
 

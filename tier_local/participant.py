@@ -19,7 +19,7 @@ from queue import Empty, SimpleQueue
 from typing import BinaryIO
 
 from contracts.confinement import ConfinementError, require_possible
-from tier_local.environment import OF_A_SERVER, federation_environment
+from tier_local.environment import OF_A_SERVER, OF_A_SITE, federation_environment
 from tier_local.errors import BadInput, JobFailed
 from tier_local.exchange import SiteFile
 from tier_local.kit import RENEW_DAYS, Kit, Role
@@ -212,4 +212,4 @@ def environment_of(kit: Kit) -> dict[str, str]:
     is_site = kit.role is Role.SITE
     threads = SiteFile.at(kit.site_files_folder, kit.name).threads if is_site else 1
     environment = federation_environment(threads, kit.site_files_folder)
-    return environment if is_site else environment | OF_A_SERVER
+    return environment | (OF_A_SITE if is_site else OF_A_SERVER)

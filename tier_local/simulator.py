@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 
-from tier_local.environment import federation_environment
+from tier_local.environment import OF_A_SITE, federation_environment
 from tier_local.errors import KILLED, BadInput, JobFailed
 from tier_local.exchange import OUTCOME_FILE, RESULT_FILE, Outcome, SiteFile
 from tier_local.files import mapped_copy
@@ -95,6 +95,7 @@ def _start(request: JobRequest, scratch: Path, tree: ProcessTree) -> subprocess.
             command,
             # What killed processes would leave in the system's temporary folder goes with the scratch folder.
             env=federation_environment(request.network.threads_per_site, scratch)
+            | OF_A_SITE
             | {"TMPDIR": str(scratch / "tmp")},
             stdin=subprocess.DEVNULL,
             stdout=log,

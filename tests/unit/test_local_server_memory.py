@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from tests.unit.test_local_kit import make_kit
-from tier_local.environment import OF_A_SERVER
+from tier_local.environment import OF_A_SERVER, OF_A_SITE
 from tier_local.exchange import SiteFile
 from tier_local.kit import Role
 from tier_local.participant import environment_of
@@ -45,7 +45,7 @@ def test_messages_that_refer_to_themselves_do_not_stay_for_long() -> None:
     assert most_messages_that_stay("_collect_often()") < 400 < 1_000 < most_messages_that_stay("")
 
 
-def test_the_process_of_a_server_has_one_heap_and_that_of_a_site_does_not(tmp_path: Path) -> None:
+def test_a_server_gives_freed_memory_back_and_a_site_keeps_it(tmp_path: Path) -> None:
     server, site = make_kit(tmp_path / "server", Role.SERVER), make_kit(tmp_path / "site", Role.SITE)
     site.site_files_folder.mkdir(parents=True, exist_ok=True)
     SiteFile(
@@ -57,4 +57,6 @@ def test_the_process_of_a_server_has_one_heap_and_that_of_a_site_does_not(tmp_pa
         process_file=tmp_path / "process",
     ).write(site.site_files_folder / f"{site.name}.json")
     assert environment_of(server).items() >= OF_A_SERVER.items()
+    assert environment_of(site).items() >= OF_A_SITE.items()
+    assert not environment_of(server).items() & OF_A_SITE.items()
     assert not environment_of(site).keys() & OF_A_SERVER.keys()

@@ -57,7 +57,7 @@ class FullWeights(AttachedAdapter):
 
     def _difference(self, name: str) -> memoryview:
         difference = self.parameters[name].detach().cpu() - self._base[name].detach()
-        return difference.float().flatten().numpy().data
+        return memoryview(difference.float().flatten().numpy())
 
 
 def attach(model: PreTrainedModel) -> FullWeights:
