@@ -24,7 +24,8 @@ _MOST_RECURSION = 2_000
 """Python's own limit, roughly; libraries raise it so far that deeply nested JSON ends the process."""
 _BATCH_REQUESTS = 20
 _QUANTITY = re.compile(r"0x[0-9a-fA-F]{1,64}")
-_DATA = re.compile(r"0x(?:[0-9a-fA-F]{2})*")
+_DATA = re.compile(r"0x[0-9a-fA-F]*")
+"""Not in pairs: for each repetition of a group Python keeps a way back, of many times its size."""
 
 
 @dataclass(frozen=True)
@@ -133,7 +134,7 @@ def data_bytes(value: object, what: str, *, length: int | None = None) -> bytes:
     Raises:
         ChainUnavailable: they are none.
     """
-    if not isinstance(value, str) or _DATA.fullmatch(value) is None:
+    if not isinstance(value, str) or len(value) % 2 or _DATA.fullmatch(value) is None:
         raise _unusable(what, value)
     data = bytes.fromhex(value[2:])
     if length is not None and len(data) != length:
