@@ -2,11 +2,14 @@
 
 import gc
 import os
+import ssl
 from collections.abc import Collection, Iterator
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+import httpx
 import pytest
 
 if TYPE_CHECKING:
@@ -39,7 +42,24 @@ gc.disable()
 def pytest_collection_finish() -> None:
     """From here on there is garbage, and it alone is looked for."""
     gc.freeze()
+    gc.set_threshold(20_000)
     gc.enable()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _authorities_read_once() -> Iterator[None]:
+    """httpx reads all certificate authorities for each client, which takes 50 ms; tests make thousands."""
+
+    @cache
+    def context_for(*_environment: str | None, **options: Any) -> ssl.SSLContext:
+        return httpx.create_ssl_context(**options)
+
+    def context(**options: Any) -> ssl.SSLContext:
+        return context_for(os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR"), **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("httpx._transports.default.create_ssl_context", context)
+        yield
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -17,12 +17,12 @@ class Hub:
     def __init__(self, url: str, token_file: Path) -> None:
         self.url = url
         self._token_file = token_file
-        self._session: httpx.Client | None = None
+        self._session = httpx.Client(base_url=url, timeout=TIMEOUT_S)
 
     def is_ready(self) -> bool:
         """Whether the orchestrator says that it is ready."""
         try:
-            return httpx.get(f"{self.url}/readyz", timeout=TIMEOUT_S).is_success
+            return self._session.get("/readyz").is_success
         except httpx.TransportError:
             return False
 
@@ -53,13 +53,9 @@ class Hub:
         return _accepted(self._send(method, path, **arguments))
 
     def _send(self, method: str, path: str, **arguments: Any) -> httpx.Response:
-        if self._session is None:
-            token = self._token_file.read_text().strip()
-            self._session = httpx.Client(
-                base_url=self.url, headers={"Authorization": f"Bearer {token}"}, timeout=TIMEOUT_S
-            )
+        headers = {"Authorization": f"Bearer {self._token_file.read_text().strip()}"}
         try:
-            return self._session.request(method, path, **arguments)
+            return self._session.request(method, path, headers=headers, **arguments)
         except httpx.TransportError as error:
             raise LauncherError(f"the orchestrator cannot be reached: {error}") from error
 

@@ -49,6 +49,7 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
 
     def row(name: str, one: str, other: str, target: float) -> Row:
         more = mean(found[one] - found[other])
+        assert more.low is not None, f"{one} and {other} learnt the same"
         how = f"{one} less {other}, 95 % interval {more.low:+.4f} to {more.high:+.4f}; {what}"
         return Row.at_most(f"training.{name}_nats", more.value, "nats", target, how)
 

@@ -7,6 +7,7 @@ tests, and elliptic curves in Python would take most of the time.
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 import pyrevm
@@ -56,9 +57,9 @@ class EvmContract:
     """One contract of an in-process chain."""
 
     def __init__(self, chain: "EvmChain", name: abi.ContractName, address: str) -> None:
-        self._chain = chain
+        self._chain, self._name = chain, name
         self.address = address
-        self._functions = {e["name"]: e for e in abi.load(name).abi if e["type"] == "function"}
+        self._functions = _functions(name)
         self._answers: dict[tuple[str, bytes], Any] = {}
 
     def call(self, function: str, *arguments: object, caller: str = COUNCIL) -> Any:
@@ -74,8 +75,8 @@ class EvmContract:
 
     def encoded(self, function: str, *arguments: object) -> bytes:
         """The call data of a function."""
-        entry = self._functions[function]
-        return bytes(function_abi_to_4byte_selector(entry)) + encode(get_abi_input_types(entry), arguments)
+        selector, types = _signature(self._name, function)
+        return selector + encode(types, arguments)
 
     def _decoded(self, function: str, result: bytes) -> Any:
         # Most views answer the same again and again.
@@ -167,6 +168,17 @@ class EvmChain:
         return self._selectors.get(bytes.fromhex(output[1]), output[0]) if output else str(error)
 
 
+@cache
+def _signature(contract: abi.ContractName, function: str) -> tuple[bytes, list[str]]:
+    """A function's selector, and the types of its arguments."""
+    entry = _functions(contract)[function]
+    return bytes(function_abi_to_4byte_selector(entry)), get_abi_input_types(entry)
+
+
+def _functions(contract: abi.ContractName) -> dict[str, Any]:
+    return {entry["name"]: entry for entry in abi.load(contract).abi if entry["type"] == "function"}
+
+
 def _named(value: Any, output: Mapping[str, Any]) -> Any:
     """Give the fields of structs their names back."""
     if output["type"] == "tuple":
@@ -177,6 +189,7 @@ def _named(value: Any, output: Mapping[str, Any]) -> Any:
     return value
 
 
+@cache
 def _error_names() -> dict[bytes, str]:
     names: Sequence[abi.ContractName] = ("Registry", "Tasks", "Rounds", "TestToken", "Settlement")
     return {

@@ -13,6 +13,7 @@ from typing import Any
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.local import random_llama
+from tier_local.commands import genesis
 from tier_local.learning.model_cache import add
 
 REPOSITORY = Path(__file__).parent.parent.parent
@@ -106,11 +107,7 @@ def make_world(folder: Path) -> LocalWorld:
     random_llama.write(folder / "random-llama")
     add(FolderSource(kind="folder", name="random-llama"), world.model_cache, folder / "random-llama")
     (folder / "draft.json").write_text(json.dumps(draft()))
-    done = run(
-        *("genesis", "--draft", str(folder / "draft.json")),
-        *("--model-cache", str(world.model_cache), "--out", str(world.spec_file.parent)),
-    )
-    assert done.returncode == 0, done.stderr
+    genesis(folder / "draft.json", world.model_cache, world.spec_file.parent)
     return world
 
 

@@ -7,7 +7,9 @@ used, and an answer is read no further than its headers.
 """
 
 import asyncio
+import ssl
 from collections.abc import Callable, Mapping
+from functools import cache
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
@@ -66,7 +68,7 @@ class HttpReceivers:
         # The connection goes to the address, the handshake and the certificate are about the name.
         extensions = {"sni_hostname": url.raw_host.decode("ascii")}
         async with httpx.AsyncClient(
-            trust_env=False, follow_redirects=False, timeout=self._deadline_s
+            verify=_authorities(), trust_env=False, follow_redirects=False, timeout=self._deadline_s
         ) as client:
             request = client.build_request(
                 "POST", url.copy_with(host=str(address)), content=body, headers=sent, extensions=extensions
@@ -111,3 +113,11 @@ class HttpReceivers:
 
     def _allows(self, address: Address) -> bool:
         return is_public(address) or (self._development and address.is_loopback)
+
+
+@cache
+def _authorities() -> ssl.SSLContext:
+    """Read once: it takes longer than all else of a delivery."""
+    import httpx
+
+    return httpx.create_ssl_context(trust_env=False)
