@@ -6,6 +6,7 @@ from orchestrator.api.limits import BODY_DEADLINE_S, BODY_LIMIT_BYTES, MOST_VALU
 from orchestrator.api.paging import MOST_ITEMS
 from orchestrator.bounds.table import Bound, duration, size
 from orchestrator.dashboard.build import SHOWN_ROUNDS
+from orchestrator.domain.terms import MAX_ROUNDS
 from orchestrator.services import feed, throttle, turns
 from orchestrator.services.audit import MOST_SEARCHED
 from orchestrator.services.listings import MOST_ROUNDS
@@ -106,6 +107,13 @@ HELD = (
         bound=f"{SHOWN_ROUNDS}",
         past_it="a link leads to earlier ones",
         test="tests/integration/test_dashboard_pages.py::test_many_rounds_show_the_newest_and_a_way_to_the_rest",
+    ),
+    Bound(
+        what="Rounds of a task, all of which its page and its model's card read",
+        who="admins",
+        bound=f"{MAX_ROUNDS:,}",
+        past_it="the order is refused; of a task made on chain, no more planned rounds are drawn",
+        test="tests/integration/test_dashboard_pages.py::test_a_task_of_endless_rounds_is_refused_and_else_drawn_in_part",
     ),
     Bound(
         what="Sums over whole tables, for metrics",

@@ -26,6 +26,7 @@ from orchestrator.dashboard.words import event_row, says_twice
 from orchestrator.domain.outbox import Intent, subject_of
 from orchestrator.domain.ports import EvaluationRecord
 from orchestrator.domain.state import NodeState, SlashState, SlashStatus
+from orchestrator.domain.terms import MAX_ROUNDS
 from orchestrator.services.task_facts import TaskFacts
 
 SHOWN_ROUNDS = 8
@@ -61,7 +62,8 @@ def header_panel(facts: TaskFacts) -> HeaderPanel:
         name=facts.name,
         state=state,
         tone=tone,
-        steps=tuple(Step(number, phases.get(number)) for number in range(1, facts.task.config.rounds + 1)),
+        steps=tuple(Step(number, phases.get(number)) for number in range(1, _rounds_drawn(facts) + 1)),
+        rounds_total=facts.task.config.rounds,
         open_round=open_round.round if open_round else None,
         open_phase=open_round.phase if open_round else None,
         seconds_left=None if deadline is None else deadline - facts.now_unix_s,
@@ -106,7 +108,7 @@ def accuracy_panel(facts: TaskFacts) -> AccuracyPanel:
             others.append(_other(record))
     ordered = tuple(points[number] for number in sorted(points))
     total = facts.task.config.rounds
-    return AccuracyPanel(ordered, tuple(others), total, _accuracy_chart(points, total))
+    return AccuracyPanel(ordered, tuple(others), total, _accuracy_chart(points, _rounds_drawn(facts)))
 
 
 def nodes_panel(facts: TaskFacts) -> NodesPanel:
@@ -427,6 +429,11 @@ def _other(record: EvaluationRecord) -> OtherModel:
         correct=record.correct,
         records=record.records,
     )
+
+
+def _rounds_drawn(facts: TaskFacts) -> int:
+    """How many rounds have a place in a picture. A task made on chain, past the hub, may plan billions."""
+    return max(facts.task.rounds_requested, min(facts.task.config.rounds, MAX_ROUNDS))
 
 
 def _accuracy_chart(points: dict[int, AccuracyPoint], rounds_total: int) -> str:

@@ -43,6 +43,7 @@ class HeaderPanel:
     state: str
     tone: Tone
     steps: tuple[Step, ...]
+    rounds_total: int
     open_round: int | None
     open_phase: Phase | None
     seconds_left: int | None
@@ -60,11 +61,6 @@ class HeaderPanel:
     def rounds_done(self) -> int:
         """Rounds that are over, whatever became of them."""
         return sum(step.phase is not None and step.phase.closed for step in self.steps)
-
-    @property
-    def rounds_total(self) -> int:
-        """Rounds that the task has in all."""
-        return len(self.steps)
 
 
 @dataclass(frozen=True)

@@ -7,15 +7,17 @@ from orchestrator.domain.chain import StakeTerms
 from orchestrator.domain.errors import WrongTerms
 
 MAX_VOTERS = 64
+MAX_ROUNDS = 1_000
+"""The hub's own bound: a task's page and a model's card have something of every round."""
 _BASIS_POINTS = 10_000
 _HALF_BASIS_POINTS = 5_000
 
 
 def check_terms(config: TaskConfig) -> None:
-    """Refuse terms that ``createTask`` would refuse. Raises WrongTerms; the message names the rule."""
+    """Refuse terms that ``createTask`` or the hub cannot take. Raises WrongTerms; the message names the rule."""
     rules = (
         (ZERO_DIGEST not in (config.spec_digest, config.genesis_digest), "digests are not zero"),
-        (1 <= config.rounds < 1 << 32, "a task has at least one round"),
+        (1 <= config.rounds <= MAX_ROUNDS, f"1 to {MAX_ROUNDS} rounds"),
         (1 <= config.proposers <= MAX_PROPOSERS, f"1 to {MAX_PROPOSERS} proposers"),
         (1 <= config.voters <= MAX_VOTERS, f"1 to {MAX_VOTERS} voters"),
         (1 <= config.min_proposals <= config.proposers, "1 ≤ min_proposals ≤ proposers"),

@@ -4,6 +4,7 @@ import asyncio
 import gzip
 import re
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from html import unescape
 from pathlib import Path
 
@@ -24,7 +25,9 @@ from orchestrator.dashboard import live, pages
 from orchestrator.dashboard.live import panel_stream
 from orchestrator.dashboard.words import PANELS
 from orchestrator.domain.absences import AbsenceNote
+from orchestrator.domain.errors import WrongTerms
 from orchestrator.domain.identity import Principal
+from orchestrator.domain.terms import MAX_ROUNDS, check_terms
 from orchestrator.services.absences import AbsenceService
 from orchestrator.services.feed import EventFeed
 from orchestrator.services.queries import QueryService
@@ -268,6 +271,19 @@ def test_the_stream_starts_where_the_page_was_read(story: Story, browser: TestCl
     story.found()
     last_id = QueryService(story.records, story).last_event_id()
     assert f"/tasks/{TASK}/stream?after={last_id}" in browser.get(f"/tasks/{TASK}").text
+
+
+def test_a_task_of_endless_rounds_is_refused_and_else_drawn_in_part(
+    story: Story, browser: TestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check_terms(replace(CONFIG, rounds=MAX_ROUNDS))
+    with pytest.raises(WrongTerms, match="1 to 1000 rounds"):
+        check_terms(replace(CONFIG, rounds=MAX_ROUNDS + 1))
+    monkeypatch.setattr("tests.integration.dashboard_story.CONFIG", replace(CONFIG, rounds=100_000))
+    story.found()
+    page = browser.get(f"/tasks/{TASK}").text
+    assert "0 of 100000" in page
+    assert len(page) < 500_000
 
 
 def test_many_rounds_show_the_newest_and_a_way_to_the_rest(story: Story, browser: TestClient) -> None:
