@@ -14,7 +14,7 @@ _HALF_BASIS_POINTS = 5_000
 
 
 def check_terms(config: TaskConfig) -> None:
-    """Refuse terms that ``createTask`` or the hub cannot take. Raises WrongTerms; the message names the rule."""
+    """Refuse terms that ``createTask`` or the hub cannot take. Raises WrongTerms, which names the rule."""
     rules = (
         (ZERO_DIGEST not in (config.spec_digest, config.genesis_digest), "digests are not zero"),
         (1 <= config.rounds <= MAX_ROUNDS, f"1 to {MAX_ROUNDS} rounds"),
