@@ -204,15 +204,16 @@ def test_a_worker_tells_of_its_turns_and_of_the_chain(rig: Rig) -> None:
     url = f"http://127.0.0.1:{server.server_port}/metrics"
     stop = threading.Event()
     thread = threading.Thread(target=worker.run, args=[stop])
+    # Before the first turn, so that it has a block to index: until then no lag is told.
+    rig.chain.mine()
+    began_s = time.time()
     try:
         thread.start()
-        rig.chain.mine()
         _eventually(
             lambda: value(samples(httpx.get(url).text), "collegium_worker_turns_total", outcome="done")
         )
-        began_s = time.time()
         name = "collegium_worker_last_success_timestamp_seconds"
-        _eventually(lambda: value(samples(httpx.get(url).text), name) >= began_s - 60)
+        _eventually(lambda: value(samples(httpx.get(url).text), name) >= began_s)
         _eventually(lambda: value(samples(httpx.get(url).text), "collegium_indexer_lag_blocks") == 0)
         rig.chain.broken = True
         failed = "collegium_worker_turns_total"
