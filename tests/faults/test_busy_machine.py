@@ -12,9 +12,9 @@ from tests.faults.consortium import NODES, consortium
 from tests.faults.scene import Scene
 
 RUNNABLE_PER_CORE = 20
-LOAD_S = 420
-"""The load ends by itself then; a round takes half of that."""
-_COMPUTE = f"import time\nend_s = time.monotonic() + {LOAD_S}\nwhile time.monotonic() < end_s: pass"
+TIMEOUT_S = 1200
+"""Of the test. The load ends by itself then, should the test be killed; no sooner, or waiting would do."""
+_COMPUTE = f"import time\nend_s = time.monotonic() + {TIMEOUT_S}\nwhile time.monotonic() < end_s: pass"
 
 
 @contextmanager
@@ -31,7 +31,7 @@ def load() -> Iterator[None]:
             process.wait()
 
 
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(TIMEOUT_S)
 def test_a_round_with_20_runnable_processes_for_each_core(two_networks: Scene) -> None:
     with consortium(two_networks, f"{RUNNABLE_PER_CORE} runnable processes for each core") as everything:
         hub = everything.hub
