@@ -1,6 +1,7 @@
 """What stays after a request: rows and files."""
 
 from orchestrator.adapters.artifacts.folder import MOST_PARTS
+from orchestrator.adapters.database.projection import KEPT_BLOCKS
 from orchestrator.api.observation import MOST_STRANGERS_LINES
 from orchestrator.bounds.table import Bound, duration, size
 from orchestrator.domain.absences import WORKING_PHASES
@@ -160,24 +161,10 @@ KEPT = (
     Bound(
         what="What the hub knows of the chain",
         who="whoever pays for a transaction",
-        bound="what the contracts emitted, and no more",
+        bound=f"what the contracts emitted; its earlier versions for {KEPT_BLOCKS} blocks",
         past_it="the chain's fees",
-        test="tests/integration/test_orchestrator_reorganisation.py::test_a_rebuild_gives_the_same_tables",
-        tables=frozenset(
-            {
-                *(
-                    "chain_cursor",
-                    "chain_blocks",
-                    "chain_events",
-                    "registry",
-                    "nodes",
-                    "unbonding",
-                    "slashes",
-                ),
-                *("tasks", "approvals", "rounds", "round_members", "round_phases", "proposals", "votes"),
-                *("attestations", "rewards"),
-            }
-        ),
+        test="tests/integration/test_orchestrator_reorganisation.py::test_old_versions_go_with_the_hashes_of_their_blocks",
+        tables=frozenset({"chain_cursor", "chain_blocks", "chain_documents", "chain_labels"}),
     ),
     Bound(
         what="What the hub notes of itself and of RPC endpoints",

@@ -110,9 +110,12 @@ def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRep
 
 
 def _replica_name(settings: "Settings") -> str:
-    """One for each chain, deployment and version: what another one read is not gone on with."""
+    """One for each chain, deployment, version and schema: what another one read is not gone on with."""
     import hashlib
     from importlib.metadata import version
 
+    from orchestrator.adapters.database.revision import revisions
+
     told = f"{checked(settings.deployment).model_dump_json()} {settings.confirmations} {version('collegium')}"
+    told += f" {revisions()[-1]}"
     return f"projection-{hashlib.sha256(told.encode()).hexdigest()[:12]}.sqlite3"

@@ -1,7 +1,8 @@
 """Commands that run and set up the hub itself: serve, worker, migrate, deploy-contracts."""
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
@@ -71,7 +72,8 @@ def migrate(as_json: JsonOption = False) -> Answer:
     from orchestrator.services.audit import attempt_here
 
     entry = attempt_here("migrate").entry("done", SystemClock().now_unix_s())
-    revision = run_migrations(settings_or_error().database_url, entry)
+    with _known_schema():
+        revision = run_migrations(settings_or_error().database_url, entry)
     return Answer({"revision": revision}, f"the database has revision {revision}")
 
 
@@ -165,9 +167,21 @@ def _require_strength(settings: "Settings") -> None:
 def require_schema(settings: "Settings") -> None:
     from orchestrator.adapters.database.revision import is_migrated
 
-    if not is_migrated(settings.database_url):
+    with _known_schema():
+        has_schema = is_migrated(settings.database_url)
+    if not has_schema:
         message = "the database does not have the schema of this version; run `collegium migrate`"
         raise CommandError(message, code="not_migrated", exit_code=ExitCode.BAD_INPUT)
+
+
+@contextmanager
+def _known_schema() -> Iterator[None]:
+    from orchestrator.adapters.database.revision import UnknownSchema
+
+    try:
+        yield
+    except UnknownSchema as error:
+        raise CommandError(str(error), code="unknown_schema", exit_code=ExitCode.BAD_INPUT) from error
 
 
 def checked(work: Callable[[], Result]) -> Result:

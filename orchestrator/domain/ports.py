@@ -11,7 +11,7 @@ from typing import Literal, Protocol
 
 from orchestrator.domain.absences import AbsenceRepository
 from orchestrator.domain.audit import AuditRepository
-from orchestrator.domain.chain import Block, Call, IndexedEvent, SignedTransaction, TransactionLane
+from orchestrator.domain.chain import Block, Call, SignedTransaction, TransactionLane
 from orchestrator.domain.credentials import SessionRepository, TokenRepository
 from orchestrator.domain.declarations import DeclarationRepository
 from orchestrator.domain.enrolment import EnrolmentRepository
@@ -20,11 +20,19 @@ from orchestrator.domain.figures import Backlog
 from orchestrator.domain.idempotency import Claim, IdempotencyRecord
 from orchestrator.domain.lease import Lease
 from orchestrator.domain.outbox import Intent, IntentStatus, Slot
-from orchestrator.domain.projection import Announcement, Ledger
+from orchestrator.domain.projection import Announcement
 from orchestrator.domain.projection_rows import ProjectionRow
 from orchestrator.domain.refusals import RefusalRepository
 from orchestrator.domain.signatures import SignatureClaim
-from orchestrator.domain.state import NodeState, RegistryState, RoundHead, RoundState, SlashState, TaskState
+from orchestrator.domain.state import (
+    ApprovalState,
+    NodeState,
+    Projected,
+    RegistryState,
+    RoundState,
+    SlashState,
+    TaskState,
+)
 from orchestrator.domain.usage import UsageRepository
 from orchestrator.domain.webhooks import Delivery, Subscription
 from orchestrator.domain.witnesses import Verdict
@@ -185,7 +193,7 @@ class ProjectionRepository(Protocol):
         """Remember how far the chain is indexed, and how far that is final."""
 
     def add_blocks(self, blocks: Sequence[Block]) -> None:
-        """Keep the hashes of indexed blocks, the newest as many as it takes to find a fork."""
+        """Keep the hashes of the newest indexed blocks, and forget what it takes to go back to older ones."""
 
     def block_hashes(self) -> dict[int, str]:
         """The kept hashes, by height in ascending order."""
@@ -199,20 +207,14 @@ class ProjectionRepository(Protocol):
     def replace(self, rows: Iterable[ProjectionRow]) -> None:
         """Forget everything that came from the chain, and keep these rows instead."""
 
-    def add_events(self, events: Sequence[IndexedEvent], times_unix_s: Mapping[int, int]) -> None:
-        """Keep the events themselves, and when their blocks were made."""
+    def save(self, *states: Projected) -> None:
+        """Keep each as its version of its ``changed_block``; versions of one thing come oldest first."""
 
-    def events(self) -> list[tuple[IndexedEvent, int]]:
-        """All kept events in their order, each with its block's time."""
-
-    def restore(self, before: Ledger, after: Ledger, block_number: int) -> None:
-        """Go back from the state ``after`` to the state ``before``, which was that at the end of a block."""
+    def rewind(self, block_number: int) -> None:
+        """Undo what was saved of the blocks above one whose hash is kept."""
 
     def registry(self) -> RegistryState | None:
         """The registry; None before the first block was indexed."""
-
-    def save_registry(self, state: RegistryState) -> None:
-        """Replace the registry."""
 
     def node(self, node: str) -> NodeState | None:
         """A node by its address."""
@@ -225,9 +227,6 @@ class ProjectionRepository(Protocol):
 
     def nodes_after(self, node: str | None, limit: int) -> list[NodeState]:
         """The nodes after an address, or the first ones, by address."""
-
-    def save_nodes(self, states: Collection[NodeState]) -> None:
-        """Insert or replace nodes."""
 
     def slash(self, slash: int) -> SlashState | None:
         """A slash by its number."""
@@ -243,9 +242,6 @@ class ProjectionRepository(Protocol):
     def slashes_of_task(self, task: int) -> list[SlashState]:
         """The slashes for faults in a task's rounds, by number."""
 
-    def save_slash(self, state: SlashState) -> None:
-        """Insert or replace a slash."""
-
     def task(self, task: int) -> TaskState | None:
         """A task by its number."""
 
@@ -258,14 +254,8 @@ class ProjectionRepository(Protocol):
     def tasks_of_spec(self, spec_digest: str) -> list[TaskState]:
         """The tasks on chain with that spec, by number."""
 
-    def save_task(self, state: TaskState) -> None:
-        """Insert or replace a task."""
-
     def round(self, task: int, round_number: int) -> RoundState | None:
         """A round by task and number."""
-
-    def round_head(self, task: int, round_number: int) -> RoundHead | None:
-        """How far a round is."""
 
     def rounds(self, task: int) -> list[RoundState]:
         """A task's rounds, by number."""
@@ -290,13 +280,10 @@ class ProjectionRepository(Protocol):
     def accepted_digests(self, task: int) -> frozenset[str]:
         """Adapters that final rounds of a task accepted."""
 
-    def save_round(self, state: RoundState) -> None:
-        """Insert or replace a round."""
+    def approvals(self, task: int) -> dict[str, ApprovalState]:
+        """Each node's last approval of a task, taken back since or not."""
 
-    def approved_events(self, task: int) -> list[IndexedEvent]:
-        """Every approval of a task that is on chain, taken back since or not, oldest first."""
-
-    def approved_policies(self, node: str) -> set[str]:
+    def approved_policies(self, node: str) -> frozenset[str]:
         """The policies under which a node ever approved tasks, by digest."""
 
     def digest_is_named(self, digest: str) -> bool:

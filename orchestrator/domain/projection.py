@@ -7,7 +7,7 @@ What the contracts keep and no event says outright (seats, absences, nonces, wha
 from the events by the contracts' own rules.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Protocol, TypeVar
@@ -23,6 +23,7 @@ from orchestrator.domain.state import (
     AttestationState,
     NodeState,
     PhaseStart,
+    Projected,
     ProposalState,
     RegistryState,
     RewardState,
@@ -66,6 +67,17 @@ class Ledger:
     tasks: Mapping[int, TaskState] = field(default_factory=dict)
     rounds: Mapping[RoundKey, RoundState] = field(default_factory=dict)
 
+    def changed_in(self, block_number: int) -> list[Projected]:
+        """The values that a block was the last to change."""
+        parts: tuple[Iterable[Projected], ...] = (
+            (self.registry,),
+            self.nodes.values(),
+            self.slashes.values(),
+            self.tasks.values(),
+            self.rounds.values(),
+        )
+        return [state for part in parts for state in part if state.changed_block == block_number]
+
 
 class ImpossibleEvent(ValueError):
     """An event speaks of something that no earlier event created."""
@@ -86,6 +98,8 @@ def step(ledger: Ledger, indexed: IndexedEvent, now_unix_s: int) -> Step:
     if place <= ledger.read_to:
         return ledger, ()
     after, said = _stepped(ledger, indexed.event, now_unix_s)
+    if after.registry is not ledger.registry:
+        after = replace(after, registry=replace(after.registry, changed_block=indexed.block_number))
     stamped = replace(
         after,
         read_to=place,

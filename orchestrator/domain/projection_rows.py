@@ -1,5 +1,6 @@
 """The projection as plain rows: what two of them differ in, and what one is replaced with."""
 
+import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
@@ -54,5 +55,14 @@ def _difference(ours: ProjectionRow | None, theirs: ProjectionRow | None) -> Dif
         return Difference(ours.table, ours.key, None, dict(ours.values), None)
     if ours is None or (theirs.place, theirs.key) < (ours.place, ours.key):
         return Difference(theirs.table, theirs.key, None, None, dict(theirs.values))
-    column = next(name for name, value in ours.values.items() if theirs.values[name] != value)
-    return Difference(ours.table, ours.key, column, ours.values[column], theirs.values[column])
+    stored, chain = _with_fields(ours), _with_fields(theirs)
+    column = next(name for name, value in chain.items() if stored.get(name) != value)
+    return Difference(ours.table, ours.key, column, stored.get(column), chain[column])
+
+
+def _with_fields(row: ProjectionRow) -> dict[str, object]:
+    """A row's columns, after the fields of its document if it has one: a whole round is too long to show."""
+    try:
+        return {**json.loads(str(row.values.get("body", "{}"))), **row.values}
+    except (ValueError, TypeError):
+        return dict(row.values)

@@ -21,6 +21,7 @@ class RegistryState:
 
     terms: StakeTerms
     successor: str | None = None
+    changed_block: int = 0
 
 
 @dataclass(frozen=True)
@@ -131,6 +132,17 @@ class TaskState:
 
 
 @dataclass(frozen=True)
+class ApprovalState:
+    """A node's last approval of a task; whether it stands, the task says."""
+
+    task: int
+    node: str
+    policy_digest: str
+    transaction_hash: str
+    changed_block: int
+
+
+@dataclass(frozen=True)
 class StakedNode:
     """A node that was eligible when the round was requested, and its frozen stake."""
 
@@ -182,16 +194,6 @@ class RewardState:
 
     node: str
     amount: int
-
-
-@dataclass(frozen=True)
-class RoundHead:
-    """How far a round is, without all that was said in it."""
-
-    task: int
-    round: int
-    phase: Phase
-    deadline_unix_s: int
 
 
 @dataclass(frozen=True)
@@ -250,3 +252,7 @@ class RoundState:
             if not start.phase.closed:
                 seconds[start.phase.label] = max(0, end_unix_s - start.started_unix_s)
         return seconds
+
+
+Projected = RegistryState | NodeState | SlashState | TaskState | ApprovalState | RoundState
+"""What the projection stores, each as a whole."""

@@ -11,7 +11,7 @@ from orchestrator.domain.chain import Block, ChainError, ChainReader, IndexedEve
 from orchestrator.domain.outbox import reorganised
 from orchestrator.domain.ports import Clock, ProjectionRepository, Records, Unit
 from orchestrator.domain.projection import Announcement, Ledger, step
-from orchestrator.domain.state import RegistryState, RoundState
+from orchestrator.domain.state import ApprovalState, Projected, RegistryState, RoundState
 
 _BATCH_BLOCKS = 500
 _EVENTS_AT_ONCE = 500
@@ -160,7 +160,7 @@ class Indexer:
     def _rewind(self, last: Block, head: Block) -> None:
         """Undo the blocks that left the chain and apply those that took their place, in one transaction."""
         self._lower_since_unix_s = None
-        fork = self._fork(head)
+        fork = self._fork(last)
         if fork is None:
             logger.error("the chain was reorganised below all blocks whose hashes are kept")
             self.rebuild()
@@ -168,36 +168,23 @@ class Indexer:
         depth = last.number - fork.number
         logger.warning("the chain was reorganised: %d blocks after block %d left it", depth, fork.number)
         terms = self.reader.stake_terms()
-        with self.records.read() as unit:
-            stored = unit.projection.events()
-        start = Ledger(registry=RegistryState(terms))
-        before = _replayed(start, [each for each in stored if each[0].block_number <= fork.number])
-        after = _replayed(before, [each for each in stored if each[0].block_number > fork.number])
         batches = list(self._read(fork, head))
         with self.records.write() as unit:
             if unit.projection.last_block() != last:
                 raise ChainError("another worker indexed the same blocks")
             if fork.number < (unit.projection.final_block() or 0):
                 logger.error("blocks that counted as final left the chain: the confirmations are too few")
-            unit.projection.restore(before, after, fork.number)
-            unit.projection.set_last_block(fork, self._final_block(fork))
+            unit.projection.rewind(fork.number)
             news = [said for batch in batches for said in self._project(unit, batch, terms)]
             self._reopen(unit, fork.number + 1, batches, head)
             self._announce(unit, news)
 
-    def _fork(self, head: Block) -> Block | None:
-        """The newest block that is indexed and still on the chain; None when all kept ones left it."""
+    def _fork(self, last: Block) -> Block | None:
+        """The newest indexed block below ``last`` that is still on the chain; None when no kept one is."""
         with self.records.read() as unit:
             hashes = unit.projection.block_hashes()
-        numbers = [number for number in hashes if number <= head.number]
-        if not numbers:
-            return None
-        shared = [
-            block
-            for block in self.reader.blocks(numbers[0], numbers[-1])
-            if hashes.get(block.number) == block.hash
-        ]
-        return shared[-1] if shared else None
+        blocks = (self.reader.block(number) for number in reversed(hashes) if number < last.number)
+        return next((block for block in blocks if hashes.get(block.number) == block.hash), None)
 
     def _reopen(self, unit: Unit, first_number: int, batches: Sequence[_Batch], head: Block) -> None:
         """Send again what was mined in blocks that left the chain, and say so."""
@@ -254,29 +241,26 @@ def _once(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:
     return sorted(by_log.values(), key=lambda each: (each.block_number, each.log_index))
 
 
-def _replayed(ledger: Ledger, stored: Sequence[tuple[IndexedEvent, int]]) -> Ledger:
-    for indexed, time_unix_s in stored:
-        ledger, _ = step(ledger, indexed, time_unix_s)
-    return ledger
-
-
 def _project(projection: ProjectionRepository, batch: _Batch, terms: StakeTerms) -> list[Announcement]:
     """Apply a batch to the stored projection; what to announce."""
-    ledger = Ledger(registry=projection.registry() or RegistryState(terms))
+    registry = projection.registry()
+    ledger = Ledger(registry=registry or RegistryState(terms))
+    versions: list[Projected] = [] if registry else [ledger.registry]
     announcements = list[Announcement]()
-    for indexed in batch.events:
-        ledger = _with_subjects(projection, ledger, indexed.event)
-        ledger, said = step(ledger, indexed, batch.block_times_unix_s[indexed.block_number])
-        announcements += said
-    projection.save_registry(ledger.registry)
-    projection.save_nodes(ledger.nodes.values())
-    for slash in ledger.slashes.values():
-        projection.save_slash(slash)
-    for task in ledger.tasks.values():
-        projection.save_task(task)
-    for state in ledger.rounds.values():
-        projection.save_round(state)
-    projection.add_events(batch.events, batch.block_times_unix_s)
+    for number, of_block in groupby(batch.events, lambda each: each.block_number):
+        for indexed in of_block:
+            event = indexed.event
+            ledger = _with_subjects(projection, ledger, event)
+            ledger, said = step(ledger, indexed, batch.block_times_unix_s[number])
+            announcements += said
+            if isinstance(event, events.Approved):
+                versions.append(
+                    ApprovalState(
+                        event.task, event.node, event.policy_digest, indexed.transaction_hash, number
+                    )
+                )
+        versions += ledger.changed_in(number)
+    projection.save(*versions)
     projection.add_blocks(batch.blocks)
     return announcements
 

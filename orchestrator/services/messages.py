@@ -7,7 +7,6 @@ from functools import cached_property
 
 from contracts.deployment import Deployment
 from contracts.errors import ContractViolation
-from contracts.events import Approved
 from orchestrator.domain.admission import Place, check_round_message
 from orchestrator.domain.artifacts import ArtifactStore
 from orchestrator.domain.chain import (
@@ -266,10 +265,7 @@ def _approved_policy(unit: Unit, call: NodeMessageCall) -> str | None:
     state = unit.projection.task(call.message.task)
     if state is None or call.message.node not in state.approved:
         return None
-    events = (each.event for each in reversed(unit.projection.approved_events(state.task)))
-    return next(
-        each.policy_digest for each in events if isinstance(each, Approved) and each.node == call.message.node
-    )
+    return unit.projection.approvals(state.task)[call.message.node].policy_digest
 
 
 def chain_time_unix_s(unit: Unit, clock: Clock) -> int:

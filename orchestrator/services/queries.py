@@ -2,7 +2,6 @@
 
 from dataclasses import dataclass
 
-from contracts.events import Approved
 from contracts.settlement import Fault, Standing
 from orchestrator.domain.chain import CreateTask
 from orchestrator.domain.council import funding_refusal
@@ -97,8 +96,7 @@ class QueryService:
         """The approvals of a task that stand, by node. Raises NotFound."""
         with self.records.read() as unit:
             state, names = task_of_unit(unit, task), unit.names.names()
-            indexed = unit.projection.approved_events(task)
-        newest = {each.event.node: (each.event, each) for each in indexed if isinstance(each.event, Approved)}
+            newest = unit.projection.approvals(task)
         views = (
             ApprovalView(
                 node=approved.node,
@@ -106,10 +104,10 @@ class QueryService:
                 task=task,
                 spec_digest=state.config.spec_digest,
                 policy_digest=approved.policy_digest,
-                block_number=at.block_number,
-                transaction_hash=at.transaction_hash,
+                block_number=approved.changed_block,
+                transaction_hash=approved.transaction_hash,
             )
-            for approved, at in (newest[node] for node in state.approved)
+            for approved in (newest[node] for node in state.approved)
         )
         return Page.within(views, after, limit, lambda view: (view.node.lower(),))
 

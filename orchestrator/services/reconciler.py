@@ -77,7 +77,7 @@ def _wanted(unit: Unit, due: dict[int, bool], now_unix_s: int, conducts: bool) -
 
 def _situation(unit: Unit, task: TaskState, is_due: bool) -> Situation:
     order = order_of(unit, task)
-    open_round = unit.projection.round_head(task.task, task.rounds_requested) if task.has_open_round else None
+    open_round = unit.projection.round(task.task, task.rounds_requested) if task.has_open_round else None
     funding = unit.outbox.by_key(fund_key(task.config.spec_digest))
     return Situation(
         task=task,

@@ -1,6 +1,6 @@
 """The rounds that messages are checked against: loaded once for every block that is indexed.
 
-A round has hundreds of rows, and in a phase everybody speaks at once. Nothing of it changes without the last
+A round is a long document, and in a phase everybody speaks at once. Nothing of it changes without the last
 indexed block, but for a projection that was wrong and is built again: until the next block such a round is
 remembered as it was, and the contract has the last word on every message anyway.
 """

@@ -68,10 +68,11 @@ def hub(played: World, tmp_path: Path) -> Iterator[Hub]:
 def test_a_difference_is_found_and_mended(hub: Hub) -> None:
     code, envelope = hub.run("check")
     assert (code, envelope["ok"]) == (0, True)
-    hub.execute("UPDATE rounds SET reward = '1' WHERE round = 1")
+    hub.execute("UPDATE chain_documents SET body = json_set(body, '$.reward', 1) WHERE kind = 'round'")
     code, envelope = hub.run("check")
     assert (code, envelope["error"]["code"]) == (1, "projection_differs")
-    assert envelope["error"]["message"].startswith("rounds, task 1, round 1: reward is 1, and ")
+    assert envelope["error"]["message"].startswith("chain_documents, kind round, key 0000000001/0000000001, ")
+    assert ": reward is 1, and " in envelope["error"]["message"]
     assert "collegium projection rebuild" in envelope["error"]["message"]
     code, envelope = hub.run("rebuild", "--scratch", str(hub.scratch))
     assert (code, envelope["ok"]) == (0, True)

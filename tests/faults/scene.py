@@ -18,7 +18,7 @@ from deploy.local.chain_setup import set_up_demo_accounts
 from orchestrator.adapters.chain.deploy import deploy
 from orchestrator.adapters.database import open_records
 from orchestrator.adapters.database.migrate import migrate
-from orchestrator.adapters.database.models import PROJECTION_TABLES
+from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
 from orchestrator.composition import SystemClock
 from orchestrator.services.tokens import TokenService
 from orchestrator.worker import build_worker
@@ -41,7 +41,7 @@ from tests.integration.postgresql import PostgresqlServer
 
 PHASE_S = 20_000
 """Longer than any reorganisation or jump of a clock in a test takes the chain."""
-_PROJECTION = [table.__tablename__ for table in PROJECTION_TABLES]
+_PROJECTION = [table.name for table in PROJECTION_TABLES]
 
 cases: Counter[str] = Counter()
 """How many cases of each fault this session tried."""

@@ -2,6 +2,9 @@
 
 import json
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any, Protocol
@@ -112,6 +115,34 @@ def all_rows(database_url: str) -> dict[str, list[tuple[Any, ...]]]:
         }
     engine.dispose()
     return rows
+
+
+@dataclass(frozen=True)
+class Statement:
+    """What was sent to the database; ``rows`` are those that it changed."""
+
+    text: str
+    rows: int
+
+    @property
+    def verb(self) -> str:
+        """Its first word."""
+        return self.text.split()[0]
+
+
+@contextmanager
+def statements(records: DatabaseRecords) -> Iterator[list[Statement]]:
+    """All that the records send to their database meanwhile."""
+    sent: list[Statement] = []
+
+    def note(_connection: object, cursor: Any, text: str, *_: object) -> None:
+        sent.append(Statement(text, cursor.rowcount))
+
+    event.listen(records._reading, "after_cursor_execute", note)
+    try:
+        yield sent
+    finally:
+        event.remove(records._reading, "after_cursor_execute", note)
 
 
 def _as_text(value: Any) -> Any:

@@ -248,11 +248,11 @@ def test_another_tasks_node_cannot_make_a_proposal_public_early(rig: Rig, name: 
         assert task is not None
         assert open_round is not None
         changes = NAMED_ELSEWHERE[name](open_round.proposals[0].adapter_digest)
-        unit.projection.save_task(replace(task, task=2))
-        unit.projection.save_round(replace(open_round, **{"task": 2, "proposals": (), **changes}))
+        unit.projection.save(replace(task, task=2))
+        unit.projection.save(replace(open_round, **{"task": 2, "proposals": (), **changes}))
     assert rig.auditor.get(path).json()["code"] == "not_public_yet"
     with rig.records.write() as unit:
-        unit.projection.save_round(replace(open_round, phase=Phase.COMMITTING))
+        unit.projection.save(replace(open_round, phase=Phase.COMMITTING))
     assert rig.auditor.get(path).status_code == 200
 
 

@@ -189,7 +189,7 @@ def admit(rig: Rig, signer: str, node: str = NODE.address) -> None:
     rig.post("/v1/nodes", body)
     rig.turn_until(lambda: rig.admin.get(f"/v1/nodes/{node}").is_success)
     with rig.records.write() as unit:
-        unit.projection.save_nodes([replace(each, absences=1) for each in unit.projection.nodes()])
+        unit.projection.save(*(replace(each, absences=1) for each in unit.projection.nodes()))
 
 
 def test_a_wallet_as_the_signing_key(rig: Rig) -> None:

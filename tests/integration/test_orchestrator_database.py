@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from contracts.settlement import Fault
-from contracts.task_config import TaskConfig
 from contracts.unbonding import UnbondingEntry
 from orchestrator.adapters.database import DatabaseRecords, engine, open_records, turns
 from orchestrator.adapters.database.engine import open_engine, writing
@@ -18,14 +17,13 @@ from orchestrator.domain.errors import Conflict
 from orchestrator.domain.ports import RecordsUnavailable
 from orchestrator.domain.projection import Announcement
 from orchestrator.domain.state import (
+    ApprovalState,
     NodeState,
     RegistryState,
     SlashState,
     SlashStatus,
-    TaskState,
 )
 from tests.integration.databases import Databases, SqliteDatabases
-from tests.integration.orchestrator_rig import task_spec, terms_of
 
 NODE = "0x" + "ab" * 20
 OTHER = "0x" + "cd" * 20
@@ -95,12 +93,12 @@ def test_amounts_of_256_bits_survive(records: DatabaseRecords) -> None:
         withdrawn=MOST_BASE_UNITS - 3,
     )
     with records.write() as unit:
-        unit.projection.save_nodes([state])
+        unit.projection.save(state)
     with records.read() as unit:
         assert unit.projection.node(NODE) == state
     shorter = replace(state, unbonding=(UnbondingEntry(8, 1),))
     with records.write() as unit:
-        unit.projection.save_nodes([shorter])
+        unit.projection.save(shorter)
     with records.read() as unit:
         assert unit.projection.node(NODE) == shorter
 
@@ -110,23 +108,37 @@ def test_the_registry_and_slashes_survive(records: DatabaseRecords) -> None:
     slash = SlashState(0, NODE, 1, 2, Fault.INVALID, MOST_BASE_UNITS, 9, SlashStatus.WAIVED)
     with records.write() as unit:
         assert unit.projection.registry() is None
-        unit.projection.save_registry(registry)
-        unit.projection.save_slash(slash)
+        unit.projection.save(registry)
+        unit.projection.save(slash)
     with records.read() as unit:
         assert unit.projection.registry() == registry
         assert unit.projection.slashes() == unit.projection.slashes_of_task(1) == [slash]
         assert unit.projection.slashes_of_task(2) == []
 
 
-def test_an_approval_that_was_taken_back_is_gone(records: DatabaseRecords) -> None:
-    config = TaskConfig(**terms_of(task_spec()))
-    task = TaskState(1, config, config.genesis_digest, approved=(NODE, OTHER))
+def test_a_rewind_takes_back_versions_and_what_they_are_found_by(records: DatabaseRecords) -> None:
+    first, second, third = (
+        ApprovalState(1, NODE, f"policy {n}", DIGEST, block) for n, block in enumerate((5, 6, 6))
+    )
+    other = ApprovalState(10, OTHER, "another policy", DIGEST, 5)
     with records.write() as unit:
-        unit.projection.save_task(task)
-        unit.projection.save_task(replace(task, approved=(OTHER,)))
-    with records.read() as unit:
-        found = unit.projection.task(1)
-    assert found == replace(task, approved=(OTHER,))
+        unit.projection.save(first, other, second, third)
+        assert unit.projection.approvals(1) == {NODE: third}
+        assert unit.projection.approved_policies(NODE) == {"policy 0", "policy 1", "policy 2"}
+        unit.projection.rewind(5)
+        assert unit.projection.approvals(1) == {NODE: first}
+        assert unit.projection.approved_policies(NODE) == {"policy 0"}
+        unit.projection.rewind(4)
+        assert list(unit.projection.rows()) == []
+
+
+def test_a_document_of_another_version_says_how_it_is_mended(records: DatabaseRecords) -> None:
+    with records.write() as unit:
+        unit.projection.save(NodeState(NODE, NODE, 1))
+        (row,) = unit.projection.rows()
+        unit.projection.replace([replace(row, values={**row.values, "body": "{}"})])
+    with pytest.raises(RecordsUnavailable, match="collegium projection rebuild"), records.read() as unit:
+        unit.projection.nodes()
 
 
 def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> None:

@@ -54,7 +54,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
     folder = tmp_path_factory.mktemp("paging")
     rig = Rig(folder, module_databases.new(folder))
     with rig.records.write() as unit:
-        unit.projection.save_registry(RegistryState(StakeTerms()))
+        unit.projection.save(RegistryState(StakeTerms()))
         for number in range(1, COUNT + 1):
             add_one_of_each(unit, number)
         add_full_round(unit)
@@ -79,13 +79,11 @@ def order(number: int) -> TaskOrder:
 
 
 def add_one_of_each(unit: Unit, number: int) -> None:
-    unit.projection.save_nodes([NodeState(address(number), address(number), number)])
-    unit.projection.save_slash(SlashState(number - 1, address(1), 1, 1, Fault.ABSENT, 1, 1))
+    unit.projection.save(NodeState(address(number), address(number), number))
+    unit.projection.save(SlashState(number - 1, address(1), 1, 1, Fault.ABSENT, 1, 1))
     spec_digest = sha256_digest(f"on chain {number}".encode())
-    unit.projection.save_task(TaskState(number, replace(CONFIG, spec_digest=spec_digest), DIGEST))
-    unit.projection.save_round(
-        RoundState(1, number, Phase.FINAL, DIGEST, 0, 0, (), (PhaseStart(Phase.FINAL, 1),))
-    )
+    unit.projection.save(TaskState(number, replace(CONFIG, spec_digest=spec_digest), DIGEST))
+    unit.projection.save(RoundState(1, number, Phase.FINAL, DIGEST, 0, 0, (), (PhaseStart(Phase.FINAL, 1),)))
     made = order(number)
     unit.orders.add(made)
     unit.outbox.add(made.call_key, CreateTask(replace(CONFIG, spec_digest=made.spec_digest)), None, 0)
@@ -116,10 +114,10 @@ def add_enrolment(unit: Unit, number: int) -> None:
 
 def add_full_round(unit: Unit) -> None:
     """A round of another task with proposals and votes, drawn in another order than that of the addresses."""
-    unit.projection.save_task(TaskState(9, replace(CONFIG, spec_digest=sha256_digest(b"nine")), DIGEST))
+    unit.projection.save(TaskState(9, replace(CONFIG, spec_digest=sha256_digest(b"nine")), DIGEST))
     nodes = [address(number) for number in range(1, COUNT + 1)]
     ascending = sorted(nodes, key=str.lower)
-    unit.projection.save_round(
+    unit.projection.save(
         RoundState(
             9,
             1,
@@ -213,7 +211,7 @@ def test_orders_come_oldest_first_and_only_until_their_task_is_on_chain(
         for number in range(1, COUNT + 1):
             add_one_of_each(unit, number)
         on_chain = replace(CONFIG, spec_digest=order(3).spec_digest)
-        unit.projection.save_task(TaskState(99, on_chain, DIGEST))
+        unit.projection.save(TaskState(99, on_chain, DIGEST))
     items = [item for page in pages(rig, "/v1/tasks", 2) for item in page]
     waiting = [item["spec_digest"] for item in items if item["task"] is None]
     expected = sorted(
@@ -228,13 +226,13 @@ def test_orders_come_oldest_first_and_only_until_their_task_is_on_chain(
 def test_a_list_that_grows_meanwhile_shows_nothing_twice(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
     with rig.records.write() as unit:
-        unit.projection.save_registry(RegistryState(StakeTerms()))
+        unit.projection.save(RegistryState(StakeTerms()))
         for number in (2, 4, 6):
-            unit.projection.save_nodes([NodeState(f"0x{number:040x}", f"0x{number:040x}", 1)])
+            unit.projection.save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
     first = rig.get("/v1/nodes?limit=2")
     with rig.records.write() as unit:
         for number in (1, 3, 5):
-            unit.projection.save_nodes([NodeState(f"0x{number:040x}", f"0x{number:040x}", 1)])
+            unit.projection.save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
     second = rig.get(f"/v1/nodes?limit=2&cursor={first['next_cursor']}")
     assert [int(item["node"], 16) for item in first["items"] + second["items"]] == [2, 4, 5, 6]
     assert second["next_cursor"] is None

@@ -10,7 +10,7 @@ from sqlalchemy import text
 from contracts.events import TaskCreated
 from orchestrator.adapters.database import DatabaseRecords
 from orchestrator.adapters.database.engine import open_engine
-from orchestrator.adapters.database.projection_rows import TABLES
+from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
 from orchestrator.domain.chain import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.services.lease import LeaseLost, WorkerLease
 from orchestrator.services.projection_repair import ProjectionMoves, ProjectionRepair, Replica
@@ -72,7 +72,7 @@ def dump(rig: Rig) -> bytes:
     """Every projected table as the database has it, as text, by key."""
     engine, lines = open_engine(rig.database_url), []
     with engine.connect() as connection:
-        for table in TABLES:
+        for table in PROJECTION_TABLES:
             columns = ", ".join(f'CAST("{column.name}" AS TEXT)' for column in table.columns)
             lines += [
                 "\t".join([table.name, *(repr(value) for value in row)])
@@ -87,7 +87,7 @@ def execute(rig: Rig, *statements: str) -> None:
     engine = open_engine(rig.database_url)
     with engine.begin() as connection:
         for statement in statements:
-            assert connection.execute(text(statement)).rowcount > 0, statement
+            assert connection.exec_driver_sql(statement).rowcount > 0, statement
     engine.dispose()
 
 
@@ -116,8 +116,8 @@ def play_with_reorganisations(rig: Rig) -> None:
 def test_a_rebuild_after_reorganisations_gives_the_same_bytes(rig: Rig, repairs: Repairs) -> None:
     play_with_reorganisations(rig)
     incremental = dump(rig)
-    assert len(incremental.splitlines()) > 100
-    assert b"rewards" in incremental
+    assert all(table.name.encode() in incremental for table in PROJECTION_TABLES)
+    assert b"'reward'" in incremental
 
     repairs.rebuild()
     assert dump(rig) == incremental
@@ -137,21 +137,23 @@ def test_nothing_differs_in_what_was_followed(rig: Rig, repairs: Repairs) -> Non
     assert last == rig.chain.head()
 
 
+def edited(kind: str, old: str, new: str) -> str:
+    """The statement that replaces some text in all documents of a kind."""
+    return f"UPDATE chain_documents SET body = replace(body, '{old}', '{new}') WHERE kind = '{kind}'"
+
+
 TAMPERING = (
+    (edited("round", '"phase":6', '"phase":3'), ": phase is 3, and 6 by the chain"),
+    (edited("task", "{", "no JSON"), "chain_documents, kind task, key 0000000001, block "),
+    ("DELETE FROM chain_documents WHERE kind = 'round'", ": the row is missing"),
     (
-        "UPDATE rounds SET phase = 3 WHERE round = 1",
-        "rounds, task 1, round 1: phase is 3, and 6 by the chain",
+        "INSERT INTO chain_labels VALUES ('spec', '0xno', 'task', '1', 1)",
+        "chain_labels, label spec, value 0xno, kind task, key 1: the chain says nothing of it",
     ),
     (
-        "DELETE FROM round_phases WHERE phase = 3",
-        "round_phases, phase 3, task 1, round 1: the row is missing",
+        "UPDATE chain_documents SET replaced_block = 9 WHERE kind = 'registry'",
+        "replaced_block is 9, and None",
     ),
-    (
-        "INSERT INTO approvals VALUES (1, '0xno')",
-        "approvals, task 1, node 0xno: the chain says nothing of it",
-    ),
-    ("UPDATE tasks SET pool = '7'", "tasks, task 1: pool is 7, and"),
-    ("UPDATE chain_events SET block_unix_s = 9 WHERE kind = 'TaskCreated'", "block_unix_s is 9, and"),
     ("UPDATE chain_cursor SET parent_hash = '0x00'", "chain_cursor, id 1: parent_hash is '0x00'"),
     ("UPDATE chain_cursor SET hash = '0x00'", "chain_cursor, id 1: hash is '0x00'"),
     ("UPDATE chain_cursor SET number = 99999", "chain_cursor, id 1: hash is"),
@@ -283,7 +285,7 @@ def test_who_loses_the_lease_meanwhile_replaces_nothing(
 ) -> None:
     rig.admit_networks()
     rig.turn()
-    execute(rig, "UPDATE nodes SET absences = 7")
+    execute(rig, edited("node", '"absences":0', '"absences":7'))
     before = dump(rig)
     other = WorkerLease(rig.records, rig.clock, "worker", LEASE_S)
     follow = Replica.follow

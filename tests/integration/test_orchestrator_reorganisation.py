@@ -1,22 +1,23 @@
 """The projection after restarts, failures and reorganisations is always what the chain says."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import ANY, Mock
 
 import pytest
 from sqlalchemy import select
 
 from contracts.events import Proposed, RoundRequested, StakeDeposited, TaskCreated
 from contracts.messages import Exit
-from orchestrator.adapters.database.models import PROJECTION_TABLES
 from orchestrator.adapters.database.projection import SqlProjectionRepository
+from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
 from orchestrator.domain.chain import ChainError, CreateTask, IndexedEvent
 from orchestrator.domain.outbox import IntentStatus
-from orchestrator.domain.projection import Announcement
+from orchestrator.domain.state import Projected
 from orchestrator.services import indexer
 from orchestrator.services.indexer import RESTORED_AFTER_S, Indexer
-from tests.integration.databases import Databases
+from tests.integration.databases import Databases, all_rows, statements
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, DOMAIN, RULES, Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, task_spec
 
@@ -33,9 +34,7 @@ def projection(rig: Rig) -> object:
     with rig.records.read() as unit:
         session = unit.projection._session
         return {
-            table.__tablename__: session.execute(
-                select(table.__table__).order_by(*table.__table__.primary_key)
-            ).all()
+            table.name: session.execute(select(table).order_by(*table.primary_key)).all()
             for table in PROJECTION_TABLES
         }
 
@@ -327,39 +326,42 @@ def test_a_rebuild_gives_the_same_tables(rig: Rig) -> None:
         assert unit.outbox.settled_from_block(0) == intents, "what is mined stays so"
 
 
-def test_a_rewind_reads_no_block_from_before_the_fork_but_those_that_find_it(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    rig.start_task()
+def test_a_reorganisation_of_one_block_costs_one_block(rig: Rig) -> None:
+    """However long the chain is: anybody may pay for events, and nobody else writes meanwhile."""
+    rig.start_task(rounds=1)
     rig.play_round(1)
-    asked: list[int] = []
-    honest = rig.chain.events
-
-    def counted(first_block: int, last_block: int) -> Sequence[IndexedEvent]:
-        asked.append(first_block)
-        return honest(first_block, last_block)
-
-    fork = rig.chain.head().number - 3
-    rig.chain.reorganise(3)
-    monkeypatch.setattr(rig.chain, "events", counted)
+    before = rig.get("/v1/nodes")["items"]
+    rig.chain.stake(NETWORKS[0].address, 5)
     rig.worker.indexer.run_once()
-    assert asked == [fork + 1]
+    fork = rig.chain.head().number - 1
+    rig.chain.reorganise(1)
+    reader = Mock(wraps=rig.chain)
+    with statements(rig.records) as sent:
+        replace(rig.worker.indexer, reader=reader).run_once()
+    assert min(call.args[0] for call in reader.mock_calls if call.args) == fork
+    assert [call.args[0] for call in reader.events.mock_calls] == [fork + 1]
+    of_documents = [(each.verb, each.rows) for each in sent if "chain_documents" in each.text]
+    # The node's last version goes, and the one before counts again. Read is the registry alone.
+    assert of_documents == [("DELETE", 1), ("UPDATE", 1), ("SELECT", ANY), ("DELETE", 0)]
+    assert [node["stake"] for node in rig.get("/v1/nodes")["items"]] == [node["stake"] for node in before]
 
 
-def test_others_write_while_a_reorganisation_is_worked_out(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The longer the chain, the longer that takes, and anybody may pay for events."""
+def test_old_versions_go_with_the_hashes_of_their_blocks(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    kept = 4
+    monkeypatch.setattr("orchestrator.adapters.database.projection.KEPT_BLOCKS", kept)
     rig.admit_networks()
-    rig.turn()
-    stored = SqlProjectionRepository.events
-
-    def while_others_write(projection: SqlProjectionRepository) -> list[tuple[IndexedEvent, int]]:
-        with rig.records.write() as unit:
-            unit.stream.append(Announcement("something"), 0)
-        return stored(projection)
-
-    monkeypatch.setattr(SqlProjectionRepository, "events", while_others_write)
-    rig.chain.reorganise(2)
-    assert rig.worker.indexer.run_once()
+    for depth in (kept - 1, kept):
+        for _ in range(2 * kept):
+            rig.chain.stake(NETWORKS[0].address, 5)
+        rig.worker.indexer.run_once()
+        versions = [row for row in all_rows(rig.database_url)["chain_documents"] if row[0] == "node"]
+        assert len(versions) == len(NETWORKS) + kept
+        rig.chain.reorganise(depth)
+        rig.worker.indexer.run_once()
+        assert ("building the projection again" in caplog.text) == (depth == kept)
+        assert projection(rig) == projection_from_scratch(rig, tmp_path / str(depth))
 
 
 def test_others_write_while_much_is_indexed(
@@ -371,17 +373,15 @@ def test_others_write_while_much_is_indexed(
         rig.chain.stake(NETWORKS[0].address, 5)
         rig.chain.mine()
     at_once: list[int] = []
-    add = SqlProjectionRepository.add_events
+    save = SqlProjectionRepository.save
 
-    def counted(
-        projection: SqlProjectionRepository, events: Sequence[IndexedEvent], times: Mapping[int, int]
-    ) -> None:
-        at_once.append(len(events))
-        add(projection, events, times)
+    def counted(projection: SqlProjectionRepository, *states: Projected) -> None:
+        at_once.append(len(states))
+        save(projection, *states)
 
     with monkeypatch.context() as patch:
         patch.setattr(indexer, "_EVENTS_AT_ONCE", 2)
-        patch.setattr(SqlProjectionRepository, "add_events", counted)
+        patch.setattr(SqlProjectionRepository, "save", counted)
         rig.worker.indexer.run_once()
     assert at_once == [2, 2, 1]
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")

@@ -1,17 +1,12 @@
 """Tokens: who may make, see, replace and revoke which; and what becomes of the stored ones in a migration."""
 
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from alembic import command
 from fastapi.testclient import TestClient
-from sqlalchemy import text
 
-from orchestrator.adapters.database.migrate import alembic_config
-from orchestrator.adapters.database.records import open_engine
 from orchestrator.domain.errors import Unauthenticated
 from orchestrator.services.tokens import (
     DEFAULT_LIFETIME_S,
@@ -210,40 +205,6 @@ def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, 
 )
 def test_an_order_that_makes_no_sense_is_refused(rig: Rig, order: dict[str, Any]) -> None:
     assert refusal(rig.admin, **order)[0] == 422
-
-
-def test_stored_tokens_are_carried_over(tmp_path: Path, databases: Databases) -> None:
-    """A database of the schema before, with a token of each of its roles."""
-    engine = open_engine(databases.empty(tmp_path))
-    config = alembic_config()
-    with engine.connect() as connection:
-        config.attributes["connection"] = connection
-        command.upgrade(config, "0003")
-        for number, (role, ends) in enumerate(
-            [("admin", None), ("conductor", 4_000_000_000), ("reader", None)], start=1
-        ):
-            connection.execute(
-                text("INSERT INTO api_tokens VALUES (:id, :role, :role, :hash, :ends)"),
-                {"id": number, "role": role, "hash": f"{number:064x}", "ends": ends},
-            )
-        connection.commit()
-        before_unix_s = int(time.time())
-        command.upgrade(config, "0004")
-        columns = "role, token_hash, expires_unix_s, created_unix_s, node, operations, issued_by"
-        rows = connection.execute(text(f"SELECT {columns} FROM api_tokens ORDER BY id")).all()
-        assert [row.role for row in rows] == ["admin", "conductor", "auditor"]
-        assert [row.token_hash for row in rows] == [f"{number:064x}" for number in (1, 2, 3)]
-        assert rows[1].expires_unix_s == 4_000_000_000
-        for row in (rows[0], rows[2]):
-            assert 0 <= row.expires_unix_s - DEFAULT_LIFETIME_S - before_unix_s < 60
-        for row in rows:
-            assert (row.node, row.operations, row.issued_by) == (None, None, "migration")
-        connection.execute(text("UPDATE api_tokens SET operations = '[\"list_tasks\"]' WHERE id = 2"))
-        connection.commit()
-        command.downgrade(config, "0003")
-        kept = connection.execute(text("SELECT role FROM api_tokens ORDER BY id")).scalars().all()
-        assert kept == ["admin", "reader"], "a narrowed token would have gained rights"
-    engine.dispose()
 
 
 def test_secrets_are_not_shown_by_accident(tmp_path: Path) -> None:

@@ -100,7 +100,7 @@ def test_a_task_is_funded_whatever_an_outsider_did_before(rig: Rig, outsider: di
     rig.worker.indexer.run_once()
     with rig.records.write() as unit:
         (task,) = unit.projection.tasks()
-        unit.projection.save_task(replace(task, **outsider))  # type: ignore[arg-type]
+        unit.projection.save(replace(task, **outsider))  # type: ignore[arg-type]
     rig.worker.run_once()
     rig.chain.mine()
     assert rig.chain.state.tasks[1].pool == POOL
@@ -117,7 +117,7 @@ def test_a_task_that_no_round_could_pay_from_is_not_funded(rig: Rig) -> None:
     with rig.records.write() as unit:
         (task,) = unit.projection.tasks()
         every = task.config.rounds
-        unit.projection.save_task(replace(task, rounds_requested=every, rounds_closed=every))
+        unit.projection.save(replace(task, rounds_requested=every, rounds_closed=every))
     for _ in range(3):
         rig.worker.run_once()
         rig.chain.mine()

@@ -5,14 +5,15 @@ from typing import cast
 from sqlalchemy import delete, func, select, tuple_
 from sqlalchemy.orm import Session
 
+from orchestrator.adapters.database.document_kinds import Label
 from orchestrator.adapters.database.models import (
     EvaluationRow,
     FlowerRunRow,
     NodeNameRow,
     StreamRow,
     TaskOrderRow,
-    TaskRow,
 )
+from orchestrator.adapters.database.projection_models import LABELS
 from orchestrator.adapters.database.text_order import by_bytes
 from orchestrator.adapters.database.webhook_models import DeliveryRow, SubscriptionRow
 from orchestrator.domain.ports import (
@@ -46,7 +47,7 @@ class SqlTaskOrderRepository:
     def not_on_chain_after(self, created_unix_s: int, spec_digest: str, limit: int) -> list[TaskOrder]:
         """The orders after (time, spec) whose task is not on chain, oldest first."""
         key = tuple_(TaskOrderRow.created_unix_s, TaskOrderRow.spec_digest)
-        on_chain = select(TaskRow.task).where(TaskRow.spec_digest == TaskOrderRow.spec_digest)
+        on_chain = select(LABELS.c.key).filter_by(label=Label.SPEC, value=TaskOrderRow.spec_digest)
         query = (
             select(TaskOrderRow)
             .where(key > (created_unix_s, spec_digest), ~on_chain.exists())

@@ -2,12 +2,12 @@
 
 from alembic import command
 from alembic.config import Config
-from alembic.migration import MigrationContext
 from sqlalchemy.orm import Session
 
 from contracts.audit import AuditEntry
 from orchestrator.adapters.database.audit import SqlAuditRepository
 from orchestrator.adapters.database.engine import open_engine, writing
+from orchestrator.adapters.database.revision import revision_of, revisions
 
 _SCRIPTS = "orchestrator:migrations"
 
@@ -16,6 +16,9 @@ def migrate(database_url: str, entry: AuditEntry | None = None) -> str:
     """Run the migrations that are missing; the revision that the database has then.
 
     The ``entry`` goes into the audit log with them, if there were any.
+
+    Raises:
+        UnknownSchema: nothing was changed.
     """
     engine = open_engine(database_url, is_patient=True)
     try:
@@ -23,9 +26,8 @@ def migrate(database_url: str, entry: AuditEntry | None = None) -> str:
         with writing(engine).connect() as connection:
             config = alembic_config()
             config.attributes["connection"] = connection
-            before = _revision(MigrationContext.configure(connection))
-            command.upgrade(config, "head")
-            after = _revision(MigrationContext.configure(connection))
+            before, after = revision_of(connection), revisions()[-1]
+            command.upgrade(config, after)
             if entry is not None and after != before:
                 with Session(connection, join_transaction_mode="control_fully") as session:
                     SqlAuditRepository(session).append(entry)
@@ -41,7 +43,3 @@ def alembic_config() -> Config:
     config = Config()
     config.set_main_option("script_location", _SCRIPTS)
     return config
-
-
-def _revision(context: MigrationContext) -> str:
-    return context.get_current_revision() or "none"

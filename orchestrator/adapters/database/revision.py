@@ -3,27 +3,47 @@
 import re
 from importlib.resources import files
 
-from sqlalchemy import inspect, text
+from sqlalchemy import Connection, inspect, text
 
 from orchestrator.adapters.database.engine import open_engine
 
 _MIGRATION = re.compile(r"(\d{4})_\w+\.py")
 
 
-def newest_revision() -> str:
-    """The revision of this version's schema: migrations are files that begin with theirs."""
+class UnknownSchema(Exception):
+    """No migration of this version leads from the database's schema to the present one."""
+
+
+def revisions() -> list[str]:
+    """The revisions that this version knows, oldest first: migrations are files that begin with theirs."""
     names = (script.name for script in (files("orchestrator.migrations") / "versions").iterdir())
-    return max(found[1] for name in names if (found := _MIGRATION.fullmatch(name)))
+    return sorted(found[1] for name in names if (found := _MIGRATION.fullmatch(name)))
+
+
+def revision_of(connection: Connection) -> str | None:
+    """The revision that a database has; None when it was never migrated. Raises UnknownSchema."""
+    if not inspect(connection).has_table("alembic_version"):
+        return None
+    revision: str | None = connection.scalar(text("SELECT version_num FROM alembic_version"))
+    known = revisions()
+    if revision is None or revision in known:
+        return revision
+    if revision < known[0]:
+        raise UnknownSchema(
+            f"the database has revision {revision}, from before the first release, and cannot be migrated; "
+            "name an empty one in COLLEGIUM_DATABASE_URL and run `collegium migrate`"
+        )
+    raise UnknownSchema(
+        f"the database has revision {revision}, and this version knows none after {known[-1]}; "
+        "install the version that migrated it"
+    )
 
 
 def is_migrated(database_url: str) -> bool:
-    """Whether the database has the schema of this version."""
+    """Whether the database has the schema of this version. Raises UnknownSchema."""
     engine = open_engine(database_url)
     try:
         with engine.connect() as connection:
-            if not inspect(connection).has_table("alembic_version"):
-                return False
-            revisions = connection.execute(text("SELECT version_num FROM alembic_version")).scalars().all()
-            return revisions == [newest_revision()]
+            return revision_of(connection) == revisions()[-1]
     finally:
         engine.dispose()

@@ -1,0 +1,161 @@
+"""Documents with a version for each block that changed them.
+
+What is preserved:
+
+* A key has one current version: that without a ``replaced_block``.
+* The rows depend on the chain alone, not on how many blocks were saved at a time.
+"""
+
+from collections.abc import Iterable, Mapping
+from functools import cache
+from typing import Any, TypeVar
+
+from pydantic import TypeAdapter, ValidationError
+from sqlalchemy import ColumnElement, bindparam, delete, func, select, text, update
+from sqlalchemy.orm import Session
+
+from orchestrator.adapters.database.document_kinds import KINDS, Document, Label
+from orchestrator.adapters.database.projection_models import DOCUMENTS, LABELS
+from orchestrator.domain.ports import RecordsUnavailable
+
+Body = TypeVar("Body")
+
+_IS_CURRENT = (DOCUMENTS.c.kind == bindparam("of_kind")) & DOCUMENTS.c.replaced_block.is_(None)
+_CURRENT = select(DOCUMENTS.c.body).where(_IS_CURRENT).order_by(DOCUMENTS.c.key)
+_OF_KEYS = _CURRENT.where(DOCUMENTS.c.key.in_(bindparam("keys")))
+_REPLACE = update(DOCUMENTS).where(_IS_CURRENT, DOCUMENTS.c.key == bindparam("of_key"))
+# As text, which both databases take alike: SQLAlchemy has ON CONFLICT only for each of them apart.
+_ADD_VERSION = text(
+    "INSERT INTO chain_documents (kind, key, block, replaced_block, body)"
+    " VALUES (:kind, :key, :block, :replaced_block, :body) ON CONFLICT (kind, key, block)"
+    " DO UPDATE SET replaced_block = excluded.replaced_block, body = excluded.body"
+)
+_ADD_LABEL = text(
+    "INSERT INTO chain_labels (label, value, kind, key, block)"
+    " VALUES (:label, :value, :kind, :key, :block) ON CONFLICT DO NOTHING"
+)
+
+
+class DocumentStore:
+    """The documents of one session. Reading one that does not fit its type raises RecordsUnavailable."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def get(self, kind: type[Body], key: str) -> Body | None:
+        """The current version of a key."""
+        return next(iter(self.of_keys(kind, [key])), None)
+
+    def of_keys(self, kind: type[Body], keys: Iterable[str]) -> list[Body]:
+        """The current versions of some keys, as far as there are any, by key."""
+        return _parsed(kind, self._session.scalars(_OF_KEYS, {"of_kind": KINDS[kind], "keys": list(keys)}))
+
+    def find(
+        self,
+        kind: type[Body],
+        labels: Mapping[Label, int | str | None] | None = None,
+        *,
+        under: str | None = None,
+        after: str = "",
+        limit: int | None = None,
+    ) -> list[Body]:
+        """Current versions by key: after a key, whose keys begin with the part ``under``, with all labels.
+
+        A label whose value is None is not asked for.
+        """
+        labelled: list[ColumnElement[bool]] = [
+            DOCUMENTS.c.key.in_(
+                select(LABELS.c.key)
+                .filter_by(label=label, value=str(value), kind=KINDS[kind])
+                .where(_within(LABELS.c.key, under, after))
+            )
+            for label, value in (labels or {}).items()
+            if value is not None
+        ]
+        # Not both: SQLite would walk the whole range instead of looking the labelled keys up.
+        query = _CURRENT.where(*(labelled or [_within(DOCUMENTS.c.key, under, after)])).limit(limit)
+        return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
+
+    def keys_with(self, label: Label, *, after: str, limit: int) -> list[str]:
+        """The keys after a key that have a label, whatever its value, in order."""
+        query = select(LABELS.c.key).where(LABELS.c.label == label, LABELS.c.key > after)
+        return list(self._session.scalars(query.order_by(LABELS.c.key).limit(limit)))
+
+    def keys_by_label(self, labels: Iterable[Label], value: str) -> dict[Label, set[str]]:
+        """For each label, the keys that have it with that value."""
+        keys = {label: set[str]() for label in labels}
+        query = select(LABELS.c.label, LABELS.c.key).where(LABELS.c.label.in_(keys), LABELS.c.value == value)
+        for label, key in self._session.execute(query):
+            keys[label].add(key)
+        return keys
+
+    def values_of(self, label: Label, *, under: str) -> frozenset[str]:
+        """A label's values at the keys that begin with a part."""
+        query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
+        return frozenset(self._session.scalars(query))
+
+    def count(self, label: Label) -> dict[str, int]:
+        """How many documents have a label, by its value."""
+        query = select(LABELS.c.value, func.count()).where(LABELS.c.label == label).group_by(LABELS.c.value)
+        return {value: int(count) for value, count in self._session.execute(query)}
+
+    def save(self, documents: Iterable[Document]) -> None:
+        """Add versions, oldest first and none older than the current one; of one block the last counts."""
+        bodies: dict[tuple[str, str], dict[int, object]] = {}
+        labels: dict[tuple[str, str, str, str], int] = {}
+        for document in documents:
+            kind = KINDS[type(document.body)]
+            bodies.setdefault((kind, document.key), {})[document.block] = document.body
+            for label, value in document.labels:
+                labels.setdefault((label.value, value, kind, document.key), document.block)
+        replaced = [
+            {"of_kind": kind, "of_key": key, "replaced_block": min(by_block)}
+            for (kind, key), by_block in bodies.items()
+        ]
+        versions = [
+            {"kind": kind, "key": key, "block": block, "replaced_block": next_block, "body": _json(body)}
+            for (kind, key), by_block in bodies.items()
+            for (block, body), next_block in zip(by_block.items(), [*by_block, None][1:], strict=True)
+        ]
+        labelled = [
+            {"label": label, "value": value, "kind": kind, "key": key, "block": block}
+            for (label, value, kind, key), block in labels.items()
+        ]
+        for statement, rows in ((_REPLACE, replaced), (_ADD_VERSION, versions), (_ADD_LABEL, labelled)):
+            if rows:
+                self._session.execute(statement, rows)
+
+    def rewind(self, block: int) -> None:
+        """Go back to the end of a block, which is not below what was pruned."""
+        for table in (DOCUMENTS, LABELS):
+            self._session.execute(delete(table).where(table.c.block > block))
+        self._session.execute(
+            update(DOCUMENTS).where(DOCUMENTS.c.replaced_block > block).values(replaced_block=None)
+        )
+
+    def prune(self, block: int) -> None:
+        """Forget the versions that only a rewind to below that block would need."""
+        self._session.execute(delete(DOCUMENTS).where(DOCUMENTS.c.replaced_block <= block))
+
+
+def _within(key: ColumnElement[str], under: str | None, after: str = "") -> ColumnElement[bool]:
+    # A range, because LIKE would not use the index: "0" is the character after "/".
+    return key > after if under is None else (key > max(after, f"{under}/")) & (key < f"{under}0")
+
+
+@cache
+def _adapter(name: str) -> TypeAdapter[Any]:
+    return TypeAdapter(next(kind for kind in KINDS if KINDS[kind] == name))
+
+
+def _json(body: object) -> str:
+    return _adapter(KINDS[type(body)]).dump_json(body).decode()
+
+
+def _parsed(kind: type[Body], texts: Iterable[str]) -> list[Body]:
+    try:
+        return list(map(_adapter(KINDS[kind]).validate_json, texts))
+    except ValidationError as error:
+        raise RecordsUnavailable(
+            f"a stored {KINDS[kind]} cannot be read by this version; run `collegium projection rebuild`"
+        ) from error
