@@ -86,6 +86,9 @@ class AbsenceRepository(Protocol):
     def of_round(self, task: int, round_number: int) -> dict[Phase, tuple[AbsenceNote, ...]]:
         """All notes of a round, by node."""
 
+    def of_rounds(self, task: int, first: int, last: int) -> dict[int, dict[Phase, tuple[AbsenceNote, ...]]]:
+        """The same for each round from ``first`` to ``last`` that has notes."""
+
     def replace(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
         """Have these notes of a phase, and no others."""
 

@@ -346,8 +346,8 @@ class OutboxRepository(Protocol):
     def count_unsettled(self) -> int:
         """How many intents are queued or in flight."""
 
-    def gas_of_round(self, task: int, round_number: int) -> dict[str, int]:
-        """Gas used per kind of call in a round."""
+    def gas_of_rounds(self, task: int, first: int, last: int) -> dict[int, dict[str, int]]:
+        """Gas used per kind of call, for each round from ``first`` to ``last`` that used any."""
 
     def names_digest(self, digest: str) -> bool:
         """Whether the call of any intent, whatever became of it, names the digest."""

@@ -12,7 +12,7 @@ from orchestrator.services.queries import (
     intent_view,
     node_view,
     order_view,
-    round_of_unit,
+    rounds_of_unit,
     slash_view,
     task_of_unit,
     task_view,
@@ -91,7 +91,7 @@ class ListingService:
             task_of_unit(unit, task)
             found = unit.projection.rounds_after(task, 0 if after is None else int(after[0]), limit + 1)
             page = Page.of(found, limit, lambda state: (state.round,))
-            return page.shown_as(lambda state: round_of_unit(unit, state, self.clock))
+            return Page(rounds_of_unit(unit, page.items, self.clock), page.next_key)
 
     def evaluations(self, task: int, after: Key | None, limit: int) -> Page[EvaluationRecord]:
         """A task's evaluations, by round and name."""

@@ -37,19 +37,21 @@ class ModelService:
         with self.records.read() as unit:
             found = unit.projection.final_rounds_after(task, round_number, limit + 1)
             page = Page.of(found, limit, lambda state: (state.task, state.round))
-            return page.shown_as(lambda state: _model_view(unit, state))
+            tasks = {number: _named_task(unit, number) for number in {state.task for state in page.items}}
+        return page.shown_as(lambda state: _model_view(state, *tasks[state.task]))
 
     def model(self, digest: str) -> ModelView:
         """A model. Raises NotFound."""
         with self.records.read() as unit:
-            return _model_view(unit, _final_round(unit, digest))
+            state = _final_round(unit, digest)
+            return _model_view(state, *_named_task(unit, state.task))
 
     def card(self, digest: str) -> ModelCard:
         """A model's card. Raises NotFound, ArtifactMissing when the task's spec is not stored."""
         with self.records.read() as unit:
             state = _final_round(unit, digest)
-            task, names = task_of_unit(unit, state.task), unit.names.names()
-            model = _model_view(unit, state)
+            task, task_name = _named_task(unit, state.task)
+            model, names = _model_view(state, task, task_name), unit.names.names()
             ancestors = _ancestors(unit, task, state)
             evaluations = [each for each in unit.evaluations.of_task(task.task) if each.round <= state.round]
         spec = stored_spec(self.artifacts, task.config.spec_digest)
@@ -118,14 +120,18 @@ def _accepted(state: RoundState) -> int:
     return sum(proposal.standing is Standing.ACCEPTED for proposal in state.proposals)
 
 
-def _model_view(unit: Unit, state: RoundState) -> ModelView:
-    task = task_of_unit(unit, state.task)
+def _named_task(unit: Unit, number: int) -> tuple[TaskState, str | None]:
+    task = task_of_unit(unit, number)
     order = order_of(unit, task)
+    return task, None if order is None else order.name
+
+
+def _model_view(state: RoundState, task: TaskState, task_name: str | None) -> ModelView:
     assert state.aggregate_digest is not None, "a final round has its aggregate"
     return ModelView(
         digest=state.aggregate_digest,
         task=state.task,
-        task_name=None if order is None else order.name,
+        task_name=task_name,
         round=state.round,
         parent_digest=state.parent_digest,
         finished_unix_s=max((each.started_unix_s for each in state.phases), default=0),

@@ -1,5 +1,6 @@
 """Read models out of the projection and the hub's records."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from contracts.settlement import Fault, Standing
@@ -117,7 +118,7 @@ class QueryService:
             state = unit.projection.round(task, round_number)
             if state is None:
                 raise NotFound(f"task {task} has no round {round_number}")
-            return round_of_unit(unit, state, self.clock)
+            return rounds_of_unit(unit, [state], self.clock)[0]
 
     def intent(self, intent_id: int) -> IntentView:
         """One call of the outbox. Raises NotFound."""
@@ -176,13 +177,24 @@ class QueryService:
             return unit.stream.last_id()
 
 
-def round_of_unit(unit: Unit, state: RoundState, clock: Clock) -> RoundView:
-    """What may be shown of a round."""
+def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tuple[RoundView, ...]:
+    """What may be shown of some rounds of one task, given by number."""
+    if not states:
+        return ()
     last = unit.projection.last_block()
     now_unix_s = clock.now_unix_s() if last is None else last.timestamp_unix_s
-    slashes = [each for each in unit.projection.slashes_of_task(state.task) if each.round == state.round]
-    gas = unit.outbox.gas_of_round(state.task, state.round)
-    return _round_view(state, slashes, gas, now_unix_s, final_block(unit))
+    slashes = unit.projection.slashes_of_task(states[0].task)
+    gas = unit.outbox.gas_of_rounds(states[0].task, states[0].round, states[-1].round)
+    return tuple(
+        _round_view(
+            state,
+            [each for each in slashes if each.round == state.round],
+            gas.get(state.round, {}),
+            now_unix_s,
+            final_block(unit),
+        )
+        for state in states
+    )
 
 
 def intent_view(intent: Intent) -> IntentView:

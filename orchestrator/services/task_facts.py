@@ -67,6 +67,8 @@ def _facts(unit: Unit, task: int, now_unix_s: int) -> TaskFacts:
     if state is None or registry is None:
         raise NotFound(f"the chain has no task {task}")
     rounds = unit.projection.rounds(task)
+    gas = unit.outbox.gas_of_rounds(task, 1, state.rounds_requested)
+    notes = unit.absences.of_rounds(task, 1, state.rounds_requested)
     order = unit.orders.by_spec(state.config.spec_digest)
     newest = unit.stream.newest(_READ_EVENTS)
     open_round = next((each for each in rounds if not each.phase.closed), None)
@@ -80,8 +82,8 @@ def _facts(unit: Unit, task: int, now_unix_s: int) -> TaskFacts:
         slashes=tuple(unit.projection.slashes_of_task(task)),
         names=unit.names.names(),
         evaluations=tuple(unit.evaluations.of_task(task)),
-        gas={each.round: unit.outbox.gas_of_round(task, each.round) for each in rounds},
-        absences={each.round: absences(each, unit.absences.of_round(task, each.round)) for each in rounds},
+        gas={each.round: gas.get(each.round, {}) for each in rounds},
+        absences={each.round: absences(each, notes.get(each.round, {})) for each in rounds},
         refused=tuple(
             intent
             for intent in unit.outbox.refused(_READ_REFUSED)

@@ -32,16 +32,21 @@ class SqlAbsenceRepository:
 
     def of_round(self, task: int, round_number: int) -> dict[Phase, tuple[AbsenceNote, ...]]:
         """All notes of a round, by node."""
+        return self.of_rounds(task, round_number, round_number).get(round_number, {})
+
+    def of_rounds(self, task: int, first: int, last: int) -> dict[int, dict[Phase, tuple[AbsenceNote, ...]]]:
+        """The same for each round from ``first`` to ``last`` that has notes."""
         rows = self._session.scalars(
             select(AbsenceNoteRow)
-            .where(AbsenceNoteRow.task == task, AbsenceNoteRow.round == round_number)
+            .where(AbsenceNoteRow.task == task, AbsenceNoteRow.round.between(first, last))
             .order_by(AbsenceNoteRow.phase, AbsenceNoteRow.node)
         )
-        notes: dict[Phase, tuple[AbsenceNote, ...]] = {}
+        by_round: dict[int, dict[Phase, tuple[AbsenceNote, ...]]] = {}
         for row in rows:
+            notes = by_round.setdefault(row.round, {})
             note = AbsenceNote(row.node, AbsenceReason(row.reason), row.since_unix_s)
             notes[Phase(row.phase)] = (*notes.get(Phase(row.phase), ()), note)
-        return notes
+        return by_round
 
     def replace(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
         """Have these notes of a phase, and no others."""

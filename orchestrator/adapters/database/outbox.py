@@ -157,15 +157,19 @@ class SqlOutboxRepository:
         query = select(func.count()).select_from(IntentRow).where(IntentRow.status.in_(_UNSETTLED))
         return self._session.scalar(query) or 0
 
-    def gas_of_round(self, task: int, round_number: int) -> dict[str, int]:
-        """Gas used per kind of call in a round."""
+    def gas_of_rounds(self, task: int, first: int, last: int) -> dict[int, dict[str, int]]:
+        """Gas used per kind of call, for each round from ``first`` to ``last`` that used any."""
         query = (
-            select(IntentRow.kind, func.sum(IntentRow.gas_used))
-            .where(IntentRow.task == task, IntentRow.round == round_number, IntentRow.gas_used > 0)
-            .group_by(IntentRow.kind)
+            select(IntentRow.round, IntentRow.kind, func.sum(IntentRow.gas_used))
+            .where(IntentRow.task == task, IntentRow.round.between(first, last), IntentRow.gas_used > 0)
+            .group_by(IntentRow.round, IntentRow.kind)
         )
+        gas: dict[int, dict[str, int]] = {}
         # Sorted here: databases order text by different rules.
-        return dict(sorted((kind, int(gas)) for kind, gas in self._session.execute(query)))
+        for round_number, kind, used in sorted(self._session.execute(query)):
+            assert round_number is not None, "it lies between two numbers"
+            gas.setdefault(round_number, {})[kind] = int(used)
+        return gas
 
     def names_digest(self, digest: str) -> bool:
         """Whether the call of any intent, whatever became of it, names the digest."""

@@ -1,0 +1,76 @@
+"""What a page shows is asked for in a bounded number of statements, however many rounds a task has."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from contracts.digests import sha256_digest
+from contracts.settlement import Fault
+from orchestrator.domain.identity import Principal
+from orchestrator.domain.state import SlashState
+from orchestrator.services.sessions import SESSION_S, SessionService
+from tests.integration.databases import Databases, statements
+from tests.integration.orchestrator_double_rig import Rig
+
+ROUNDS = 25
+MOST_STATEMENTS = 30
+PAGES = (
+    "/tasks/1",
+    "/ledger",
+    "/v1/tasks/1/rounds",
+    "/v1/rewards",
+    "/v1/slashes",
+    "/v1/models",
+    "/v1/models/{model}/card",
+)
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    holder = Principal("an-auditor", "auditor", rig.clock.unix_s + SESSION_S)
+    rig.auditor.cookies.set("collegium_session", SessionService(rig.records, rig.clock).open(holder))
+    yield rig
+    rig.close()
+
+
+def counted(rig: Rig, model: str) -> dict[str, int]:
+    counts = {}
+    for page in PAGES:
+        with statements(rig.records) as sent:
+            answer = rig.auditor.get(page.format(model=model), follow_redirects=False)
+        assert answer.status_code == 200, answer.text
+        counts[page] = len(sent)
+    return counts
+
+
+def repeat_first_round(rig: Rig) -> str:
+    """More final rounds, each with a fault and built on the one before; the last one's model."""
+    with rig.records.write() as unit:
+        (task,), (first,) = unit.projection.tasks(), unit.projection.rounds(1)
+        model = task.parent_digest
+        for number in range(2, ROUNDS + 1):
+            parent, model = model, sha256_digest(model.encode())
+            unit.projection.save(
+                replace(first, round=number, parent_digest=parent, aggregate_digest=model),
+                SlashState(number, first.voters[0], 1, number, Fault.ABSENT, 1, 1),
+            )
+        unit.projection.save(
+            replace(task, rounds_requested=ROUNDS, rounds_closed=ROUNDS, parent_digest=model)
+        )
+    return model
+
+
+def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
+    rig.start_task(rounds=1)
+    of_one = counted(rig, rig.play_round(1)["aggregate_digest"])
+    assert all(0 < count <= MOST_STATEMENTS for count in of_one.values()), of_one
+    model = repeat_first_round(rig)
+    assert counted(rig, model) == of_one
+    assert len(rig.get(f"/v1/models/{model}")["lineage"]) == ROUNDS + 1
+    # Read together, each round still has what is its own.
+    listed = rig.get("/v1/tasks/1/rounds?limit=3")["items"]
+    assert [bool(each["gas"]) for each in listed] == [True, False, False]
+    assert [[slash["round"] for slash in each["slashes"]] for each in listed] == [[], [2], [3]]
