@@ -7,10 +7,11 @@ import logging
 from collections.abc import Callable
 
 from contracts.absence import AbsenceReason
+from contracts.api.rounds import RoundAnswer
 from contracts.phase import Phase
 from tier_global.clock import Clock
 from tier_global.errors import HubRefused, HubUnavailable
-from tier_global.hub_client import AbsenceNote, Hub, RoundResource
+from tier_global.hub_client import AbsenceNote, Hub
 
 PAUSE_S = 15.0
 """So long a phase may last, and so long one look at it counts, before the hub is told."""
@@ -34,13 +35,13 @@ class Absences:
         """A node said, or showed, why it cannot answer in a phase."""
         self._said[node, phase] = reason
 
-    def tell(self, view: RoundResource, is_connected: Callable[[str], bool]) -> None:
+    def tell(self, view: RoundAnswer, is_connected: Callable[[str], bool]) -> None:
         """Tell the hub what is new of those who have handed nothing in, now and then."""
         now_unix_s, now_s = self._clock.now_unix_s(), self._clock.steady_s()
         if view.phase is not self._phase:
             self._phase, self._since_unix_s, self._told = view.phase, {}, {}
             # A short phase is looked at before it is over.
-            left_s = max(0.0, (view.deadline_unix_s or 0) - now_unix_s)
+            left_s = max(0.0, view.deadline_unix_s - now_unix_s)
             self._tell_s = now_s + min(PAUSE_S, left_s / 2)
         found = {node: self._reason(node, view.phase, is_connected(node)) for node in view.waiting_for}
         for node, reason in found.items():

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from contracts.absence import AbsenceReason
+from contracts.api.rounds import RoundAnswer
 from contracts.messages import Domain
 from contracts.phase import Phase
 from tier_global.absences import Absences
@@ -33,7 +34,7 @@ from tier_global.exchange import (
     TrainRequest,
     sender_of,
 )
-from tier_global.hub_client import Hub, RoundResource
+from tier_global.hub_client import Hub
 from tier_global.journal import Journal, JournalEntry
 from tier_global.mailbox import Arrival, Mailbox
 from tier_global.node_checks import DELIVERY_MARGIN_S
@@ -133,7 +134,7 @@ class Conductor:
             now_s = self._clock.steady_s()
             try:
                 view = self._hub.round(self._task, self._round)
-                seen_s, self._deadline_unix_s = now_s, view.deadline_unix_s or 0
+                seen_s, self._deadline_unix_s = now_s, view.deadline_unix_s
                 self._notice_reorganisation(view)
                 if view.phase != phase:
                     phase = view.phase
@@ -153,7 +154,7 @@ class Conductor:
                     raise
             self._clock.sleep(TICK_S)
 
-    def _notice_reorganisation(self, view: RoundResource) -> None:
+    def _notice_reorganisation(self, view: RoundAnswer) -> None:
         """Ask everybody anew when the chain has left the state that the last answers were for."""
         before, self._state = self._state, (view.phase, view.context)
         if before is not None and (
@@ -163,7 +164,7 @@ class Conductor:
             self._relay.begin_anew()
             self._given_up.clear()
 
-    def _tick(self, view: RoundResource) -> None:
+    def _tick(self, view: RoundAnswer) -> None:
         self._roster.greet_newcomers()
         for arrival in self._mailbox.collect():
             self._take_in(arrival)
@@ -179,7 +180,7 @@ class Conductor:
 
     # Asking
 
-    def _missing(self, view: RoundResource) -> Iterable[tuple[Stage, Sequence[str]]]:
+    def _missing(self, view: RoundAnswer) -> Iterable[tuple[Stage, Sequence[str]]]:
         """Which stages to ask of whom, in the order in which a node is to read them."""
         match view.phase:
             case Phase.TRAINING:
@@ -205,7 +206,7 @@ class Conductor:
             case Phase.ATTESTING:
                 yield Stage.ATTEST, view.waiting_for
 
-    def _ask(self, stage: Stage, nodes: Sequence[str], view: RoundResource) -> None:
+    def _ask(self, stage: Stage, nodes: Sequence[str], view: RoundAnswer) -> None:
         connections = {
             node: connection
             for node in nodes
@@ -245,7 +246,7 @@ class Conductor:
                 asked = _Asked(node, stage, connection, now_s, request.size_bytes)
                 self._waiting[letters[connection]] = asked
 
-    def _request(self, stage: Stage, view: RoundResource, *, with_adapters: bool) -> Request:
+    def _request(self, stage: Stage, view: RoundAnswer, *, with_adapters: bool) -> Request:
         task, round_number = self._task, self._round
         spec = self._files.spec_bytes() if with_adapters or stage is Stage.TRAIN else b""
         adapters = self._files.adapters(view) if with_adapters else {}

@@ -1,21 +1,25 @@
 """The orchestrator's REST API as nodes and conductors use it: rounds, artifacts, signed messages."""
 
 from collections.abc import Mapping, Sequence
-from typing import Literal, Protocol, TypeVar
+from typing import Protocol, TypeVar
 from urllib.parse import quote
 
 import httpx
-from pydantic import BaseModel, ConfigDict, ValidationError, field_validator
+from pydantic import BaseModel, ConfigDict, ValidationError
 
 from contracts.absence import AbsenceReason
-from contracts.digests import Digest, sha256_digest
+from contracts.api.base import ListPage
+from contracts.api.enrolment import EnrolmentAnswer
+from contracts.api.nodes import NodeAnswer, SignatureCheckAnswer
+from contracts.api.rounds import RoundAnswer
+from contracts.api.tasks import TaskAnswer
+from contracts.digests import sha256_digest
 from contracts.hostile_text import first_fault, shown
 from contracts.messages import (
     Address,
     Approval,
     Attestation,
     Commit,
-    Context,
     Enrolment,
     Exit,
     Migration,
@@ -24,8 +28,6 @@ from contracts.messages import (
     Reveal,
     Revocation,
     Rotation,
-    RoundNumber,
-    TaskNumber,
     UnixSeconds,
 )
 from contracts.phase import Phase
@@ -39,81 +41,6 @@ _TRY_AGAIN = (408, 425, 429)
 MAX_ARTIFACT_BYTES = 1 << 30
 
 
-class _Resource(BaseModel):
-    # The orchestrator may add fields; what the conductor does not need, it does not read.
-    model_config = ConfigDict(frozen=True, extra="ignore")
-
-
-class ProposalResource(_Resource):
-    """A proposal of the round that is on chain."""
-
-    node: Address
-    adapter_digest: Digest
-    standing: Literal["unscored", "refused", "accepted"] | None = None
-    median_improvement_micronats: int | None = None
-
-    @property
-    def accepted(self) -> bool:
-        """Whether it goes into the aggregate."""
-        return self.standing == "accepted"
-
-
-class VoteResource(_Resource):
-    """What a voter has done so far."""
-
-    node: Address
-    committed: bool = False
-    revealed: bool = False
-
-
-class AttestationResource(_Resource):
-    """An attestation that is on chain; the digest is null while a drawn voter has not attested."""
-
-    node: Address
-    aggregate_digest: Digest | None = None
-
-
-class RoundResource(_Resource):
-    """A round as the orchestrator's projection has it."""
-
-    task: TaskNumber
-    round: RoundNumber
-    phase: Phase
-    parent_digest: Digest
-    context: Context | None
-    deadline_unix_s: UnixSeconds | None
-    proposers: tuple[Address, ...] = ()
-    voters: tuple[Address, ...] = ()
-    proposals: tuple[ProposalResource, ...] = ()
-    votes: tuple[VoteResource, ...] = ()
-    attestations: tuple[AttestationResource, ...] = ()
-
-    @field_validator("phase", mode="before")
-    @classmethod
-    def _phase_by_name(cls, value: object) -> object:
-        return (
-            Phase[value.upper()] if isinstance(value, str) and value.upper() in Phase.__members__ else value
-        )
-
-    @property
-    def waiting_for(self) -> tuple[str, ...]:
-        """Who has not yet handed in what the present phase asks for, in the order of the draw."""
-        committed = {vote.node for vote in self.votes if vote.committed}
-        match self.phase:
-            case Phase.TRAINING:
-                asked, came = self.proposers, {proposal.node for proposal in self.proposals}
-            case Phase.COMMITTING:
-                asked, came = self.voters, committed
-            case Phase.REVEALING:
-                asked = tuple(node for node in self.voters if node in committed)
-                came = {vote.node for vote in self.votes if vote.revealed}
-            case Phase.ATTESTING:
-                asked, came = self.voters, {vote.node for vote in self.attestations if vote.aggregate_digest}
-            case _:
-                return ()
-        return tuple(node for node in asked if node not in came)
-
-
 class AbsenceNote(BaseModel):
     """What keeps a node from answering, and since when."""
 
@@ -124,35 +51,13 @@ class AbsenceNote(BaseModel):
     since_unix_s: UnixSeconds
 
 
-class _TaskResource(_Resource):
-    spec_digest: Digest
-
-
-class _EnrolmentResource(_Resource):
-    id: int
-
-
-class _SignatureResource(_Resource):
-    is_accepted: bool
-
-
-class _NodeResource(_Resource):
-    node: Address
-    signer: Address
-
-
-class _NodesResource(_Resource):
-    items: tuple[_NodeResource, ...]
-    next_cursor: str | None = None
-
-
 _Model = TypeVar("_Model", bound=BaseModel)
 
 
 class Hub(Protocol):
     """What the conductor asks the orchestrator. Every method may raise HubUnavailable or HubRefused."""
 
-    def round(self, task: int, round_number: int) -> RoundResource:
+    def round(self, task: int, round_number: int) -> RoundAnswer:
         """The round as it stands."""
 
     def spec_digest(self, task: int) -> str:
@@ -198,17 +103,17 @@ class HttpHub:
             transport=transport,
         )
 
-    def round(self, task: int, round_number: int) -> RoundResource:
-        return _parsed(RoundResource, self._request("GET", f"/v1/tasks/{task}/rounds/{round_number}"))
+    def round(self, task: int, round_number: int) -> RoundAnswer:
+        return _parsed(RoundAnswer, self._request("GET", f"/v1/tasks/{task}/rounds/{round_number}"))
 
     def spec_digest(self, task: int) -> str:
-        return _parsed(_TaskResource, self._request("GET", f"/v1/tasks/{task}")).spec_digest
+        return _parsed(TaskAnswer, self._request("GET", f"/v1/tasks/{task}")).spec_digest
 
     def signers(self) -> Mapping[str, str]:
         signers: dict[str, str] = {}
         path: str | None = "/v1/nodes"
         while path is not None:
-            page = _parsed(_NodesResource, self._request("GET", path))
+            page = _parsed(ListPage[NodeAnswer], self._request("GET", path))
             signers |= {node.node: node.signer for node in page.items}
             path = None if page.next_cursor is None else f"/v1/nodes?cursor={quote(page.next_cursor)}"
         return signers
@@ -216,7 +121,7 @@ class HttpHub:
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         body = {"digest": digest, "signature": signature}
         answer = self._request("POST", f"/v1/nodes/{node}/signature-checks", json=body)
-        return _parsed(_SignatureResource, answer).is_accepted
+        return _parsed(SignatureCheckAnswer, answer).is_accepted
 
     def artifact(self, digest: str) -> bytes:
         received = bytearray()
@@ -271,7 +176,7 @@ class HttpHub:
     def enrol(self, invite: str, statement: Enrolment, signature: str) -> int:
         """Hand in a network's statement about its keys; the enrolment's number at the hub."""
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
-        return _parsed(_EnrolmentResource, self._request("POST", "/v1/enrolments", json=body)).id
+        return _parsed(EnrolmentAnswer, self._request("POST", "/v1/enrolments", json=body)).id
 
     def withdraw(self, node: str) -> None:
         """Ask to have what has matured of a node's stake paid to its own account."""

@@ -8,6 +8,7 @@ import logging
 from dataclasses import dataclass
 
 from contracts.absence import AbsenceReason
+from contracts.api.rounds import RoundAnswer
 from contracts.errors import ContractViolation, InvalidMessage
 from contracts.messages import Domain
 from contracts.task import TaskSpec
@@ -16,7 +17,7 @@ from tier_global.backoff import Backoff
 from tier_global.clock import Clock
 from tier_global.errors import HubRefused, HubUnavailable
 from tier_global.exchange import AttestReply, CommitReply, Reply, RevealReply, TrainReply
-from tier_global.hub_client import Hub, RoundResource
+from tier_global.hub_client import Hub
 from tier_global.phases import PHASE_OF, Stage
 from tier_global.reply_checks import check_reply
 from tier_global.signers import Signers
@@ -83,7 +84,7 @@ class Relay:
         """An answer has come."""
         self._waiting.append(answer)
 
-    def hand_in(self, view: RoundResource, spec: TaskSpec) -> None:
+    def hand_in(self, view: RoundAnswer, spec: TaskSpec) -> None:
         """Hand in what the round is ready for, drop what came too late, keep the rest.
 
         What the hub does not take now is tried again after a pause, and holds up no other answer.
@@ -110,7 +111,7 @@ class Relay:
             del self._handed_in[node, stage]
             self._waiting.append(answer)
 
-    def _hand_in_one(self, answer: Answer, view: RoundResource, spec: TaskSpec) -> None:
+    def _hand_in_one(self, answer: Answer, view: RoundAnswer, spec: TaskSpec) -> None:
         node, stage = answer.node, answer.stage
         try:
             self._check(answer, view, spec)
@@ -127,7 +128,7 @@ class Relay:
             log.info("%s: the answer of %s is handed in", stage, node)
             self._handed_in[node, stage] = (answer, self._clock.steady_s())
 
-    def _check(self, answer: Answer, view: RoundResource, spec: TaskSpec) -> None:
+    def _check(self, answer: Answer, view: RoundAnswer, spec: TaskSpec) -> None:
         if not self._signers.knows(answer.node):
             raise HubRefused(404, "unknown_node", f"{answer.node} is not a node")
         signed = check_reply(answer.reply, answer.node, view, spec, self._domain)

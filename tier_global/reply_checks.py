@@ -6,12 +6,12 @@ The chain and the orchestrator check again: this is the first place that can kno
 costs no gas and its node is named in the log.
 """
 
+from contracts.api.rounds import RoundAnswer
 from contracts.digests import sha256_digest
 from contracts.errors import DigestMismatch, InvalidMessage, WrongParent
 from contracts.messages import Attestation, Commit, Domain, Proposal, Reveal
 from contracts.task import TaskSpec
 from tier_global.exchange import AttestReply, CommitReply, Reply, RevealReply, TrainReply
-from tier_global.hub_client import RoundResource
 
 
 class OtherContext(InvalidMessage):
@@ -21,7 +21,7 @@ class OtherContext(InvalidMessage):
 
 
 def check_reply(
-    reply: Reply, node: str, view: RoundResource, spec: TaskSpec, domain: Domain
+    reply: Reply, node: str, view: RoundAnswer, spec: TaskSpec, domain: Domain
 ) -> tuple[bytes, str] | None:
     """Refuse an answer of ``node`` that the protocol would not accept in the round as ``view`` shows it.
 
@@ -48,7 +48,7 @@ def check_reply(
             raise InvalidMessage(f"a reply of kind {reply.stage} holds no message")
 
 
-def _check_message(message: Proposal | Commit | Reveal | Attestation, node: str, view: RoundResource) -> None:
+def _check_message(message: Proposal | Commit | Reveal | Attestation, node: str, view: RoundAnswer) -> None:
     if message.node != node:
         raise InvalidMessage(f"{node} answers with a message of {message.node}")
     if (message.task, message.round) != (view.task, view.round):
@@ -59,7 +59,7 @@ def _check_message(message: Proposal | Commit | Reveal | Attestation, node: str,
         raise InvalidMessage(f"{node} was not drawn for this")
 
 
-def _check_training(reply: TrainReply, view: RoundResource, spec: TaskSpec) -> None:
+def _check_training(reply: TrainReply, view: RoundAnswer, spec: TaskSpec) -> None:
     proposal = reply.proposal
     if proposal.parent_digest != view.parent_digest:
         raise WrongParent(

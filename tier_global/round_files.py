@@ -3,11 +3,12 @@
 import logging
 
 from contracts.aggregation import Contribution
+from contracts.api.rounds import RoundAnswer
 from contracts.errors import ContractViolation
 from contracts.parent import read_parent
 from contracts.task import TaskSpec
 from tier_global.errors import HubRefused
-from tier_global.hub_client import Hub, RoundResource
+from tier_global.hub_client import Hub
 from tier_global.scoring import accepted_parent
 
 log = logging.getLogger("collegium.conductor")
@@ -37,11 +38,11 @@ class RoundFiles:
         self.spec()
         return self._spec_bytes
 
-    def parent(self, view: RoundResource) -> dict[str, bytes]:
+    def parent(self, view: RoundAnswer) -> dict[str, bytes]:
         """The parent's file by its digest."""
         return {view.parent_digest: self._artifact(view.parent_digest)}
 
-    def adapters(self, view: RoundResource) -> dict[str, bytes]:
+    def adapters(self, view: RoundAnswer) -> dict[str, bytes]:
         """The files of the parent and of every proposal that is to be had, by digest."""
         adapters = self.parent(view)
         for proposal in view.proposals:
@@ -51,7 +52,7 @@ class RoundFiles:
                 log.warning("the adapter of %s is not to be had: %s", proposal.node, refusal)
         return adapters
 
-    def store_aggregate(self, view: RoundResource) -> None:
+    def store_aggregate(self, view: RoundAnswer) -> None:
         """Recompute the aggregate of what was accepted and store it, once, for everybody to get."""
         if self._stored_for == view.context:
             return

@@ -4,8 +4,9 @@ import time
 from typing import TypeVar
 
 import httpx
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ValidationError
 
+from contracts.api.identity import ChallengeAnswer, TokenSecretAnswer
 from contracts.deployment import Deployment
 from contracts.errors import InvalidMessage
 from contracts.sign_in import SignIn, domain_of
@@ -16,22 +17,7 @@ _TIMEOUT_S = 20.0
 _CLOCKS_DIFFER_S = 300
 
 
-class _Challenge(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="ignore")
-
-    url: str
-    nonce: str
-    issued_unix_s: int
-    expires_unix_s: int
-
-
 _Model = TypeVar("_Model", bound=BaseModel)
-
-
-class _Token(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="ignore")
-
-    secret: str
 
 
 def sign_in(
@@ -50,7 +36,7 @@ def sign_in(
     with httpx.Client(
         base_url=url, timeout=_TIMEOUT_S, follow_redirects=False, transport=transport
     ) as client:
-        asked = _post(client, "/v1/sign-in/challenges", {"node": node}, _Challenge)
+        asked = _post(client, "/v1/sign-in/challenges", {"node": node}, ChallengeAnswer)
         if domain_of(asked.url) != domain_of(url):
             raise NodeRefusal(
                 "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(asked.url)}"
@@ -71,7 +57,7 @@ def sign_in(
         except InvalidMessage as error:
             raise NodeRefusal("bad_challenge", str(error)) from error
         body = {"nonce": asked.nonce, "signature": message.sign(key.reveal())}
-        return _post(client, "/v1/sign-in/tokens", body, _Token).secret
+        return _post(client, "/v1/sign-in/tokens", body, TokenSecretAnswer).secret
 
 
 def _post(client: httpx.Client, path: str, body: dict[str, str], answer_type: type[_Model]) -> _Model:

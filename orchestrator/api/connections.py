@@ -22,11 +22,12 @@ from uvicorn.config import Config
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
+from contracts.api.identity import Role
 from orchestrator.api.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, URL_LIMIT_BYTES
 from orchestrator.api.problems import problem_response
 from orchestrator.api.security_headers import USUAL_HEADERS
 from orchestrator.domain.addresses import network_of
-from orchestrator.domain.identity import Principal, Role
+from orchestrator.domain.identity import Principal
 from orchestrator.waiting import CONNECTION
 
 HEAD_DEADLINE_S = 10.0

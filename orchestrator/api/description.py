@@ -11,10 +11,10 @@ from typing import Any
 from fastapi import FastAPI
 from fastapi.openapi.utils import get_openapi
 
+from contracts.api.events import EventAnswer
 from orchestrator.api.idempotency import KEY_HEADER, KEY_PATTERN
 from orchestrator.api.problems import PROBLEM_MEDIA_TYPE, Problem
 from orchestrator.api.schema_examples import Examples
-from orchestrator.api.schemas import EventAnswer
 
 Json = dict[str, Any]
 

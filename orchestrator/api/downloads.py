@@ -4,8 +4,9 @@ import threading
 from collections import Counter
 from collections.abc import Generator
 
+from contracts.api.identity import Role
 from orchestrator.domain.errors import TooManyRequests
-from orchestrator.domain.identity import Principal, Role
+from orchestrator.domain.identity import Principal
 
 MOST_OF_ONE: dict[Role, int] = {"admin": 512, "conductor": 512, "operator": 32, "auditor": 32}
 _LATER_S = 5

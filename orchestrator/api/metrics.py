@@ -11,11 +11,11 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
+from contracts.api.events import DeliveryStatus
+from contracts.api.ledger import IntentStatus
 from contracts.phase import Phase
 from orchestrator.domain.errors import OrchestratorError
 from orchestrator.domain.figures import HubFigures
-from orchestrator.domain.outbox import IntentStatus
-from orchestrator.domain.webhooks import DeliveryStatus
 from orchestrator.domain.witnesses import Verdict
 from orchestrator.services.batcher import Batcher
 from orchestrator.services.bundle import Services

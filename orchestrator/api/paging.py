@@ -13,8 +13,9 @@ from typing import Annotated, Any
 from fastapi import Depends, Query
 from pydantic_core import from_json
 
+from contracts.api.base import Item, ListPage
 from orchestrator.domain.errors import Unacceptable
-from orchestrator.domain.pages import Key
+from orchestrator.domain.pages import Key, Page
 
 MOST_ITEMS = 200
 _USUAL_ITEMS = 50
@@ -34,6 +35,10 @@ class Listing:
 
     name: str
     key_types: tuple[type[int] | type[str], ...]
+
+    def answer(self, page: Page[Item]) -> ListPage[Item]:
+        """A page of this list, with the cursor for the next."""
+        return ListPage(items=page.items, next_cursor=self.cursor(page.next_key))
 
     def cursor(self, key: Key | None) -> str | None:
         """The cursor for the page after a key."""

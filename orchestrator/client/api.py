@@ -4,38 +4,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
+from contracts.api.base import Answer
+from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
+from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
+from contracts.api.identity import SessionAnswer, TicketAnswer, TokenAnswer, TokenSecretAnswer
+from contracts.api.ledger import IntentAnswer, RewardLineAnswer, SlashAnswer
+from contracts.api.models import EvaluationAnswer, ModelAnswer, ModelCardAnswer, ReportAnswer
+from contracts.api.nodes import NodeAnswer, PolicyAnswer
+from contracts.api.rounds import ProposalAnswer, RoundAnswer, VoteAnswer
+from contracts.api.tasks import ApprovalAnswer, TaskAnswer, TaskOrderAnswer
 from orchestrator.client import artifacts
-from orchestrator.client.answers import (
-    Answer,
-    Approval,
-    Delivery,
-    Enrolment,
-    EnrolmentApproval,
-    Evaluation,
-    Event,
-    Intent,
-    Invite,
-    Model,
-    ModelCard,
-    Node,
-    OpenSession,
-    Policy,
-    Proposal,
-    Report,
-    RewardLine,
-    Round,
-    Slash,
-    Task,
-    TaskOrder,
-    Ticket,
-    Token,
-    TokenSecret,
-    Vote,
-    Webhook,
-    WebhookMade,
-)
 from orchestrator.client.errors import HubRefused
-from orchestrator.client.events import Follower
+from orchestrator.client.events import Event, Follower
 from orchestrator.client.session import Session, parsed
 
 _NOT_FOUND = 404
@@ -48,130 +28,132 @@ class Client(Session):
 
     # Nodes
 
-    def nodes(self) -> Iterator[Node]:
+    def nodes(self) -> Iterator[NodeAnswer]:
         """All nodes, by address."""
-        return self._list(Node, "/v1/nodes")
+        return self._list(NodeAnswer, "/v1/nodes")
 
-    def node(self, node: str) -> Node | None:
+    def node(self, node: str) -> NodeAnswer | None:
         """A node; None before it is admitted."""
-        return self._find(Node, f"/v1/nodes/{node}")
+        return self._find(NodeAnswer, f"/v1/nodes/{node}")
 
-    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> Intent:
+    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> IntentAnswer:
         """Order a node's admission."""
         body = {"node": node, "signer": signer, "group": group, "name": name}
-        return parsed(Intent, self.post("/v1/nodes", body))
+        return parsed(IntentAnswer, self.post("/v1/nodes", body))
 
-    def withdraw_stake(self, node: str) -> Intent:
+    def withdraw_stake(self, node: str) -> IntentAnswer:
         """Order the payment of what has matured of a stake."""
-        return parsed(Intent, self.post(f"/v1/nodes/{node}/withdrawals"))
+        return parsed(IntentAnswer, self.post(f"/v1/nodes/{node}/withdrawals"))
 
-    def claim_rewards(self, node: str) -> Intent:
+    def claim_rewards(self, node: str) -> IntentAnswer:
         """Order the payment of a node's rewards."""
-        return parsed(Intent, self.post(f"/v1/nodes/{node}/claims"))
+        return parsed(IntentAnswer, self.post(f"/v1/nodes/{node}/claims"))
 
     # Tasks
 
-    def tasks(self) -> Iterator[Task]:
+    def tasks(self) -> Iterator[TaskAnswer]:
         """All tasks: those on chain by number, then those ordered."""
-        return self._list(Task, "/v1/tasks")
+        return self._list(TaskAnswer, "/v1/tasks")
 
-    def task(self, task: int) -> Task:
+    def task(self, task: int) -> TaskAnswer:
         """A task on chain."""
-        return parsed(Task, self.get(f"/v1/tasks/{task}"))
+        return parsed(TaskAnswer, self.get(f"/v1/tasks/{task}"))
 
     def create_task(
         self, *, spec_digest: str, name: str, config: Mapping[str, Any], pool: int | str
-    ) -> TaskOrder:
+    ) -> TaskOrderAnswer:
         """Order a task; its spec and genesis adapter are stored already."""
         body = {"spec_digest": spec_digest, "name": name, "config": dict(config), "pool": str(pool)}
-        return parsed(TaskOrder, self.post("/v1/tasks", body))
+        return parsed(TaskOrderAnswer, self.post("/v1/tasks", body))
 
-    def pause_task(self, task: int, *, if_match: str | None = None) -> Intent:
+    def pause_task(self, task: int, *, if_match: str | None = None) -> IntentAnswer:
         """Abort the open round, without faults, and open no other."""
-        return parsed(Intent, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parsed(IntentAnswer, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
 
-    def unpause_task(self, task: int, *, if_match: str | None = None) -> Intent:
+    def unpause_task(self, task: int, *, if_match: str | None = None) -> IntentAnswer:
         """Let rounds be requested again."""
-        return parsed(Intent, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parsed(IntentAnswer, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
 
-    def cancel_task(self, task: int, *, if_match: str | None = None) -> Intent:
+    def cancel_task(self, task: int, *, if_match: str | None = None) -> IntentAnswer:
         """End a task."""
-        return parsed(Intent, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
+        return parsed(IntentAnswer, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
 
-    def refund_task(self, task: int, funder: str, *, if_match: str | None = None) -> Intent:
+    def refund_task(self, task: int, funder: str, *, if_match: str | None = None) -> IntentAnswer:
         """Pay a funder its part of what an ended task left."""
-        return parsed(Intent, self.post(f"/v1/tasks/{task}/refunds", {"funder": funder}, if_match=if_match))
+        return parsed(
+            IntentAnswer, self.post(f"/v1/tasks/{task}/refunds", {"funder": funder}, if_match=if_match)
+        )
 
-    def evaluations(self, task: int) -> Iterator[Evaluation]:
+    def evaluations(self, task: int) -> Iterator[EvaluationAnswer]:
         """A task's evaluations, by round and name."""
-        return self._list(Evaluation, f"/v1/tasks/{task}/evaluations")
+        return self._list(EvaluationAnswer, f"/v1/tasks/{task}/evaluations")
 
-    def record_evaluation(self, evaluation: Evaluation) -> Evaluation:
+    def record_evaluation(self, evaluation: EvaluationAnswer) -> EvaluationAnswer:
         """Keep an evaluation; round 0 is the base model."""
         path = f"/v1/tasks/{evaluation.task}/rounds/{evaluation.round}/evaluations"
-        return parsed(Evaluation, self.post(path, evaluation.model_dump(exclude={"task", "round"})))
+        return parsed(EvaluationAnswer, self.post(path, evaluation.model_dump(exclude={"task", "round"})))
 
-    def approvals(self, task: int) -> Iterator[Approval]:
+    def approvals(self, task: int) -> Iterator[ApprovalAnswer]:
         """The approvals of a task that stand on chain, by node."""
-        return self._list(Approval, f"/v1/tasks/{task}/approvals")
+        return self._list(ApprovalAnswer, f"/v1/tasks/{task}/approvals")
 
     # Rounds
 
-    def rounds(self, task: int) -> Iterator[Round]:
+    def rounds(self, task: int) -> Iterator[RoundAnswer]:
         """A task's rounds, by number."""
-        return self._list(Round, f"/v1/tasks/{task}/rounds")
+        return self._list(RoundAnswer, f"/v1/tasks/{task}/rounds")
 
-    def round(self, task: int, round_number: int) -> Round | None:
+    def round(self, task: int, round_number: int) -> RoundAnswer | None:
         """A round; None before it is requested."""
-        return self._find(Round, f"/v1/tasks/{task}/rounds/{round_number}")
+        return self._find(RoundAnswer, f"/v1/tasks/{task}/rounds/{round_number}")
 
-    def proposals(self, task: int, round_number: int) -> Iterator[Proposal]:
+    def proposals(self, task: int, round_number: int) -> Iterator[ProposalAnswer]:
         """A round's proposals, by node."""
-        return self._list(Proposal, f"/v1/tasks/{task}/rounds/{round_number}/proposals")
+        return self._list(ProposalAnswer, f"/v1/tasks/{task}/rounds/{round_number}/proposals")
 
-    def votes(self, task: int, round_number: int) -> Iterator[Vote]:
+    def votes(self, task: int, round_number: int) -> Iterator[VoteAnswer]:
         """A round's votes, in the order of the draw."""
-        return self._list(Vote, f"/v1/tasks/{task}/rounds/{round_number}/votes")
+        return self._list(VoteAnswer, f"/v1/tasks/{task}/rounds/{round_number}/votes")
 
-    def reports(self, task: int, round_number: int) -> Iterator[Report]:
+    def reports(self, task: int, round_number: int) -> Iterator[ReportAnswer]:
         """What the networks say of their proposals, by node."""
-        return self._list(Report, f"/v1/tasks/{task}/rounds/{round_number}/reports")
+        return self._list(ReportAnswer, f"/v1/tasks/{task}/rounds/{round_number}/reports")
 
     # The ledger
 
-    def intents(self, *, status: str | None = None, task: int | None = None) -> Iterator[Intent]:
+    def intents(self, *, status: str | None = None, task: int | None = None) -> Iterator[IntentAnswer]:
         """The hub's transactions, newest first."""
-        return self._list(Intent, "/v1/intents", status=status, task=task)
+        return self._list(IntentAnswer, "/v1/intents", status=status, task=task)
 
-    def intent(self, intent: int) -> Intent:
+    def intent(self, intent: int) -> IntentAnswer:
         """One of them."""
-        return parsed(Intent, self.get(f"/v1/intents/{intent}"))
+        return parsed(IntentAnswer, self.get(f"/v1/intents/{intent}"))
 
-    def rewards(self, *, task: int | None = None, node: str | None = None) -> Iterator[RewardLine]:
+    def rewards(self, *, task: int | None = None, node: str | None = None) -> Iterator[RewardLineAnswer]:
         """Rewards, by task, round and node."""
-        return self._list(RewardLine, "/v1/rewards", task=task, node=node)
+        return self._list(RewardLineAnswer, "/v1/rewards", task=task, node=node)
 
-    def slashes(self, *, task: int | None = None, node: str | None = None) -> Iterator[Slash]:
+    def slashes(self, *, task: int | None = None, node: str | None = None) -> Iterator[SlashAnswer]:
         """Slashes, by number."""
-        return self._list(Slash, "/v1/slashes", task=task, node=node)
+        return self._list(SlashAnswer, "/v1/slashes", task=task, node=node)
 
-    def waive_slash(self, slash: int) -> Intent:
+    def waive_slash(self, slash: int) -> IntentAnswer:
         """Give a pending slash back to the stake."""
-        return parsed(Intent, self.post(f"/v1/slashes/{slash}/waiver"))
+        return parsed(IntentAnswer, self.post(f"/v1/slashes/{slash}/waiver"))
 
-    def execute_slash(self, slash: int) -> Intent:
+    def execute_slash(self, slash: int) -> IntentAnswer:
         """Pay a slash to its task's pool."""
-        return parsed(Intent, self.post(f"/v1/slashes/{slash}/execution"))
+        return parsed(IntentAnswer, self.post(f"/v1/slashes/{slash}/execution"))
 
     # Models and artifacts
 
-    def models(self) -> Iterator[Model]:
+    def models(self) -> Iterator[ModelAnswer]:
         """The models of all final rounds."""
-        return self._list(Model, "/v1/models")
+        return self._list(ModelAnswer, "/v1/models")
 
-    def model(self, digest: str) -> ModelCard:
+    def model(self, digest: str) -> ModelCardAnswer:
         """A model, with all that is known of it."""
-        return parsed(ModelCard, self.get(f"/v1/models/{digest}"))
+        return parsed(ModelCardAnswer, self.get(f"/v1/models/{digest}"))
 
     def model_card(self, digest: str) -> str:
         """The same as a document for people."""
@@ -204,36 +186,36 @@ class Client(Session):
 
     # Networks on their way in, and what they declare
 
-    def enrolments(self) -> Iterator[Enrolment]:
+    def enrolments(self) -> Iterator[EnrolmentAnswer]:
         """Enrolments, oldest first."""
-        return self._list(Enrolment, "/v1/enrolments")
+        return self._list(EnrolmentAnswer, "/v1/enrolments")
 
-    def invite_network(self, network: str, *, group: int, lasts_s: int) -> Invite:
+    def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteAnswer:
         """Make an invite for one network."""
         body = {"network": network, "group": group, "lasts_s": lasts_s}
-        return parsed(Invite, self.post("/v1/enrolments/invites", body))
+        return parsed(InviteAnswer, self.post("/v1/enrolments/invites", body))
 
     def approve_enrolment(self, enrolment: int) -> EnrolmentApproval:
         """Order the admission of the network's node."""
         return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval"))
 
-    def refuse_enrolment(self, enrolment: int, reason: str) -> Enrolment:
+    def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentAnswer:
         """Say no to a statement."""
-        return parsed(Enrolment, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))
+        return parsed(EnrolmentAnswer, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))
 
-    def policies(self, node: str) -> Iterator[Policy]:
+    def policies(self, node: str) -> Iterator[PolicyAnswer]:
         """Every version of a network's policy, oldest first."""
-        return self._list(Policy, f"/v1/nodes/{node}/policy/versions")
+        return self._list(PolicyAnswer, f"/v1/nodes/{node}/policy/versions")
 
     # Tokens
 
-    def tokens(self) -> Iterator[Token]:
+    def tokens(self) -> Iterator[TokenAnswer]:
         """The tokens that were not revoked, oldest first."""
-        return self._list(Token, "/v1/tokens")
+        return self._list(TokenAnswer, "/v1/tokens")
 
-    def current_token(self) -> Token:
+    def current_token(self) -> TokenAnswer:
         """The token of this session."""
-        return parsed(Token, self.get("/v1/tokens/current"))
+        return parsed(TokenAnswer, self.get("/v1/tokens/current"))
 
     def create_token(
         self,
@@ -243,16 +225,16 @@ class Client(Session):
         lasts_s: int,
         node: str | None = None,
         operations: Sequence[str] | None = None,
-    ) -> TokenSecret:
+    ) -> TokenSecretAnswer:
         """Make a token."""
         body: dict[str, Any] = {"name": name, "role": role, "lasts_s": lasts_s, "node": node}
         if operations is not None:
             body["operations"] = list(operations)
-        return parsed(TokenSecret, self.post("/v1/tokens", body))
+        return parsed(TokenSecretAnswer, self.post("/v1/tokens", body))
 
-    def rotate_token(self, token: int) -> TokenSecret:
+    def rotate_token(self, token: int) -> TokenSecretAnswer:
         """Give a token a new secret; the old one is worthless at once."""
-        return parsed(TokenSecret, self.post(f"/v1/tokens/{token}/rotation"))
+        return parsed(TokenSecretAnswer, self.post(f"/v1/tokens/{token}/rotation"))
 
     def revoke_token(self, token: int | None = None) -> None:
         """Make a token worthless at once; without a number, the one that asks."""
@@ -260,9 +242,9 @@ class Client(Session):
 
     # Webhooks
 
-    def webhooks(self) -> Iterator[Webhook]:
+    def webhooks(self) -> Iterator[WebhookAnswer]:
         """The receivers, by number."""
-        return self._list(Webhook, "/v1/webhooks")
+        return self._list(WebhookAnswer, "/v1/webhooks")
 
     def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookMade:
         """Tell a receiver of what happens from now on."""
@@ -272,27 +254,27 @@ class Client(Session):
         """Tell a receiver nothing more."""
         self.delete(f"/v1/webhooks/{webhook}")
 
-    def deliveries(self, webhook: int) -> Iterator[Delivery]:
+    def deliveries(self, webhook: int) -> Iterator[DeliveryAnswer]:
         """A receiver's deliveries, newest first."""
-        return self._list(Delivery, f"/v1/webhooks/{webhook}/deliveries")
+        return self._list(DeliveryAnswer, f"/v1/webhooks/{webhook}/deliveries")
 
-    def replay_delivery(self, webhook: int, delivery: int) -> Delivery:
+    def replay_delivery(self, webhook: int, delivery: int) -> DeliveryAnswer:
         """Deliver once more."""
-        return parsed(Delivery, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay"))
+        return parsed(DeliveryAnswer, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay"))
 
     # Sessions
 
-    def sessions(self) -> Iterator[OpenSession]:
+    def sessions(self) -> Iterator[SessionAnswer]:
         """The browsers that are signed in, by number."""
-        return self._list(OpenSession, "/v1/sessions")
+        return self._list(SessionAnswer, "/v1/sessions")
 
     def end_session(self, session: int) -> None:
         """Sign a browser out at once."""
         self.delete(f"/v1/sessions/{session}")
 
-    def dashboard_ticket(self) -> Ticket:
+    def dashboard_ticket(self) -> TicketAnswer:
         """A link that signs one browser in, once."""
-        return parsed(Ticket, self.post("/dashboard/tickets"))
+        return parsed(TicketAnswer, self.post("/dashboard/tickets"))
 
     def _list(self, model: type[Found], path: str, **query: str | int | None) -> Iterator[Found]:
         return (parsed(model, item) for item in self.items(path, **query))

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import httpx
 from pydantic import ValidationError
 
-from orchestrator.client.answers import Event
+from contracts.api.events import EventAnswer
 from orchestrator.client.errors import HubRefused, HubUnreachable
 from orchestrator.client.session import Session
 
@@ -17,6 +17,12 @@ _FIRST_PAUSE_S = 0.2
 _LONGEST_PAUSE_S = 5.0
 _MOST_LINE_BYTES = 1 << 20
 _COMES_BACK = (429, 502, 503, 504)
+
+
+class Event(EventAnswer):
+    """Something that happened, with its number in the stream; numbers only grow."""
+
+    id: int = 0
 
 
 class Follower:

@@ -11,7 +11,7 @@ from orchestrator.commands.output import Answer, CommandError, ExitCode, JsonOpt
 from orchestrator.commands.server import require_schema, settings_or_error
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Ticket
+    from contracts.api.identity import TicketAnswer
 
 
 @answering
@@ -38,8 +38,8 @@ def dashboard_link(
     return Answer({"url": link, "lasts_s": ticket.lasts_s}, link)
 
 
-def _ticket_for(admin: str) -> "Ticket":
-    from orchestrator.client.answers import Ticket
+def _ticket_for(admin: str) -> "TicketAnswer":
+    from contracts.api.identity import TicketAnswer
     from orchestrator.composition import SystemClock, open_database
     from orchestrator.services.audit import AuditedRecords, attempt_here, attempting
     from orchestrator.services.sessions import TICKET_S, SessionService
@@ -49,4 +49,4 @@ def _ticket_for(admin: str) -> "Ticket":
     sessions = SessionService(AuditedRecords(open_database(settings), clock), clock)
     with attempting(attempt_here("dashboard_link")):
         ticket = sessions.issue_ticket(sessions.person(admin, "link", "admin"))
-    return Ticket(url=f"/login?ticket={ticket}", lasts_s=TICKET_S)
+    return TicketAnswer(url=f"/login?ticket={ticket}", lasts_s=TICKET_S)

@@ -19,7 +19,7 @@ from orchestrator.commands.output import (
 from orchestrator.commands.waiting import TimeoutOption, mined, wait_for
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Enrolment
+    from contracts.api.enrolment import EnrolmentAnswer
 
 enrolment = typer.Typer(no_args_is_help=True, help="Networks on their way in.")
 
@@ -140,7 +140,7 @@ def register_flower_keys(url: UrlOption, token_file: TokenFileOption, as_json: J
     return Answer({"items": registered}, words)
 
 
-def _line(each: "Enrolment") -> str:
+def _line(each: "EnrolmentAnswer") -> str:
     said = each.statement
     flower = "with" if said.flower_key else "no"
     words = f"{each.id}  {said.network}  account {said.node}, signing key {said.signer}"

@@ -10,7 +10,7 @@ from orchestrator.commands.plugins import SharedGroup
 from orchestrator.commands.waiting import TimeoutOption, mined, wait_for
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Node
+    from contracts.api.nodes import NodeAnswer
 
 node = typer.Typer(cls=SharedGroup, no_args_is_help=True, help="Networks' nodes.")
 
@@ -31,7 +31,7 @@ def admit(
     api = HubClient(url, token_file).api
     intent = api.admit_node(address, signer=signer or address, group=group, name=name)
 
-    def admitted() -> "Node | None":
+    def admitted() -> "NodeAnswer | None":
         mined(api, intent)
         return api.node(intent.node or address)
 
@@ -48,7 +48,7 @@ def list_nodes(url: UrlOption, token_file: TokenFileOption, as_json: JsonOption 
     return Answer({"items": as_json_items(nodes)}, words)
 
 
-def _line(node: "Node") -> str:
+def _line(node: "NodeAnswer") -> str:
     line = f"{node.node}  {node.name or '-'}  stake {node.stake}"
     if not node.admitted:
         return f"{line}, dismissed"

@@ -10,7 +10,7 @@ from orchestrator.commands.output import Answer, JsonOption, answering
 from orchestrator.commands.waiting import TimeoutOption, answer_when_mined
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Intent
+    from contracts.api.ledger import IntentAnswer
     from orchestrator.client.api import Client
 
 
@@ -18,7 +18,7 @@ def add_order(
     group: typer.Typer,
     name: str,
     number_option: Any,
-    ask: "Callable[[Client, int], Intent]",
+    ask: "Callable[[Client, int], IntentAnswer]",
     *,
     about: str,
     done: str,

@@ -15,7 +15,7 @@ import typer
 from orchestrator.client.errors import HubError, HubRefused, WrongBytes
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Answer as Answered
+    from contracts.api.base import Answer as Answered
 
 _REFUSED = (401, 403, 409, 412)
 

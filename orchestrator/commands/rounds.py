@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from contracts.phase import Phase
 from orchestrator.commands.client import HubClient, TokenFileOption, UrlOption
 from orchestrator.commands.output import (
     Answer,
@@ -18,12 +19,11 @@ from orchestrator.commands.progress import Progress
 from orchestrator.commands.waiting import timed_out
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Round
+    from contracts.api.rounds import RoundAnswer
     from orchestrator.client.api import Client
 
 rounds = typer.Typer(no_args_is_help=True, help="Rounds of a task.")
 
-_CLOSED = ("final", "rejected", "aborted")
 _OVER = ("finished", "cancelled")
 
 
@@ -46,16 +46,18 @@ def watch(
 ) -> Answer:
     """Say every change of phase until the round, or the task, is over; fails unless all were final."""
     closed = _closed_rounds(HubClient(url, token_file).api, task, round_number, timeout_s)
-    failed = [each.round for each in closed if each.phase != "final"]
+    failed = [each.round for each in closed if each.phase is not Phase.FINAL]
     if failed:
         message = f"rounds that are not final: {', '.join(map(str, failed))}"
         raise CommandError(message, code="not_final", exit_code=ExitCode.FAILED)
     return Answer({"rounds": as_json_items(closed)}, f"{len(closed)} rounds are final")
 
 
-def _closed_rounds(api: "Client", task: int, round_number: int | None, timeout_s: float) -> "list[Round]":
+def _closed_rounds(
+    api: "Client", task: int, round_number: int | None, timeout_s: float
+) -> "list[RoundAnswer]":
     """The rounds, once they are closed; looks whenever the hub says that something happened to the task."""
-    said: dict[int, str] = {}
+    said: dict[int, Phase] = {}
     with Progress(f"watching task {task}") as progress:
         for events in api.follow(for_s=timeout_s):
             if events and all(event.task not in (None, task) for event in events):
@@ -66,7 +68,7 @@ def _closed_rounds(api: "Client", task: int, round_number: int | None, timeout_s
                 if said.get(each.round) != each.phase:
                     said[each.round] = each.phase
                     progress.say(_line(each))
-            closed = [each for each in watched if each.phase in _CLOSED]
+            closed = [each for each in watched if each.phase.closed]
             # A cancelled task ends before its last round.
             is_over = bool(closed) if round_number is not None else api.task(task).status in _OVER
             if is_over:
@@ -74,8 +76,9 @@ def _closed_rounds(api: "Client", task: int, round_number: int | None, timeout_s
     raise timed_out("watching", timeout_s)
 
 
-def _standing(each: "Round") -> str:
-    line = f"round {each.round} is {each.phase}: {len(each.proposals)} of {len(each.proposers)} proposals"
+def _standing(each: "RoundAnswer") -> str:
+    proposals = f"{len(each.proposals)} of {len(each.proposers)} proposals"
+    line = f"round {each.round} is {each.phase.label}: {proposals}"
     committed, revealed = (
         sum(getattr(vote, name) for vote in each.votes) for name in ("committed", "revealed")
     )
@@ -85,16 +88,16 @@ def _standing(each: "Round") -> str:
     return f"{line}; {max(0, each.deadline_unix_s - int(time.time()))} s left"
 
 
-def _line(each: "Round") -> str:
-    line = f"round {each.round}: {each.phase}"
+def _line(each: "RoundAnswer") -> str:
+    line = f"round {each.round}: {each.phase.label}"
     match each.phase:
-        case "training":
+        case Phase.TRAINING:
             return f"{line}, {len(each.proposers)} proposers"
-        case "committing":
+        case Phase.COMMITTING:
             return f"{line}, {len(each.proposals)} proposals"
-        case "attesting":
-            accepted = sum(proposal.standing == "accepted" for proposal in each.proposals)
+        case Phase.ATTESTING:
+            accepted = sum(proposal.accepted for proposal in each.proposals)
             return f"{line}, {accepted} of {len(each.proposals)} proposals accepted"
-        case "final":
+        case Phase.FINAL:
             return f"{line}, aggregate {each.aggregate_digest}"
     return line

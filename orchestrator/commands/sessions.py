@@ -8,7 +8,7 @@ from orchestrator.commands.client import HubClient, TokenFileOption, UrlOption
 from orchestrator.commands.output import Answer, JsonOption, answering, as_json_items
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import OpenSession
+    from contracts.api.identity import SessionAnswer
 
 sessions = typer.Typer(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
 
@@ -35,7 +35,7 @@ def end(
     return Answer({"session": number}, f"session {number} is ended")
 
 
-def _line(each: "OpenSession") -> str:
+def _line(each: "SessionAnswer") -> str:
     from datetime import UTC, datetime
 
     ends = datetime.fromtimestamp(each.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

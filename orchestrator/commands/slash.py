@@ -9,7 +9,7 @@ from orchestrator.commands.orders import add_order
 from orchestrator.commands.output import Answer, JsonOption, answering, as_json_items
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Slash
+    from contracts.api.ledger import SlashAnswer
 
 slash = typer.Typer(no_args_is_help=True, help="Slashes: amounts set aside for faults.")
 
@@ -43,7 +43,7 @@ add_order(
 )
 
 
-def _line(slash: "Slash") -> str:
+def _line(slash: "SlashAnswer") -> str:
     return (
         f"slash {slash.slash}  {slash.node}  {slash.fault} in round {slash.round} of task "
         f"{slash.task}: {slash.amount}, {slash.status}"

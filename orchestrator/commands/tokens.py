@@ -18,7 +18,7 @@ from orchestrator.commands.output import (
 from orchestrator.commands.server import settings_or_error
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Token, TokenSecret
+    from contracts.api.identity import TokenAnswer, TokenSecretAnswer
 
 tokens = typer.Typer(no_args_is_help=True, help="API tokens: make, list, replace and revoke them.")
 
@@ -104,7 +104,7 @@ def revoke(
     return Answer({"token": number}, f"token {number} is revoked")
 
 
-def _write_secret(make: "Callable[[], TokenSecret]", out: Path) -> dict[str, Any]:
+def _write_secret(make: "Callable[[], TokenSecretAnswer]", out: Path) -> dict[str, Any]:
     """Make a token and put its secret into a private file; the rest of the answer."""
     from orchestrator.services.private_files import private_file
 
@@ -119,7 +119,7 @@ def _write_secret(make: "Callable[[], TokenSecret]", out: Path) -> dict[str, Any
     return {**made.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
 
 
-def _line(token: "Token") -> str:
+def _line(token: "TokenAnswer") -> str:
     from datetime import UTC, datetime
 
     ends = datetime.fromtimestamp(token.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

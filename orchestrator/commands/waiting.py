@@ -10,7 +10,7 @@ from orchestrator.commands.output import Answer, CommandError, ExitCode
 from orchestrator.commands.progress import Progress
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Intent
+    from contracts.api.ledger import IntentAnswer
     from orchestrator.client.api import Client
 
 _POLL_S = 0.25
@@ -41,7 +41,7 @@ def timed_out(what: str, timeout_s: float) -> CommandError:
     return CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
-def mined(api: "Client", intent: "Intent") -> "Intent | None":
+def mined(api: "Client", intent: "IntentAnswer") -> "IntentAnswer | None":
     """An intent once it is on chain, else None.
 
     Raises:
@@ -56,7 +56,7 @@ def mined(api: "Client", intent: "Intent") -> "Intent | None":
     return state if state.status in ("mined", "final") else None
 
 
-def answer_when_mined(api: "Client", intent: "Intent", words: str, timeout_s: float) -> Answer:
+def answer_when_mined(api: "Client", intent: "IntentAnswer", words: str, timeout_s: float) -> Answer:
     """The command's answer, once its intent is on chain. Raises CommandError."""
     kind = intent.kind.replace("_", " ")
     state = wait_for(lambda: mined(api, intent), f"the {kind}", timeout_s)

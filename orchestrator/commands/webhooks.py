@@ -18,7 +18,7 @@ from orchestrator.commands.output import (
 from orchestrator.services.private_files import private_file
 
 if TYPE_CHECKING:
-    from orchestrator.client.answers import Delivery
+    from contracts.api.events import DeliveryAnswer
 
 webhooks = typer.Typer(no_args_is_help=True, help="Webhooks: receivers that are told of what happens.")
 
@@ -97,6 +97,6 @@ def replay(
     return Answer(again.model_dump(mode="json"), f"delivery {delivery} will be tried again")
 
 
-def _line(each: "Delivery") -> str:
+def _line(each: "DeliveryAnswer") -> str:
     said = f"delivery {each.id}  event {each.event}  {each.status} after {each.attempts} attempts"
     return said if each.error is None else f"{said}: {each.error}"

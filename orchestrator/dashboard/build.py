@@ -2,6 +2,7 @@
 
 import json
 
+from contracts.api.ledger import SlashStatus
 from orchestrator.dashboard import text
 from orchestrator.dashboard.rounds import FAULTS, RoundSetting, round_card
 from orchestrator.dashboard.view import (
@@ -25,7 +26,7 @@ from orchestrator.dashboard.view import (
 from orchestrator.dashboard.words import event_row, says_twice
 from orchestrator.domain.outbox import Intent, subject_of
 from orchestrator.domain.ports import EvaluationRecord
-from orchestrator.domain.state import NodeState, SlashState, SlashStatus
+from orchestrator.domain.state import NodeState, SlashState
 from orchestrator.domain.terms import MAX_ROUNDS
 from orchestrator.services.task_facts import TaskFacts
 

@@ -1,5 +1,6 @@
 """From the ledger's facts to its page: transactions, faults, and what each node has earned."""
 
+from contracts.api.ledger import IntentStatus, SlashStatus
 from orchestrator.dashboard import text
 from orchestrator.dashboard.rounds import fault_row
 from orchestrator.dashboard.view import (
@@ -10,8 +11,8 @@ from orchestrator.dashboard.view import (
     Tone,
     TransactionRow,
 )
-from orchestrator.domain.outbox import Intent, IntentStatus, subject_of
-from orchestrator.domain.state import NodeState, SlashState, SlashStatus
+from orchestrator.domain.outbox import Intent, subject_of
+from orchestrator.domain.state import NodeState, SlashState
 from orchestrator.services.ledger_facts import LedgerFacts
 
 _STATES: dict[IntentStatus, tuple[str, Tone]] = {

@@ -5,11 +5,11 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from fastapi.responses import HTMLResponse, Response
 
+from contracts.api.ledger import IntentStatus
 from orchestrator.dashboard import pages
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.ledger import ledger_page
 from orchestrator.dashboard.sign_in import Session, Setting
-from orchestrator.domain.outbox import IntentStatus
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 

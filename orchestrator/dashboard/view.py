@@ -8,8 +8,8 @@ units, durations in seconds, times in unix seconds (UTC).
 from dataclasses import dataclass
 from typing import Literal
 
+from contracts.api.ledger import IntentStatus
 from contracts.phase import Phase
-from orchestrator.domain.outbox import IntentStatus
 
 Tone = Literal["good", "warn", "bad", "live", "calm"]
 """What a badge means; the templates choose the colour."""

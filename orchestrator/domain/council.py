@@ -1,5 +1,6 @@
 """Whether what the council or anyone orders of a task or a slash would be taken by the chain now."""
 
+from contracts.api.ledger import SlashStatus
 from orchestrator.domain.errors import (
     AppealOpen,
     AppealOver,
@@ -9,7 +10,7 @@ from orchestrator.domain.errors import (
     TaskOver,
     TaskPaused,
 )
-from orchestrator.domain.state import SlashState, SlashStatus, TaskState
+from orchestrator.domain.state import SlashState, TaskState
 
 
 def check_pause(task: TaskState) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
-from orchestrator.domain.identity import Role
+from contracts.api.identity import Role
 
 
 @dataclass(frozen=True)

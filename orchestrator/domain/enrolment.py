@@ -5,14 +5,13 @@ whoever wants to say something else needs another invite.
 """
 
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Protocol
 
+from contracts.api.enrolment import EnrolmentStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.messages import Domain, Enrolment
 from orchestrator.domain.errors import Conflict, NotAllowed, Unacceptable, Unauthenticated
 from orchestrator.domain.signatures import SignatureClaim, require_signed
-
-EnrolmentStatus = Literal["pending", "approved", "refused"]
 
 
 class InviteUnknown(Unauthenticated):

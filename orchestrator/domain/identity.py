@@ -1,10 +1,9 @@
 """Who asks, and in which role."""
 
 from dataclasses import dataclass
-from typing import Literal, get_args
+from typing import get_args
 
-Role = Literal["admin", "operator", "auditor", "conductor"]
-"""The consortium's admin; the operator of one network; an auditor, who reads; the conductor of rounds."""
+from contracts.api.identity import Role
 
 ROLES: tuple[Role, ...] = get_args(Role)
 

@@ -13,11 +13,11 @@ the same bytes are sent again. A refused intent had no effect on chain; asking a
 """
 
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from typing import Any
 
 from pydantic import TypeAdapter
 
+from contracts.api.ledger import IntentStatus
 from orchestrator.domain import chain
 from orchestrator.domain.chain import (
     Call,
@@ -27,20 +27,6 @@ from orchestrator.domain.chain import (
     RoundMessageCall,
     SignedTransaction,
 )
-
-
-class IntentStatus(StrEnum):
-    """Where an intent stands."""
-
-    QUEUED = "queued"
-    SIGNED = "signed"
-    SENT = "sent"
-    MINED = "mined"
-    FINAL = "final"
-    REORGED = "reorged"
-    RESENT = "resent"
-    REFUSED = "refused"
-
 
 UNSENT = frozenset({IntentStatus.SIGNED, IntentStatus.REORGED})
 """Signed, and still to be broadcast."""

@@ -6,8 +6,9 @@ from here, and a test tries every operation as every role.
 
 import sys
 
+from contracts.api.identity import Role
 from orchestrator.domain.errors import NotAllowed
-from orchestrator.domain.identity import ROLES, Principal, Role
+from orchestrator.domain.identity import ROLES, Principal
 
 _ALL: tuple[Role, ...] = ROLES
 _ADMIN: tuple[Role, ...] = ("admin",)

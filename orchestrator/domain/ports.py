@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+from contracts.api.ledger import IntentStatus
 from orchestrator.domain.absences import AbsenceRepository
 from orchestrator.domain.audit import AuditRepository
 from orchestrator.domain.chain import Block, Call, SignedTransaction, TransactionLane
@@ -19,7 +20,7 @@ from orchestrator.domain.errors import OrchestratorError
 from orchestrator.domain.figures import Backlog
 from orchestrator.domain.idempotency import Claim, IdempotencyRecord
 from orchestrator.domain.lease import Lease
-from orchestrator.domain.outbox import Intent, IntentStatus, Slot
+from orchestrator.domain.outbox import Intent, Slot
 from orchestrator.domain.projection import Announcement
 from orchestrator.domain.projection_rows import ProjectionRow
 from orchestrator.domain.refusals import RefusalRepository

@@ -15,6 +15,7 @@ from typing import Protocol, TypeVar
 from eth_utils.address import is_same_address
 
 from contracts import events
+from contracts.api.ledger import SlashStatus
 from contracts.phase import Phase
 from contracts.settlement import Attendance, Member, Standing, conducts
 from contracts.unbonding import UnbondingEntry, with_exit, without_latest
@@ -29,7 +30,6 @@ from orchestrator.domain.state import (
     RewardState,
     RoundState,
     SlashState,
-    SlashStatus,
     StakedNode,
     TaskState,
     VoteState,

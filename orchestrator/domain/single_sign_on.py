@@ -8,9 +8,10 @@ from typing import Protocol, Self
 
 from pydantic import TypeAdapter
 
+from contracts.api.identity import Role
 from contracts.messages import Address
 from orchestrator.domain.errors import NotAllowed
-from orchestrator.domain.identity import ROLES, Role
+from orchestrator.domain.identity import ROLES
 
 
 @dataclass(frozen=True)

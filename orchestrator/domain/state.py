@@ -6,8 +6,8 @@ token, times unix seconds of blocks.
 """
 
 from dataclasses import dataclass
-from enum import StrEnum
 
+from contracts.api.ledger import SlashStatus
 from contracts.phase import Phase
 from contracts.settlement import Fault, Standing
 from contracts.task_config import TaskConfig
@@ -66,14 +66,6 @@ class NodeState:
     def eligible_stake(self, terms: StakeTerms) -> int:
         """The stake that counts when a round is requested: none while dismissed or absent too often."""
         return self.stake if self.admitted and self.absences < terms.most_absences else 0
-
-
-class SlashStatus(StrEnum):
-    """Pending until the council waives it within the appeal window, or anyone executes it afterwards."""
-
-    PENDING = "pending"
-    WAIVED = "waived"
-    EXECUTED = "executed"
 
 
 @dataclass(frozen=True)

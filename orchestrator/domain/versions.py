@@ -2,13 +2,10 @@
 
 from hashlib import sha256
 
-from pydantic import TypeAdapter
-
+from contracts.api.tasks import TaskAnswer
 from orchestrator.domain.errors import OrchestratorError
-from orchestrator.domain.views import TaskView
 
 _VERSION_CHARACTERS = 32
-_TASK = TypeAdapter(TaskView)
 
 
 class PreconditionFailed(OrchestratorError):
@@ -17,9 +14,9 @@ class PreconditionFailed(OrchestratorError):
     code = "precondition_failed"
 
 
-def version_of_task(view: TaskView) -> str:
+def version_of_task(view: TaskAnswer) -> str:
     """A text that is another one when anything that is shown of the task is."""
-    return sha256(_TASK.dump_json(view)).hexdigest()[:_VERSION_CHARACTERS]
+    return sha256(view.model_dump_json().encode()).hexdigest()[:_VERSION_CHARACTERS]
 
 
 def check_version(version: str, expected: frozenset[str] | None) -> None:

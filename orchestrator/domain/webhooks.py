@@ -7,20 +7,13 @@ a receiver can tell a repetition from news.
 
 import re
 from dataclasses import dataclass
-from enum import StrEnum
+
+from contracts.api.events import DeliveryStatus
 
 MOST_ATTEMPTS = 10
 _FIRST_PAUSE_S = 5
 _LONGEST_PAUSE_S = 6 * 3600
 _PATTERN = re.compile(r"[a-z_]{1,40}(?:\.(?:[a-z_]{1,40}|\*))?")
-
-
-class DeliveryStatus(StrEnum):
-    """Where a delivery stands."""
-
-    PENDING = "pending"
-    DELIVERED = "delivered"
-    DEAD = "dead"
 
 
 @dataclass(frozen=True)

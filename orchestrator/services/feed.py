@@ -11,8 +11,9 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 from functools import partial
 
+from contracts.api.identity import Role
 from orchestrator.domain.errors import TooManyRequests, Unavailable
-from orchestrator.domain.identity import Principal, Role
+from orchestrator.domain.identity import Principal
 from orchestrator.domain.ports import RecordsUnavailable, StreamEvent
 from orchestrator.services.pace import Pace
 from orchestrator.services.queries import QueryService

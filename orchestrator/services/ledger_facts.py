@@ -3,10 +3,11 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from orchestrator.domain.outbox import Intent, IntentStatus
+from contracts.api.ledger import IntentStatus, SlashStatus
+from orchestrator.domain.outbox import Intent
 from orchestrator.domain.pages import NEWEST, Page
 from orchestrator.domain.ports import Clock, Records
-from orchestrator.domain.state import NodeState, SlashState, SlashStatus
+from orchestrator.domain.state import NodeState, SlashState
 from orchestrator.services.queries import final_block
 
 TRANSACTIONS_ON_A_PAGE = 50

@@ -3,10 +3,12 @@
 from dataclasses import dataclass
 from typing import cast
 
-from orchestrator.domain.outbox import IntentStatus
+from contracts.api.ledger import IntentAnswer, IntentStatus, SlashAnswer
+from contracts.api.nodes import NodeAnswer
+from contracts.api.rounds import RoundAnswer
+from contracts.api.tasks import TaskAnswer
 from orchestrator.domain.pages import NEWEST, Key, Page
 from orchestrator.domain.ports import Clock, EvaluationRecord, Records, RewardLine
-from orchestrator.domain.views import IntentView, NodeView, RoundView, SlashView, TaskView
 from orchestrator.services.queries import (
     final_block,
     intent_view,
@@ -30,7 +32,7 @@ class ListingService:
     records: Records
     clock: Clock
 
-    def nodes(self, after: Key | None, limit: int) -> Page[NodeView]:
+    def nodes(self, after: Key | None, limit: int) -> Page[NodeAnswer]:
         """Nodes ever admitted, by address."""
         with self.records.read() as unit:
             registry, names = unit.projection.registry(), unit.names.names()
@@ -42,7 +44,7 @@ class ListingService:
 
     def intents(
         self, after: Key | None, limit: int, *, status: IntentStatus | None = None, task: int | None = None
-    ) -> Page[IntentView]:
+    ) -> Page[IntentAnswer]:
         """Intents, newest first; in a status or of a task where one is named."""
         before = NEWEST if after is None else int(after[0])
         with self.records.read() as unit:
@@ -60,7 +62,7 @@ class ListingService:
 
     def slashes(
         self, after: Key | None, limit: int, *, task: int | None = None, node: str | None = None
-    ) -> Page[SlashView]:
+    ) -> Page[SlashAnswer]:
         """Slashes, by number; of a task or a node where one is named."""
         number = -1 if after is None else int(after[0])
         with self.records.read() as unit:
@@ -68,10 +70,10 @@ class ListingService:
             page, final = Page.of(found, limit, lambda state: (state.slash,)), final_block(unit)
             return page.shown_as(lambda state: slash_view(state, final))
 
-    def tasks(self, after: Key | None, limit: int) -> Page[TaskView]:
+    def tasks(self, after: Key | None, limit: int) -> Page[TaskAnswer]:
         """Tasks: those on chain by number, then those ordered and not on chain, oldest first."""
         part, number, spec_digest = after or (_ON_CHAIN, 0, "")
-        found: list[tuple[Key, TaskView]] = []
+        found: list[tuple[Key, TaskAnswer]] = []
         with self.records.read() as unit:
             if part == _ON_CHAIN:
                 tasks = unit.projection.tasks_after(int(number), limit + 1)
@@ -84,7 +86,7 @@ class ListingService:
                     found.append(((_ORDERED, order.created_unix_s, order.spec_digest), view))
         return Page.of(found, limit, lambda item: item[0]).shown_as(lambda item: item[1])
 
-    def rounds(self, task: int, after: Key | None, limit: int) -> Page[RoundView]:
+    def rounds(self, task: int, after: Key | None, limit: int) -> Page[RoundAnswer]:
         """A task's rounds, by number. Raises NotFound when there is no such task."""
         limit = min(limit, MOST_ROUNDS)
         with self.records.read() as unit:

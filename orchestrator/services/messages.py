@@ -5,6 +5,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from contracts.api.ledger import IntentStatus
 from contracts.deployment import Deployment
 from contracts.errors import ContractViolation
 from orchestrator.domain.admission import Place, check_round_message
@@ -29,7 +30,7 @@ from orchestrator.domain.errors import (
     WrongRound,
 )
 from orchestrator.domain.membership import Membership, check_node_message
-from orchestrator.domain.outbox import Intent, IntentStatus, message_key
+from orchestrator.domain.outbox import Intent, message_key
 from orchestrator.domain.ports import Clock, Records, Unit
 from orchestrator.domain.signatures import SignatureClaim
 from orchestrator.domain.state import NodeState, TaskState

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable
 
-from orchestrator.domain.models import ModelCard
+from contracts.api.models import ModelCardAnswer
 
 
-def as_markdown(card: ModelCard) -> str:
+def as_markdown(card: ModelCardAnswer) -> str:
     """The card."""
     model = card.model
     return "\n".join(

@@ -2,13 +2,19 @@
 
 from dataclasses import dataclass
 
+from contracts.api.models import (
+    AncestorAnswer,
+    ContributionAnswer,
+    EvaluationAnswer,
+    ModelAnswer,
+    ModelCardAnswer,
+)
 from contracts.phase import Phase
 from contracts.settlement import Standing
 from contracts.task.adapter import Lora
 from contracts.task.data import strata_of
 from orchestrator.domain.artifacts import ArtifactStore
 from orchestrator.domain.errors import NotFound
-from orchestrator.domain.models import AncestorView, ContributionView, ModelCard, ModelView
 from orchestrator.domain.pages import Key, Page
 from orchestrator.domain.ports import Records, Unit
 from orchestrator.domain.state import RoundState, TaskState
@@ -31,7 +37,7 @@ class ModelService:
     records: Records
     artifacts: ArtifactStore
 
-    def models(self, after: Key | None, limit: int) -> Page[ModelView]:
+    def models(self, after: Key | None, limit: int) -> Page[ModelAnswer]:
         """The models of all final rounds, by task and round."""
         task, round_number = (0, 0) if after is None else (int(after[0]), int(after[1]))
         with self.records.read() as unit:
@@ -40,13 +46,13 @@ class ModelService:
             tasks = {number: _named_task(unit, number) for number in {state.task for state in page.items}}
         return page.shown_as(lambda state: _model_view(state, *tasks[state.task]))
 
-    def model(self, digest: str) -> ModelView:
+    def model(self, digest: str) -> ModelAnswer:
         """A model. Raises NotFound."""
         with self.records.read() as unit:
             state = _final_round(unit, digest)
             return _model_view(state, *_named_task(unit, state.task))
 
-    def card(self, digest: str) -> ModelCard:
+    def card(self, digest: str) -> ModelCardAnswer:
         """A model's card. Raises NotFound, ArtifactMissing when the task's spec is not stored."""
         with self.records.read() as unit:
             state = _final_round(unit, digest)
@@ -55,7 +61,7 @@ class ModelService:
             ancestors = _ancestors(unit, task, state)
             evaluations = [each for each in unit.evaluations.of_task(task.task) if each.round <= state.round]
         spec = stored_spec(self.artifacts, task.config.spec_digest)
-        return ModelCard(
+        return ModelCardAnswer(
             model=model,
             spec_digest=task.config.spec_digest,
             base_model=str(spec.base_model.source),
@@ -67,28 +73,25 @@ class ModelService:
             rule=spec.aggregation.rule,
             outer_optimiser=spec.outer_optimiser.name,
             lineage=(
-                AncestorView(0, task.config.genesis_digest, 0, 0),
+                AncestorAnswer(round=0, digest=task.config.genesis_digest, proposed=0, accepted=0),
                 *(
-                    AncestorView(
-                        each.round, each.aggregate_digest or "", len(each.proposals), _accepted(each)
+                    AncestorAnswer(
+                        round=each.round,
+                        digest=each.aggregate_digest or "",
+                        proposed=len(each.proposals),
+                        accepted=_accepted(each),
                     )
                     for each in ancestors
                 ),
             ),
             contributions=tuple(
-                ContributionView(
-                    each.round,
-                    proposal.node,
-                    names.get(proposal.node),
-                    proposal.adapter_digest,
-                    proposal.median_improvement_micronats,
-                )
+                ContributionAnswer.of(proposal, round=each.round, node_name=names.get(proposal.node))
                 for each in ancestors
                 for proposal in each.proposals
                 if proposal.standing is Standing.ACCEPTED
             ),
             reports=tuple(report for each in ancestors for report in reports_of(each, names, self.artifacts)),
-            evaluations=tuple(evaluations),
+            evaluations=tuple(map(EvaluationAnswer.model_validate, evaluations)),
             limits=LIMITS,
         )
 
@@ -126,9 +129,9 @@ def _named_task(unit: Unit, number: int) -> tuple[TaskState, str | None]:
     return task, None if order is None else order.name
 
 
-def _model_view(state: RoundState, task: TaskState, task_name: str | None) -> ModelView:
+def _model_view(state: RoundState, task: TaskState, task_name: str | None) -> ModelAnswer:
     assert state.aggregate_digest is not None, "a final round has its aggregate"
-    return ModelView(
+    return ModelAnswer(
         digest=state.aggregate_digest,
         task=state.task,
         task_name=task_name,

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import groupby
 from typing import cast
 
+from contracts.api.ledger import IntentStatus
 from contracts.waits import is_over
 from orchestrator.domain.chain import (
     Call,
@@ -26,7 +27,6 @@ from orchestrator.domain.outbox import (
     MOST_REVERTS,
     UNSENT,
     Intent,
-    IntentStatus,
     OutboxRules,
     Slot,
     call_kind,

@@ -1,13 +1,17 @@
-"""Read models out of the projection and the hub's records."""
+"""The API's answers out of the projection and the hub's records."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from contracts.api.ledger import FaultName, IntentAnswer, IntentStatus, SlashAnswer
+from contracts.api.nodes import NodeAnswer
+from contracts.api.rounds import ProposalAnswer, RoundAnswer, StandingName, VoteAnswer
+from contracts.api.tasks import ApprovalAnswer, TaskAnswer, TaskStatus, TaskTerms
 from contracts.settlement import Fault, Standing
 from orchestrator.domain.chain import CreateTask
 from orchestrator.domain.council import funding_refusal
 from orchestrator.domain.errors import NotFound, UnknownNode
-from orchestrator.domain.outbox import Intent, IntentStatus, subject_of
+from orchestrator.domain.outbox import Intent, subject_of
 from orchestrator.domain.pages import Key, Page
 from orchestrator.domain.ports import (
     Clock,
@@ -18,30 +22,10 @@ from orchestrator.domain.ports import (
     Unit,
 )
 from orchestrator.domain.state import NodeState, RegistryState, RoundState, SlashState, TaskState, VoteState
-from orchestrator.domain.views import (
-    ApprovalView,
-    AttestationView,
-    FaultName,
-    HubView,
-    IntentView,
-    NodeView,
-    PhaseView,
-    ProposalView,
-    RewardView,
-    RoundView,
-    SlashView,
-    StakeView,
-    StandingName,
-    TaskStatus,
-    TaskView,
-    UnbondingView,
-    VoteView,
-)
 from orchestrator.domain.witnesses import Verdict
 from orchestrator.services.tasks import fund_key, order_of
 from orchestrator.services.witnesses import sentences
 
-_REFUSED_SHOWN = 50
 _FAULT_NAMES: dict[Fault, FaultName] = {
     Fault.ABSENT: "absent",
     Fault.UNREVEALED: "unrevealed",
@@ -62,7 +46,7 @@ class QueryService:
     records: Records
     clock: Clock
 
-    def node(self, node: str) -> NodeView:
+    def node(self, node: str) -> NodeAnswer:
         """One node. Raises UnknownNode."""
         with self.records.read() as unit:
             state, registry = unit.projection.node(node), unit.projection.registry()
@@ -70,7 +54,7 @@ class QueryService:
                 raise UnknownNode(f"node {node} was never admitted")
             return node_view(unit, state, unit.names.names().get(node), registry)
 
-    def slash(self, slash: int) -> SlashView:
+    def slash(self, slash: int) -> SlashAnswer:
         """One slash. Raises NotFound."""
         with self.records.read() as unit:
             state = unit.projection.slash(slash)
@@ -78,7 +62,7 @@ class QueryService:
                 raise NotFound(f"the chain has no slash {slash}")
             return slash_view(state, final_block(unit))
 
-    def tasks(self) -> tuple[TaskView, ...]:
+    def tasks(self) -> tuple[TaskAnswer, ...]:
         """All tasks: those on chain by number, then those ordered."""
         with self.records.read() as unit:
             on_chain = [task_view(unit, task) for task in unit.projection.tasks()]
@@ -88,18 +72,18 @@ class QueryService:
             ]
             return (*on_chain, *(view for view in ordered if view is not None))
 
-    def task(self, task: int) -> TaskView:
+    def task(self, task: int) -> TaskAnswer:
         """One task. Raises NotFound."""
         with self.records.read() as unit:
             return task_view(unit, task_of_unit(unit, task))
 
-    def approvals(self, task: int, after: Key | None, limit: int) -> Page[ApprovalView]:
+    def approvals(self, task: int, after: Key | None, limit: int) -> Page[ApprovalAnswer]:
         """The approvals of a task that stand, by node. Raises NotFound."""
         with self.records.read() as unit:
             state, names = task_of_unit(unit, task), unit.names.names()
             newest = unit.projection.approvals(task)
         views = (
-            ApprovalView(
+            ApprovalAnswer(
                 node=approved.node,
                 name=names.get(approved.node),
                 task=task,
@@ -112,7 +96,7 @@ class QueryService:
         )
         return Page.within(views, after, limit, lambda view: (view.node.lower(),))
 
-    def round(self, task: int, round_number: int) -> RoundView:
+    def round(self, task: int, round_number: int) -> RoundAnswer:
         """One round. Raises NotFound."""
         with self.records.read() as unit:
             state = unit.projection.round(task, round_number)
@@ -120,7 +104,7 @@ class QueryService:
                 raise NotFound(f"task {task} has no round {round_number}")
             return rounds_of_unit(unit, [state], self.clock)[0]
 
-    def intent(self, intent_id: int) -> IntentView:
+    def intent(self, intent_id: int) -> IntentAnswer:
         """One call of the outbox. Raises NotFound."""
         with self.records.read() as unit:
             intent = unit.outbox.by_id(intent_id)
@@ -128,25 +112,14 @@ class QueryService:
             raise NotFound(f"there is no intent {intent_id}")
         return intent_view(intent)
 
-    def hub(self) -> HubView:
-        """How the hub itself is doing."""
-        with self.records.read() as unit:
-            last = unit.projection.last_block()
-            return HubView(
-                indexed_block=None if last is None else last.number,
-                final_block=unit.projection.final_block(),
-                indexed_block_unix_s=None if last is None else last.timestamp_unix_s,
-                pending_intents=unit.outbox.count_unsettled(),
-                refused_intents=tuple(intent_view(each) for each in unit.outbox.refused(_REFUSED_SHOWN)),
-            )
-
     def not_ready(self) -> tuple[str, ...]:
         """What stands in the way of work, as sentences; nothing when all is well."""
         try:
-            hub = self.hub()
+            with self.records.read() as unit:
+                last = unit.projection.last_block()
         except RecordsUnavailable:
             return ("the database does not answer or is not migrated; run `collegium migrate`",)
-        if hub.indexed_block is None:
+        if last is None:
             return ("the worker has not read the chain yet; is `collegium worker` running?",)
         return sentences(self._verdicts())[0]
 
@@ -177,7 +150,7 @@ class QueryService:
             return unit.stream.last_id()
 
 
-def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tuple[RoundView, ...]:
+def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tuple[RoundAnswer, ...]:
     """What may be shown of some rounds of one task, given by number."""
     if not states:
         return ()
@@ -197,10 +170,10 @@ def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tu
     )
 
 
-def intent_view(intent: Intent) -> IntentView:
+def intent_view(intent: Intent) -> IntentAnswer:
     """What may be shown of an intent."""
     subject = subject_of(intent.call)
-    return IntentView(
+    return IntentAnswer(
         intent=intent.id,
         kind=subject.kind,
         task=subject.task,
@@ -212,7 +185,6 @@ def intent_view(intent: Intent) -> IntentView:
         final=intent.is_final,
         gas_used=intent.gas_used,
         error=intent.error,
-        changed_unix_s=intent.changed_unix_s,
         correlation_id=intent.correlation_id,
     )
 
@@ -231,39 +203,20 @@ def final_block(unit: Unit) -> int:
     return -1 if final is None else final
 
 
-def node_view(unit: Unit, node: NodeState, name: str | None, registry: RegistryState) -> NodeView:
+def node_view(unit: Unit, node: NodeState, name: str | None, registry: RegistryState) -> NodeAnswer:
     """What may be shown of a node."""
-    return NodeView(
+    return NodeAnswer.of(
+        node,
         final=node.changed_block <= final_block(unit),
-        node=node.node,
         name=name,
-        signer=node.signer,
-        group=node.group,
-        admitted=node.admitted,
-        stake=node.stake,
         eligible_stake=node.eligible_stake(registry.terms),
-        unbonding=tuple(UnbondingView(each.matures_unix_s, each.amount) for each in node.unbonding),
-        open_rounds=node.open_rounds,
-        pending_slashes=node.pending_slashes,
-        absences=node.absences,
-        earned=node.earned,
         claimable=node.claimable,
     )
 
 
-def slash_view(slash: SlashState, final_block: int) -> SlashView:
+def slash_view(slash: SlashState, final_block: int) -> SlashAnswer:
     """What may be shown of a slash."""
-    return SlashView(
-        final=slash.changed_block <= final_block,
-        slash=slash.slash,
-        node=slash.node,
-        task=slash.task,
-        round=slash.round,
-        fault=_FAULT_NAMES[slash.fault],
-        amount=slash.amount,
-        executable_unix_s=slash.executable_unix_s,
-        status=slash.status,
-    )
+    return SlashAnswer.of(slash, final=slash.changed_block <= final_block, fault=_FAULT_NAMES[slash.fault])
 
 
 def _task_status(task: TaskState) -> TaskStatus:
@@ -274,25 +227,17 @@ def _task_status(task: TaskState) -> TaskStatus:
     return "paused" if task.is_paused else "active"
 
 
-def task_view(unit: Unit, task: TaskState) -> TaskView:
+def task_view(unit: Unit, task: TaskState) -> TaskAnswer:
     """What may be shown of a task on chain."""
     order = order_of(unit, task)
     funding = None if order is None else unit.outbox.by_key(fund_key(order.spec_digest))
-    return TaskView(
+    return TaskAnswer.of(
+        task,
         final=task.changed_block <= final_block(unit),
-        task=task.task,
         name=None if order is None else order.name,
         status=_task_status(task),
-        config=task.config,
-        pool=task.pool,
-        open_reward=task.open_reward,
-        contributed=task.contributed,
-        refunded=task.refunded,
-        parent_digest=task.parent_digest,
-        rounds_requested=task.rounds_requested,
-        rounds_closed=task.rounds_closed,
+        spec_digest=task.config.spec_digest,
         open_round=task.rounds_requested if task.has_open_round else None,
-        approved=task.approved,
         error=_funding_error(task, order, funding),
     )
 
@@ -305,19 +250,20 @@ def _funding_error(task: TaskState, order: TaskOrder | None, funding: Intent | N
     return None if reason is None else f"funding: {reason}"
 
 
-def order_view(unit: Unit, order: TaskOrder) -> TaskView | None:
+def order_view(unit: Unit, order: TaskOrder) -> TaskAnswer | None:
     """What may be shown of an order whose task is not on chain; None without its call."""
     intent = unit.outbox.by_key(order.call_key)
     if intent is None or not isinstance(intent.call, CreateTask):
         return None
     config = intent.call.config
     status: TaskStatus = "refused" if intent.status is IntentStatus.REFUSED else "ordered"
-    return TaskView(
+    return TaskAnswer(
         final=False,
         task=None,
         name=order.name,
         status=status,
-        config=config,
+        spec_digest=config.spec_digest,
+        config=TaskTerms.model_validate(config),
         pool=0,
         open_reward=0,
         contributed=0,
@@ -333,46 +279,23 @@ def order_view(unit: Unit, order: TaskOrder) -> TaskView | None:
 
 def _round_view(
     state: RoundState, slashes: list[SlashState], gas: dict[str, int], now_unix_s: int, final_block: int
-) -> RoundView:
-    return RoundView(
+) -> RoundAnswer:
+    return RoundAnswer.of(
+        state,
         final=state.changed_block <= final_block,
-        task=state.task,
-        round=state.round,
-        phase=state.phase.label,
-        parent_digest=state.parent_digest,
-        aggregate_digest=state.aggregate_digest,
-        context=state.context,
-        deadline_unix_s=state.deadline_unix_s,
-        reward=state.reward,
-        stakes=tuple(StakeView(each.node, each.stake) for each in state.eligible),
-        proposers=state.proposers,
-        voters=state.voters,
-        proposals=tuple(
-            ProposalView(
-                proposal.node,
-                proposal.adapter_digest,
-                proposal.report_digest,
-                _STANDING_NAMES[proposal.standing],
-                proposal.median_improvement_micronats,
-                proposal.proven_invalid,
-            )
-            for proposal in state.proposals
-        ),
-        votes=tuple(_vote_view(voter, state.vote_of(voter)) for voter in state.voters),
-        attestations=tuple(
-            AttestationView(each.node, each.aggregate_digest, each.score_micronats)
-            for each in state.attestations
-        ),
-        rewards=tuple(RewardView(reward.node, reward.amount) for reward in state.rewards),
-        slashes=tuple(slash_view(slash, final_block) for slash in slashes),
-        phases=tuple(PhaseView(start.phase.label, start.started_unix_s) for start in state.phases),
+        stakes=state.eligible,
+        proposals=[
+            ProposalAnswer.of(each, standing=_STANDING_NAMES[each.standing]) for each in state.proposals
+        ],
+        votes=[_vote_view(voter, state.vote_of(voter)) for voter in state.voters],
+        slashes=[slash_view(slash, final_block) for slash in slashes],
         gas=gas,
         seconds=state.phase_seconds(now_unix_s),
     )
 
 
-def _vote_view(voter: str, vote: VoteState | None) -> VoteView:
+def _vote_view(voter: str, vote: VoteState | None) -> VoteAnswer:
     if vote is None:
-        return VoteView(voter, committed=False, revealed=False, scores_micronats=None)
+        return VoteAnswer(node=voter, committed=False, revealed=False, scores_micronats=None)
     revealed = vote.scores_micronats is not None
-    return VoteView(voter, committed=True, revealed=revealed, scores_micronats=vote.scores_micronats)
+    return VoteAnswer(node=voter, committed=True, revealed=revealed, scores_micronats=vote.scores_micronats)

@@ -8,9 +8,10 @@ import secrets
 from dataclasses import dataclass
 from hashlib import sha256
 
+from contracts.api.identity import Role
 from orchestrator.domain.credentials import OpenSession, SessionKind, SessionRecord
 from orchestrator.domain.errors import NotFound, Unauthenticated
-from orchestrator.domain.identity import Principal, Role
+from orchestrator.domain.identity import Principal
 from orchestrator.domain.pages import Key, Page
 from orchestrator.domain.ports import Clock, Records, Unit
 from orchestrator.services.audit import identify

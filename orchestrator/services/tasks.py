@@ -2,13 +2,14 @@
 
 from dataclasses import dataclass
 
+from contracts.api.ledger import IntentStatus
 from contracts.manifest import Manifest
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task_config import TaskConfig
 from orchestrator.domain.artifacts import ArtifactStore
 from orchestrator.domain.chain import CreateTask
 from orchestrator.domain.errors import ArtifactMissing, Conflict, NotFound, WrongTerms
-from orchestrator.domain.outbox import Intent, IntentStatus
+from orchestrator.domain.outbox import Intent
 from orchestrator.domain.ports import Clock, Records, TaskOrder, Unit
 from orchestrator.domain.projection import Announcement
 from orchestrator.domain.state import TaskState

@@ -10,9 +10,10 @@ what it costs is work, so the answers to an address that shows many of them come
 import math
 from dataclasses import dataclass
 
+from contracts.api.identity import Role
 from orchestrator.domain.addresses import network_of
 from orchestrator.domain.errors import TooManyRequests
-from orchestrator.domain.identity import ROLES, Principal, Role
+from orchestrator.domain.identity import ROLES, Principal
 from orchestrator.domain.rates import Rate
 from orchestrator.domain.usage import NEVER_REFUSED
 from orchestrator.services.pace import Pace

@@ -10,10 +10,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from contracts.api.identity import Role
 from orchestrator.domain import permissions
 from orchestrator.domain.credentials import NewToken, TokenRecord
 from orchestrator.domain.errors import Conflict, NotAllowed, NotFound, Unacceptable, Unauthenticated
-from orchestrator.domain.identity import Principal, Role
+from orchestrator.domain.identity import Principal
 from orchestrator.domain.pages import Key, Page
 from orchestrator.domain.ports import Clock, Records, Unit
 from orchestrator.services.batcher import Batcher

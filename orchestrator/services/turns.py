@@ -12,8 +12,9 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from typing import Literal
 
+from contracts.api.identity import Role
 from orchestrator.domain.addresses import network_of
-from orchestrator.domain.identity import Principal, Role
+from orchestrator.domain.identity import Principal
 
 MOST_OF_MEMBERS = 96
 MOST_OF_ONE: dict[Role, int] = {"admin": 32, "conductor": 32, "operator": 8, "auditor": 8}

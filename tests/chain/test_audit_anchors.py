@@ -10,6 +10,7 @@ import pytest
 from typer.testing import CliRunner
 
 from contracts.accounts import Account
+from contracts.api.ledger import IntentStatus
 from contracts.audit import AuditEntry, epoch_root
 from contracts.verify.anchors import read_anchors
 from contracts.verify.errors import ChainUnavailable
@@ -17,7 +18,7 @@ from orchestrator.adapters.database import DatabaseRecords
 from orchestrator.cli import app
 from orchestrator.commands import audit as commands
 from orchestrator.domain.chain import AnchorEpoch, CallRefused
-from orchestrator.domain.outbox import IntentStatus, OutboxRules
+from orchestrator.domain.outbox import OutboxRules
 from orchestrator.services.anchoring import AuditAnchoring
 from orchestrator.services.audit import ANONYMOUS, NO_ROLE
 from orchestrator.services.outbox import OutboxProcessor

@@ -5,11 +5,12 @@ from pathlib import Path
 
 from eth_account import Account
 
+from contracts.api.ledger import IntentStatus
 from contracts.messages import Rotation
 from orchestrator.adapters.artifacts import FolderArtifactStore
 from orchestrator.composition import SystemClock
 from orchestrator.domain.chain import RelayRotation
-from orchestrator.domain.outbox import IntentStatus, OutboxRules
+from orchestrator.domain.outbox import OutboxRules
 from orchestrator.services.gas_allowance import GasAllowance, GasAllowanceUsed
 from orchestrator.services.indexer import Indexer
 from orchestrator.services.messages import MessageService

@@ -6,13 +6,14 @@ from typing import Any
 
 import pytest
 
+from contracts.api.ledger import SlashStatus
 from contracts.messages import INVALID_SCORE, Exit, Migration, Return, Revocation, Rotation
 from contracts.phase import Phase
 from contracts.settlement import Fault, Standing
 from orchestrator.adapters.chain.deploy import deploy
 from orchestrator.domain import chain
 from orchestrator.domain.projection import Ledger, step
-from orchestrator.domain.state import RegistryState, SlashStatus
+from orchestrator.domain.state import RegistryState
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.world import NO_EXPIRY_UNIX_S, TOKEN, Script, ScriptedNode, World
 

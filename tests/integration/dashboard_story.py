@@ -13,6 +13,7 @@ from pathlib import Path
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 
+from contracts.api.ledger import IntentStatus
 from contracts.deployment import Deployment
 from contracts.events import (
     Approved,
@@ -50,7 +51,6 @@ from orchestrator.domain.chain import (
     StakeTerms,
 )
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.outbox import IntentStatus
 from orchestrator.domain.ports import EvaluationRecord, TaskOrder
 from orchestrator.services.evaluations import EvaluationService
 from orchestrator.services.indexer import Indexer
@@ -159,6 +159,8 @@ class ScriptedChain:
 class Story:
     """Tells what happens, step by step; every step is on the page when its method returns."""
 
+    config = CONFIG
+
     def __init__(self, folder: Path, database_url: str | None = None) -> None:
         self.time_unix_s = START_UNIX_S
         self.records = open_quick_records(database_url or new_database(folder))
@@ -185,7 +187,7 @@ class Story:
         with self.records.write() as unit:
             order = TaskOrder(CONFIG.spec_digest, "icd10cm-first-letter", "task", pool, self.time_unix_s)
             unit.orders.add(order)
-        self.happen(TaskCreated(TASK, CONFIG.spec_digest, CONFIG))
+        self.happen(TaskCreated(TASK, CONFIG.spec_digest, self.config))
         if pool:
             self.happen(TaskFunded(TASK, COUNCIL, pool, pool))
         for node in approved:
@@ -270,7 +272,7 @@ class Story:
         self.happen(
             RoundClosed(TASK, number, phase, self.parent),
             Rewarded(TASK, number, tuple(NAMES), amounts, 300 * TOKEN - sum(amounts)),
-            *([TaskEnded(TASK, 0)] if number == CONFIG.rounds else []),
+            *([TaskEnded(TASK, 0)] if number == self.config.rounds else []),
             after_s=0,
         )
 

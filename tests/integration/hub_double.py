@@ -38,6 +38,14 @@ from orchestrator.domain.chain import (
     Withdraw,
 )
 from tests.chain.world import World
+from tests.unit.api_examples import (
+    A_NODE,
+    A_PROPOSAL,
+    A_ROUND,
+    A_TASK,
+    A_VOTE,
+    AN_ATTESTATION,
+)
 
 TOKEN_TEXT = "conductor-token"
 _ADVANCE_EVERY_S = 0.2
@@ -115,8 +123,10 @@ class HubDouble:
             match method, path.strip("/").split("/")[1:]:
                 case "GET", ["nodes"]:
                     signer_of = self.world.registry.functions.signerOf
-                    nodes = [{"node": node, "signer": signer_of(node).call()} for node in self.world.nodes]
-                    return 200, json.dumps({"items": nodes}).encode()
+                    nodes = [
+                        A_NODE | {"node": node, "signer": signer_of(node).call()} for node in self.world.nodes
+                    ]
+                    return 200, json.dumps({"items": nodes, "next_cursor": None}).encode()
                 case "GET", ["artifacts", digest]:
                     file = self.world.artifact_path(digest)
                     return (200, file.read_bytes()) if file.exists() else (404, b'{"code": "not_found"}')
@@ -127,7 +137,9 @@ class HubDouble:
                     return 201, b""
                 case "GET", ["tasks", task]:
                     view = self.world.lens.functions.taskOf(int(task)).call()
-                    return 200, json.dumps({"spec_digest": "0x" + view.config.specDigest.hex()}).encode()
+                    return 200, json.dumps(
+                        A_TASK | {"spec_digest": "0x" + view.config.specDigest.hex()}
+                    ).encode()
                 case "GET", ["tasks", task, "rounds", number]:
                     return 200, json.dumps(self.round(int(task), int(number))).encode()
                 case "PUT", ["tasks", _, "rounds", _, "absences", _]:
@@ -143,7 +155,7 @@ class HubDouble:
     def round(self, task: int, number: int) -> dict[str, Any]:
         """The round as the REST API shows it."""
         view = self.world.view(task, number)
-        return {
+        return A_ROUND | {
             "task": task,
             "round": number,
             "phase": Phase(view.phase).label,
@@ -154,6 +166,7 @@ class HubDouble:
             "voters": list(view.voters),
             "proposals": [
                 {
+                    **A_PROPOSAL,
                     "node": proposal.node,
                     "adapter_digest": "0x" + proposal.adapterDigest.hex(),
                     "standing": _STANDINGS[proposal.standing],
@@ -162,11 +175,15 @@ class HubDouble:
                 for proposal in view.proposals
             ],
             "votes": [
-                {"node": vote.node, "committed": any(vote.commitment), "revealed": vote.revealed}
+                {**A_VOTE, "node": vote.node, "committed": any(vote.commitment), "revealed": vote.revealed}
                 for vote in view.votes
             ],
             "attestations": [
-                {"node": attestation.node, "aggregate_digest": "0x" + attestation.aggregateDigest.hex()}
+                {
+                    **AN_ATTESTATION,
+                    "node": attestation.node,
+                    "aggregate_digest": "0x" + attestation.aggregateDigest.hex(),
+                }
                 for attestation in view.attestations
                 if attestation.attested
             ],

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 from fastapi.testclient import TestClient
 
+from contracts.api.ledger import IntentStatus
 from contracts.events import Claimed, ExitRequested, SlashWaived
 from orchestrator.domain.chain import Advance
-from orchestrator.domain.outbox import Intent, IntentStatus
+from orchestrator.domain.outbox import Intent
 from orchestrator.services.ledger_facts import TRANSACTIONS_ON_A_PAGE
 from tests.integration.dashboard_story import (
     AARE,

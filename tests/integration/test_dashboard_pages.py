@@ -274,12 +274,12 @@ def test_the_stream_starts_where_the_page_was_read(story: Story, browser: TestCl
 
 
 def test_a_task_of_endless_rounds_is_refused_and_else_drawn_in_part(
-    story: Story, browser: TestClient, monkeypatch: pytest.MonkeyPatch
+    story: Story, browser: TestClient
 ) -> None:
     check_terms(replace(CONFIG, rounds=MAX_ROUNDS))
     with pytest.raises(WrongTerms, match="1 to 1000 rounds"):
         check_terms(replace(CONFIG, rounds=MAX_ROUNDS + 1))
-    monkeypatch.setattr("tests.integration.dashboard_story.CONFIG", replace(CONFIG, rounds=100_000))
+    story.config = replace(CONFIG, rounds=100_000)
     story.found()
     page = browser.get(f"/tasks/{TASK}").text
     assert "0 of 100000" in page
@@ -287,7 +287,8 @@ def test_a_task_of_endless_rounds_is_refused_and_else_drawn_in_part(
 
 
 def test_many_rounds_show_the_newest_and_a_way_to_the_rest(story: Story, browser: TestClient) -> None:
-    story.found()
+    story.config = replace(story.config, rounds=10)
+    story.found(pool=3_000 * TOKEN)
     for number in range(1, 11):
         story.request(number)
         story.close(number, Phase.ABORTED)

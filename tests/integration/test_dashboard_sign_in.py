@@ -12,10 +12,10 @@ import pytest
 from fastapi.testclient import TestClient
 from typer.testing import CliRunner
 
+from contracts.api.identity import Role
 from orchestrator.cli import app as collegium
 from orchestrator.dashboard.sign_in import COOKIE
 from orchestrator.domain.credentials import SessionKind
-from orchestrator.domain.identity import Role
 from orchestrator.services.sessions import SESSION_S, TICKET_S, SessionService
 from orchestrator.services.tokens import TokenService
 from tests.integration.dashboard_story import Story, app_over

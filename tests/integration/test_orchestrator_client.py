@@ -11,6 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from contracts.digests import sha256_digest
+from contracts.phase import Phase
 from orchestrator.cli import app
 from orchestrator.client import artifacts
 from orchestrator.client.api import Client
@@ -64,7 +65,7 @@ def test_what_it_reads(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     assert (task.spec_digest, task.contributed) == (task_spec().digest, POOL)
     played = api.round(1, 1)
     assert played is not None
-    assert played.phase == "final"
+    assert played.phase is Phase.FINAL
     assert list(api.proposals(1, 1)) == list(played.proposals)
     assert sum(line.amount for line in api.rewards(task=1)) == sum(node.earned for node in nodes)
     (model,) = api.models()

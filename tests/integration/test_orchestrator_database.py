@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from contracts.api.ledger import SlashStatus
 from contracts.settlement import Fault
 from contracts.unbonding import UnbondingEntry
 from orchestrator.adapters.database import DatabaseRecords, engine, open_records, turns
@@ -21,7 +22,6 @@ from orchestrator.domain.state import (
     NodeState,
     RegistryState,
     SlashState,
-    SlashStatus,
 )
 from tests.integration.databases import Databases, SqliteDatabases
 

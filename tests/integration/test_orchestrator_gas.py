@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from contracts.api.ledger import IntentStatus
 from contracts.digests import sha256_digest
 from contracts.messages import Approval, Exit, Return, Revocation, Rotation
 from orchestrator.domain.chain import RelayCommit, RelayRevocation
-from orchestrator.domain.outbox import IntentStatus
 from orchestrator.options import AppOptions
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_chain_double import GAS

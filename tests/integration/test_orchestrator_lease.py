@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from contracts.api.ledger import IntentStatus
 from contracts.events import TaskCreated
 from orchestrator.domain.lease import Lease, claimed
-from orchestrator.domain.outbox import IntentStatus
 from orchestrator.services.lease import LeaseLost
 from orchestrator.worker import Worker
 from tests.integration.databases import Databases

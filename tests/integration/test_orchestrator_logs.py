@@ -15,11 +15,11 @@ from typing import Any
 import httpx
 import pytest
 
+from contracts.api.ledger import IntentStatus
 from deploy.local.ports import free_ports
 from orchestrator.adapters.database import open_records
 from orchestrator.api import observation
 from orchestrator.domain.chain import RequestRound
-from orchestrator.domain.outbox import IntentStatus
 from orchestrator.services.correlation import begin, correlation_id
 from orchestrator.services.tokens import TokenService
 from tests.integration.databases import new_database

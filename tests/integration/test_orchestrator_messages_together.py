@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from contracts.api.ledger import IntentStatus
 from contracts.messages import Commit
 from orchestrator.domain.chain import RelayCommit
 from orchestrator.domain.errors import BadSignature, Conflict, NotDrawn
-from orchestrator.domain.outbox import Intent, IntentStatus
+from orchestrator.domain.outbox import Intent
 from orchestrator.services.audit import Attempt, Deed, attempting
 from orchestrator.services.messages import MessageService
 from tests.integration.databases import Databases

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from contracts.api.ledger import IntentStatus
 from contracts.events import Approved, TaskCreated, TaskFunded
 from contracts.messages import Approval
 from orchestrator.domain.chain import (
@@ -18,7 +19,6 @@ from orchestrator.domain.chain import (
     SignedTransaction,
 )
 from orchestrator.domain.errors import Conflict
-from orchestrator.domain.outbox import IntentStatus
 from orchestrator.services.outbox import OutboxProcessor
 from tests.integration.databases import Databases, open_quick_records
 from tests.integration.orchestrator_chain_double import GAS, LanesDouble, NodeOnDouble

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+from contracts.api.ledger import IntentStatus
 from contracts.events import Proposed
-from orchestrator.domain.outbox import Intent, IntentStatus
+from orchestrator.domain.outbox import Intent
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_chain_double import GAS, MOST_IN_A_BATCH
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig

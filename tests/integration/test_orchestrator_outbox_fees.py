@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from contracts.api.ledger import IntentStatus
 from contracts.events import TaskCreated
 from orchestrator.domain.chain import CreateTask, FeeMarket, Fees
-from orchestrator.domain.outbox import Intent, IntentStatus, replacement_fees
+from orchestrator.domain.outbox import Intent, replacement_fees
 from orchestrator.services.outbox import OutboxProcessor
 from tests.integration.databases import Databases, open_quick_records
 from tests.integration.orchestrator_chain_double import LanesDouble

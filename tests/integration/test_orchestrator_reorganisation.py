@@ -8,12 +8,12 @@ from unittest.mock import ANY, Mock
 import pytest
 from sqlalchemy import select
 
+from contracts.api.ledger import IntentStatus
 from contracts.events import Proposed, RoundRequested, StakeDeposited, TaskCreated
 from contracts.messages import Exit
 from orchestrator.adapters.database.projection import SqlProjectionRepository
 from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
 from orchestrator.domain.chain import ChainError, CreateTask, IndexedEvent
-from orchestrator.domain.outbox import IntentStatus
 from orchestrator.domain.state import Projected
 from orchestrator.services import indexer
 from orchestrator.services.indexer import RESTORED_AFTER_S, Indexer

@@ -8,8 +8,9 @@ import pytest
 from fastapi.routing import APIRoute
 from fastapi.testclient import TestClient
 
+from contracts.api.identity import Role
 from orchestrator.domain import permissions
-from orchestrator.domain.identity import ROLES, Role
+from orchestrator.domain.identity import ROLES
 from tests.integration import api_operations
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS

@@ -31,10 +31,11 @@ from schemathesis.specs.openapi.checks import (
     unsupported_method,
 )
 
+from contracts.api.identity import Role
 from contracts.digests import sha256_digest
 from orchestrator.adapters.notifications import HttpReceivers
 from orchestrator.composition import WebhookOutlet
-from orchestrator.domain.identity import ROLES, Principal, Role
+from orchestrator.domain.identity import ROLES, Principal
 from orchestrator.services import feed
 from orchestrator.services.tokens import TokenService
 from orchestrator.services.webhooks import WebhookKey

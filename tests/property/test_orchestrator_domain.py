@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from contracts import events
+from contracts.api.ledger import SlashStatus
 from contracts.events import Event
 from contracts.messages import (
     Approval,
@@ -38,14 +39,7 @@ from orchestrator.domain.reconciler import (
     next_actions,
     retry_delay_s,
 )
-from orchestrator.domain.state import (
-    PhaseStart,
-    RegistryState,
-    RoundState,
-    SlashState,
-    SlashStatus,
-    TaskState,
-)
+from orchestrator.domain.state import PhaseStart, RegistryState, RoundState, SlashState, TaskState
 
 NODES = tuple("0x" + f"{number:040d}" for number in range(1, 6))
 FUNDER = "0x" + "f" * 40

@@ -16,6 +16,7 @@ import numpy as np
 from eth_utils.crypto import keccak
 
 from contracts.absence import AbsenceReason
+from contracts.api.rounds import RoundAnswer
 from contracts.digests import sha256_digest
 from contracts.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
 from contracts.messages import Attestation, Commit, Domain, Proposal, Reveal
@@ -24,17 +25,17 @@ from contracts.settlement import Standing
 from contracts.task import TaskSpec
 from tests.chain.wallets import account_that_signed
 from tests.task_specs import task_spec
+from tests.unit.api_examples import (
+    A_PROPOSAL,
+    A_VOTE,
+    AN_ATTESTATION,
+    round_with,
+)
 from tier_global.chain_view import NodeOnChain, ProposalOnChain, RoundOnChain, TaskOnChain
 from tier_global.conductor import Conductor
 from tier_global.errors import HubRefused
 from tier_global.exchange import Reply, Request
-from tier_global.hub_client import (
-    AbsenceNote,
-    AttestationResource,
-    ProposalResource,
-    RoundResource,
-    VoteResource,
-)
+from tier_global.hub_client import AbsenceNote
 from tier_global.inner import InnerJob, Trained
 from tier_global.journal import JournalEntry
 from tier_global.keys import SigningKey
@@ -231,11 +232,11 @@ class SimHub:
         self.handed_in: list[Proposal | Commit | Reveal | Attestation] = []
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
 
-    def round(self, task: int, round_number: int) -> RoundResource:
+    def round(self, task: int, round_number: int) -> RoundAnswer:
         chain = self.chain
         chain.advance()
         facts = chain.round(task, round_number)
-        return RoundResource(
+        return round_with(
             task=task,
             round=round_number,
             phase=facts.phase,
@@ -245,7 +246,8 @@ class SimHub:
             proposers=facts.proposers,
             voters=facts.voters,
             proposals=tuple(
-                ProposalResource(
+                dict(
+                    A_PROPOSAL,
                     node=proposal.node,
                     adapter_digest=proposal.adapter_digest,
                     standing=_STANDINGS[proposal.standing],
@@ -256,11 +258,11 @@ class SimHub:
                 for proposal in facts.proposals
             ),
             votes=tuple(
-                VoteResource(node=node, committed=node in chain.commits, revealed=node in chain.reveals)
+                dict(A_VOTE, node=node, committed=node in chain.commits, revealed=node in chain.reveals)
                 for node in facts.voters
             ),
             attestations=tuple(
-                AttestationResource(node=node, aggregate_digest=attestation.aggregate_digest)
+                dict(AN_ATTESTATION, node=node, aggregate_digest=attestation.aggregate_digest)
                 for node, attestation in chain.attestations.items()
             ),
         )

@@ -5,13 +5,13 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, get_args
 
 import httpx
 import jsonschema_rs
 import pytest
 
+from contracts.api.base import Answer
 from contracts.digests import sha256_digest
 from contracts.messages import (
     Approval,
@@ -25,13 +25,15 @@ from contracts.messages import (
     Revocation,
     Rotation,
 )
-from orchestrator.client import answers
 from orchestrator.client.api import Client
 from orchestrator.client.errors import HubRefused, HubUnreachable
+from tests.unit.api_examples import (
+    AN_INTENT,
+    DESCRIPTION,
+)
 from tier_global import hub_client as node_hub
 from tier_global.hub_client import HttpHub
 
-DESCRIPTION = json.loads((Path(__file__).parents[2] / "docs" / "openapi.json").read_text())
 NODE = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"
 DATA = b"an artifact"
 DIGEST = sha256_digest(DATA)
@@ -148,32 +150,10 @@ def test_the_typed_client_sends_and_reads_what_is_described(operation: str) -> N
         answer = CALLS[operation](api)
     assert operation in server.operations
     first = answer[0] if isinstance(answer, list) else answer
-    if isinstance(first, answers.Answer):
+    if isinstance(first, Answer):
         assert first.model_dump(mode="json")
     else:
         assert first is None or isinstance(first, str)
-
-
-NAMED_OTHERWISE = {"Statement": "Enrolment", "OpenSession": "SessionAnswer"}
-
-
-def described_answer(name: str) -> dict[str, Any]:
-    """What the description says of the answer that the client calls so."""
-    schemas = DESCRIPTION["components"]["schemas"]
-    names = (NAMED_OTHERWISE.get(name), f"{name}Answer", f"{name}-Output", name)
-    return next(schemas[each] for each in names if each in schemas)
-
-
-def test_every_answer_has_the_fields_that_are_described() -> None:
-    checked = 0
-    for name, model in vars(answers).items():
-        if not (isinstance(model, type) and issubclass(model, answers.Answer)) or model is answers.Answer:
-            continue
-        # The number of an event is the stream's own.
-        numbered = {"id"} if name == "Event" else set()
-        assert set(model.model_fields) == set(described_answer(name)["properties"]) | numbered, name
-        checked += 1
-    assert checked > 20
 
 
 NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
@@ -237,18 +217,13 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.client.session.time.sleep", lambda _: None)
 
 
-INTENT = DESCRIPTION["paths"]["/v1/intents/{intent}"]["get"]["responses"]["200"]["content"][
-    "application/json"
-]["example"]
-
-
 def test_a_post_is_sent_again_with_the_same_key() -> None:
     seen: list[httpx.Request] = []
     busy = httpx.Response(503, json={"code": "unavailable", "detail": "later"})
-    api = client(httpx.ReadError("gone"), busy, httpx.Response(202, json=INTENT), seen=seen)
-    assert api.pause_task(1).intent == INTENT["intent"]
+    api = client(httpx.ReadError("gone"), busy, httpx.Response(202, json=AN_INTENT), seen=seen)
+    assert api.pause_task(1).intent == AN_INTENT["intent"]
     assert len({request.headers["Idempotency-Key"] for request in seen}) == 1
-    api = client(httpx.Response(202, json=INTENT), seen=seen)
+    api = client(httpx.Response(202, json=AN_INTENT), seen=seen)
     api.pause_task(1)
     assert seen[-1].headers["Idempotency-Key"] != seen[0].headers["Idempotency-Key"]
 
@@ -286,7 +261,7 @@ def test_an_answer_that_is_none() -> None:
 def test_it_imports_nothing_of_the_hub() -> None:
     code = (
         "import sys, orchestrator.client.api\n"
-        "heavy = {'fastapi', 'sqlalchemy', 'web3', 'numpy', 'eth_account', 'contracts', 'orchestrator.api'}\n"
+        "heavy = {'fastapi', 'sqlalchemy', 'web3', 'numpy', 'eth_account', 'eth_utils', 'orchestrator.api'}\n"
         "print(sorted(heavy & set(sys.modules)))"
     )
     done = subprocess.run(

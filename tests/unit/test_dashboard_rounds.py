@@ -3,6 +3,7 @@
 from dataclasses import replace
 from itertools import pairwise
 
+from contracts.api.ledger import SlashStatus
 from contracts.messages import INVALID_SCORE, UNAVAILABLE_SCORE
 from contracts.phase import Phase
 from contracts.settlement import Fault, Standing
@@ -15,7 +16,6 @@ from orchestrator.domain.state import (
     ProposalState,
     RoundState,
     SlashState,
-    SlashStatus,
     VoteState,
 )
 

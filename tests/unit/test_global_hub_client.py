@@ -8,28 +8,18 @@ import pytest
 from contracts.digests import sha256_digest
 from contracts.messages import Exit, Migration, Return, Reveal, Revocation, Rotation
 from contracts.phase import Phase
+from tests.unit.api_examples import (
+    A_NODE,
+    A_PROPOSAL,
+    A_ROUND,
+)
 from tier_global.errors import HubRefused, HubUnavailable
 from tier_global.hub_client import HttpHub, NodeMessage
 
 NODE = "0x" + "11" * 20
 DIGEST = "0x" + "22" * 32
 HEADER = {"node": NODE, "nonce": 3, "expiry_unix_s": 1_800_000_000}
-ROUND = {
-    "task": 1,
-    "round": 2,
-    "phase": "training",
-    "parent_digest": DIGEST,
-    "aggregate_digest": None,
-    "context": "0x" + "33" * 16,
-    "deadline_unix_s": 1_700_000_000,
-    "reward": "5",
-    "proposers": [NODE],
-    "voters": [NODE],
-    "proposals": [{"node": NODE, "adapter_digest": DIGEST, "report_digest": DIGEST, "standing": None}],
-    "votes": [{"node": NODE, "committed": True, "revealed": False, "scores_micronats": None}],
-    "attestations": [],
-    "gas": {"advance": 3},
-}
+ROUND = A_ROUND | {"phase": "training", "of_a_later_version": 1}
 
 
 class Server:
@@ -58,15 +48,28 @@ def test_a_round_is_read_and_more_fields_do_not_disturb() -> None:
     assert server.requests[0].headers["Authorization"] == "Bearer the-token"
 
 
-@pytest.mark.parametrize("change", [{"phase": "resting"}, {"parent_digest": "0x1"}, {"proposers": ["me"]}])
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"phase": "resting"},
+        {"parent_digest": "0x1"},
+        {"proposers": ["me"]},
+        {"voters": [NODE + "\n"]},
+        {"task": 0},
+        {"round": 1 << 32},
+        {"context": DIGEST},
+        {"deadline_unix_s": 1 << 64},
+        {"proposals": [A_PROPOSAL | {"adapter_digest": "../tokens"}]},
+    ],
+)
 def test_a_round_that_cannot_be_read_is_an_outage(change: dict[str, object]) -> None:
     with pytest.raises(HubUnavailable):
         Server(httpx.Response(200, json=ROUND | change)).hub().round(1, 2)
 
 
 def test_signers_by_node() -> None:
-    server = Server(httpx.Response(200, json={"items": [{"node": NODE, "signer": NODE, "name": "north"}]}))
-    assert len(server.hub().signers()) == 1
+    server = Server(httpx.Response(200, json={"items": [A_NODE | {"node": NODE}], "next_cursor": None}))
+    assert server.hub().signers() == {NODE: A_NODE["signer"]}
 
 
 def test_an_artifact_is_checked() -> None:

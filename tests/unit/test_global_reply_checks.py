@@ -4,15 +4,19 @@ from collections.abc import Callable
 
 import pytest
 
+from contracts.api.rounds import RoundAnswer
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation, DigestMismatch, InvalidMessage, WrongParent
 from contracts.manifest import adapter_digest
 from contracts.messages import Attestation, Commit, Proposal, Reveal
 from contracts.phase import Phase
 from contracts.signatures import recover_signer
+from tests.unit.api_examples import (
+    A_PROPOSAL,
+    round_with,
+)
 from tests.unit.global_sim import DOMAIN, GENESIS, SPEC, make_adapter
 from tier_global.exchange import AttestReply, CommitReply, RefusalReply, Reply, RevealReply, TrainReply
-from tier_global.hub_client import ProposalResource, RoundResource
 from tier_global.keys import SigningKey
 from tier_global.reply_checks import check_reply
 
@@ -24,7 +28,7 @@ REPORT = b'{"kind": "train"}'
 PARENT = adapter_digest(GENESIS)
 CONTEXT, OTHER_CONTEXT = "0x" + "c0" * 16, "0x" + "c1" * 16
 SALT = "0x" + "5a" * 32
-VIEW = RoundResource(
+VIEW = round_with(
     task=1,
     round=2,
     phase=Phase.TRAINING,
@@ -34,7 +38,7 @@ VIEW = RoundResource(
     proposers=(NODE,),
     voters=(NODE,),
     proposals=tuple(
-        ProposalResource(node=node, adapter_digest=adapter_digest(ADAPTER)) for node in (NODE, OTHER)
+        dict(A_PROPOSAL, node=node, adapter_digest=adapter_digest(ADAPTER)) for node in (NODE, OTHER)
     ),
 )
 Message = Proposal | Commit | Reveal | Attestation
@@ -83,7 +87,7 @@ def reply(stage: str, key: SigningKey = KEY, **changes: object) -> Reply:
             return AttestReply(task=1, round=2, attestation=message, signature=signature, seconds={})
 
 
-def check(answer: Reply, view: RoundResource = VIEW) -> tuple[bytes, str] | None:
+def check(answer: Reply, view: RoundAnswer = VIEW) -> tuple[bytes, str] | None:
     return check_reply(answer, NODE, view, SPEC, DOMAIN)
 
 

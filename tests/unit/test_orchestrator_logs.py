@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 from structlog.contextvars import clear_contextvars
 
+from contracts.api.ledger import IntentStatus
 from orchestrator.domain.chain import RequestRound
-from orchestrator.domain.outbox import Intent, IntentStatus
+from orchestrator.domain.outbox import Intent
 from orchestrator.logs import BLOT, log_handler
 from orchestrator.services.correlation import about, begin, correlation_id
 

@@ -6,6 +6,7 @@ from typing import cast
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
+from contracts.api.identity import Role
 from orchestrator.adapters.database.credential_models import ChallengeKeyRow, SessionRow, TokenRow
 from orchestrator.domain.credentials import (
     NewToken,
@@ -14,7 +15,6 @@ from orchestrator.domain.credentials import (
     SessionRecord,
     TokenRecord,
 )
-from orchestrator.domain.identity import Role
 
 
 class SqlTokenRepository:

@@ -5,9 +5,10 @@ from typing import cast
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
+from contracts.api.enrolment import EnrolmentStatus
 from contracts.messages import Enrolment
 from orchestrator.adapters.database.enrolment_models import EnrolmentRow, InviteRow
-from orchestrator.domain.enrolment import EnrolmentRecord, EnrolmentStatus, InviteRecord
+from orchestrator.domain.enrolment import EnrolmentRecord, InviteRecord
 
 
 class SqlEnrolmentRepository:

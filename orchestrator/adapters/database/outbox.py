@@ -9,19 +9,12 @@ from sqlalchemy import cast as as_type
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
+from contracts.api.ledger import IntentStatus
 from orchestrator.adapters.database.models import IntentRow, TransactionRow
 from orchestrator.domain.chain import Call, Fees, SignedTransaction
 from orchestrator.domain.errors import Conflict
 from orchestrator.domain.figures import Backlog
-from orchestrator.domain.outbox import (
-    IN_FLIGHT,
-    Intent,
-    IntentStatus,
-    Slot,
-    decode_call,
-    encode_call,
-    subject_of,
-)
+from orchestrator.domain.outbox import IN_FLIGHT, Intent, Slot, decode_call, encode_call, subject_of
 
 _IN_FLIGHT = tuple(sorted(status.value for status in IN_FLIGHT))
 _UNSETTLED = (IntentStatus.QUEUED.value, *_IN_FLIGHT)

@@ -5,8 +5,9 @@ from collections.abc import Collection, Sequence
 from sqlalchemy import ColumnElement, and_, delete, func, select, update
 from sqlalchemy.orm import Session
 
+from contracts.api.events import DeliveryStatus
 from orchestrator.adapters.database.webhook_models import DeliveryRow, SubscriptionRow
-from orchestrator.domain.webhooks import Delivery, DeliveryStatus, Subscription
+from orchestrator.domain.webhooks import Delivery, Subscription
 
 _ERROR_LENGTH = 300
 

@@ -5,13 +5,13 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Header, Path, Request, Response
 
+from contracts.api.models import ArtifactAnswer
 from contracts.digests import Digest
 from orchestrator.api.access import Caller, ServicesOfApp, StreamedFirst
 from orchestrator.api.downloads import Downloads
 from orchestrator.api.preconditions import entity_tag, is_known
 from orchestrator.api.problems import problem_response
 from orchestrator.api.ranges import asked_span, content_length, sent_piece
-from orchestrator.api.schemas import ArtifactAnswer
 from orchestrator.api.uploads import Uploads
 from orchestrator.closing_stream import ClosingStream
 from orchestrator.domain.artifacts import UploadProgress

@@ -5,11 +5,12 @@ from typing import Annotated
 
 from fastapi import APIRouter, Query
 
-from contracts.audit import AuditOutcome
+from contracts.api.base import ListPage
+from contracts.audit import AuditOutcome, AuditRow
 from contracts.messages import Address
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
+from orchestrator.api.bodies import WithoutNull
 from orchestrator.api.paging import Listing, PagingOfRequest
-from orchestrator.api.schemas import AuditRowList, WithoutNull
 from orchestrator.domain.audit import AuditFilter
 
 router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=TokenFirst)
@@ -33,12 +34,11 @@ def list_audit_rows(
     outcome: Outcome = None,
     task: Task = None,
     node: Node = None,
-) -> AuditRowList:
+) -> ListPage[AuditRow]:
     """Rows of the audit log, oldest first; only those of a principal, an operation and so on, if wanted."""
     wanted = AuditFilter(principal, operation, outcome, task, node)
     listing = Listing(f"audit rows {_short_digest(wanted)}", (int,))
-    page = services.audit.page(paging.after(listing), paging.limit, wanted)
-    return AuditRowList(items=page.items, next_cursor=listing.cursor(page.next_key))
+    return listing.answer(services.audit.page(paging.after(listing), paging.limit, wanted))
 
 
 def _short_digest(wanted: AuditFilter) -> str:

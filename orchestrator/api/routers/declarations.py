@@ -1,15 +1,45 @@
 """What a network declares of itself: its sites, and its policy in every version."""
 
-from fastapi import APIRouter, Response
+from typing import Annotated, Any
 
+from fastapi import APIRouter, Response
+from pydantic import Field
+
+from contracts.api.base import ListPage, Name
+from contracts.api.nodes import PolicyAnswer
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
-from orchestrator.api.declaration_schemas import PolicyAnswer, PolicyList, PolicyRequest, SiteBody, SiteList
+from orchestrator.api.bodies import Body
 from orchestrator.api.paging import Listing, PagingOfRequest
 from orchestrator.api.preconditions import ExpectedVersions, entity_tag
 from orchestrator.api.routers.paths import NodeInPath
-from orchestrator.domain.declarations import Site, version_of_policy, version_of_sites
+from orchestrator.domain.declarations import Site, SiteState, version_of_policy, version_of_sites
 
 router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route_class=TokenFirst)
+
+_MOST_SITES = 1000
+
+
+class SiteBody(Body):
+    """A hospital of a network."""
+
+    name: Name
+    state: SiteState
+
+    def to_site(self) -> Site:
+        """The site of the domain."""
+        return Site(self.name, self.state)
+
+
+class SiteList(Body):
+    """All sites of a network."""
+
+    items: Annotated[tuple[SiteBody, ...], Field(max_length=_MOST_SITES)]
+
+
+class PolicyRequest(Body):
+    """A policy: any JSON object that the network's hospitals obey; the hub reads nothing into it."""
+
+    document: dict[str, Any]
 
 
 @router.get("/sites", operation_id="list_sites")
@@ -58,14 +88,13 @@ def declare_policy(
 @router.get("/policy/versions", operation_id="list_policies")
 def list_policies(
     node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
-) -> PolicyList:
+) -> ListPage[PolicyAnswer]:
     """Every version of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))
     page = services.declarations.policies(caller, node, paging.after(listing), paging.limit)
-    items = page.shown_as(PolicyAnswer.model_validate).items
-    return PolicyList(items=items, next_cursor=listing.cursor(page.next_key))
+    return listing.answer(page.shown_as(PolicyAnswer.model_validate))
 
 
 def _site_list(sites: tuple[Site, ...], response: Response) -> SiteList:
     response.headers["ETag"] = entity_tag(version_of_sites(sites))
-    return SiteList(items=tuple(SiteBody.model_validate(site) for site in sites))
+    return SiteList(items=tuple(SiteBody(name=site.name, state=site.state) for site in sites))

@@ -4,20 +4,15 @@ from http import HTTPStatus
 from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
+from pydantic import Field
 
+from contracts.api.base import Integer, ListPage
+from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
+from contracts.messages import Enrolment, NetworkName, Signature
 from orchestrator.api.access import Caller, OpenRoute, ServicesOfApp, TokenFirst
-from orchestrator.api.enrolment_schemas import (
-    EnrolmentAnswer,
-    EnrolmentApproval,
-    EnrolmentList,
-    EnrolmentRequest,
-    InviteAnswer,
-    InviteRequest,
-    RefusalRequest,
-)
+from orchestrator.api.bodies import Body, WithoutNull
 from orchestrator.api.idempotency import holds_a_secret
 from orchestrator.api.paging import Listing, PagingOfRequest
-from orchestrator.api.schemas import IntentAnswer
 from orchestrator.services.queries import intent_view
 
 router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=TokenFirst)
@@ -27,6 +22,31 @@ open_router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class
 _ENROLMENTS = Listing("enrolments", (int,))
 
 EnrolmentInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the enrolment's number at this hub")]
+
+_HOUR_S = 3600
+_MOST_LASTS_S = 30 * 24 * _HOUR_S
+
+
+class InviteRequest(Body):
+    """Whom to invite."""
+
+    network: NetworkName
+    group: Annotated[Integer, Field(ge=1, lt=1 << 63)]
+    lasts_s: Annotated[Integer, Field(ge=_HOUR_S, le=_MOST_LASTS_S)] = 72 * _HOUR_S
+
+
+class EnrolmentRequest(Body):
+    """A network's statement, and the invite that lets it in."""
+
+    invite: Annotated[str, Field(min_length=1, max_length=200)]
+    message: Enrolment
+    signature: Signature
+
+
+class RefusalRequest(Body):
+    """Why not."""
+
+    reason: Annotated[str, Field(min_length=1, max_length=500), WithoutNull]
 
 
 @open_router.post("", operation_id="enrol", status_code=HTTPStatus.CREATED)
@@ -45,21 +65,14 @@ def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentAnswer
 def invite_network(request: InviteRequest, services: ServicesOfApp, _: Caller) -> InviteAnswer:
     """Make an invite that lets one statement of one network in."""
     record, secret = services.enrolment.invite(request.network, request.group, request.lasts_s)
-    return InviteAnswer(
-        id=record.id,
-        network=record.network,
-        group=record.group,
-        expires_unix_s=record.expires_unix_s,
-        secret=secret,
-    )
+    return InviteAnswer.of(record, secret=secret)
 
 
 @router.get("", operation_id="list_enrolments")
-def list_enrolments(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> EnrolmentList:
+def list_enrolments(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[EnrolmentAnswer]:
     """All enrolments, oldest first."""
     page = services.enrolment.list(paging.after(_ENROLMENTS), paging.limit)
-    items = page.shown_as(EnrolmentAnswer.model_validate).items
-    return EnrolmentList(items=items, next_cursor=_ENROLMENTS.cursor(page.next_key))
+    return _ENROLMENTS.answer(page.shown_as(EnrolmentAnswer.model_validate))
 
 
 @router.get("/{enrolment}", operation_id="get_enrolment")
@@ -74,7 +87,7 @@ def approve_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Ca
     record, intent = services.enrolment.approve(enrolment)
     return EnrolmentApproval(
         enrolment=EnrolmentAnswer.model_validate(record),
-        intent=IntentAnswer.model_validate(intent_view(intent)),
+        intent=intent_view(intent),
     )
 
 

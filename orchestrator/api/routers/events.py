@@ -8,8 +8,8 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Query
 from fastapi.concurrency import run_in_threadpool
 
+from contracts.api.events import EventAnswer
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
-from orchestrator.api.schemas import EventAnswer
 from orchestrator.closing_stream import ClosingStream
 from orchestrator.domain.identity import Principal
 from orchestrator.domain.ports import StreamEvent
@@ -87,5 +87,5 @@ async def _lines(services: Services, caller: Principal, after: int) -> AsyncGene
 
 
 def _line(event: StreamEvent) -> str:
-    data = EventAnswer.of(event).model_dump_json()
+    data = EventAnswer.of(event.announcement, created_unix_s=event.created_unix_s).model_dump_json()
     return f"id: {event.id}\nevent: {event.announcement.kind}\ndata: {data}\n\n"

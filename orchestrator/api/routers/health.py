@@ -5,8 +5,8 @@ from typing import Any
 
 from fastapi import APIRouter, Response
 
+from contracts.api.health import HealthAnswer, ReadyAnswer
 from orchestrator.api.access import OpenRoute, ServicesOfApp
-from orchestrator.api.schemas import HealthAnswer, ReadyAnswer
 
 router = APIRouter(tags=["health"])
 _readiness = APIRouter(route_class=OpenRoute)

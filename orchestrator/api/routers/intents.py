@@ -4,11 +4,11 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
 
+from contracts.api.base import ListPage
+from contracts.api.ledger import IntentAnswer, IntentStatus
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
 from orchestrator.api.paging import Listing, PagingOfRequest
 from orchestrator.api.routers.paths import TaskInQuery
-from orchestrator.api.schemas import IntentAnswer, IntentList
-from orchestrator.domain.outbox import IntentStatus
 
 router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=TokenFirst)
 
@@ -22,12 +22,11 @@ def list_intents(
     paging: PagingOfRequest,
     status: StatusInQuery = None,
     task: TaskInQuery = None,
-) -> IntentList:
+) -> ListPage[IntentAnswer]:
     """The hub's transactions, newest first; in one status or of one task, if wanted."""
     listing = Listing(f"intents of {task or 'all'}, {status or 'all'}", (int,))
     page = services.listings.intents(paging.after(listing), paging.limit, status=status, task=task)
-    items = page.shown_as(IntentAnswer.model_validate).items
-    return IntentList(items=items, next_cursor=listing.cursor(page.next_key))
+    return listing.answer(page)
 
 
 @router.get("/{intent}", operation_id="get_intent")
@@ -37,4 +36,4 @@ def get_intent(
     _: Caller,
 ) -> IntentAnswer:
     """One intent."""
-    return IntentAnswer.model_validate(services.queries.intent(intent))
+    return services.queries.intent(intent)

@@ -5,10 +5,11 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from fastapi.responses import PlainTextResponse
 
+from contracts.api.base import ListPage
+from contracts.api.models import ModelAnswer, ModelCardAnswer
 from contracts.digests import Digest
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
 from orchestrator.api.paging import Listing, PagingOfRequest
-from orchestrator.api.schemas import ModelAnswer, ModelCardAnswer, ModelList
 from orchestrator.services.model_cards import as_markdown
 
 _MARKDOWN = "text/markdown"
@@ -19,16 +20,15 @@ ModelInPath = Annotated[Digest, Path(alias="digest", description="the adapter's 
 
 
 @router.get("", operation_id="list_models")
-def list_models(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ModelList:
+def list_models(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[ModelAnswer]:
     """The models of all final rounds, by task and round; their bytes are artifacts."""
-    page = services.models.models(paging.after(_MODELS), paging.limit).shown_as(ModelAnswer.model_validate)
-    return ModelList(items=page.items, next_cursor=_MODELS.cursor(page.next_key))
+    return _MODELS.answer(services.models.models(paging.after(_MODELS), paging.limit))
 
 
 @router.get("/{digest}", operation_id="get_model", responses={422: {}})
 def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelCardAnswer:
     """One model, with all that is known of it: base model, lineage, contributions, reports, evaluations."""
-    return ModelCardAnswer.model_validate(services.models.card(digest))
+    return services.models.card(digest)
 
 
 @router.get(

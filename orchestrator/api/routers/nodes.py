@@ -1,24 +1,20 @@
 """Nodes: who takes part, what they say of themselves, and what anyone may have paid to them."""
 
 from http import HTTPStatus
+from typing import Annotated
 
 from fastapi import APIRouter
+from pydantic import Field
 
+from contracts.api.base import Integer, ListPage, Name
+from contracts.api.ledger import IntentAnswer
+from contracts.api.nodes import NodeAnswer, SignatureCheckAnswer
+from contracts.digests import Digest
+from contracts.messages import Address, Exit, Migration, Return, Rotation, Signature
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
+from orchestrator.api.bodies import Body
 from orchestrator.api.paging import Listing, PagingOfRequest
 from orchestrator.api.routers.paths import NodeInPath
-from orchestrator.api.schemas import (
-    ExitRequest,
-    IntentAnswer,
-    MigrationRequest,
-    NodeAnswer,
-    NodeList,
-    NodeRequest,
-    ReturnRequest,
-    RotationRequest,
-    SignatureCheckAnswer,
-    SignatureCheckRequest,
-)
 from orchestrator.domain import permissions
 from orchestrator.domain.chain import (
     RegistryMessageCall,
@@ -35,24 +31,67 @@ router = APIRouter(prefix="/v1/nodes", tags=["nodes"], route_class=TokenFirst)
 _NODES = Listing("nodes", (str,))
 
 
+class NodeRequest(Body):
+    """A node to admit. ``group`` is shared by sister networks."""
+
+    node: Address
+    signer: Address
+    group: Annotated[Integer, Field(ge=1, lt=1 << 64)]
+    name: Name
+
+
+class ReturnRequest(Body):
+    """A node's signed word that it is back."""
+
+    message: Return
+    signature: Signature
+
+
+class RotationRequest(Body):
+    """A new signing key, signed by the node's own account."""
+
+    message: Rotation
+    signature: Signature
+
+
+class ExitRequest(Body):
+    """An amount of stake to send on its way out, signed by the node's own account."""
+
+    message: Exit
+    signature: Signature
+
+
+class MigrationRequest(Body):
+    """A move of what has matured to the successor registry, signed by the node's own account."""
+
+    message: Migration
+    signature: Signature
+
+
+class SignatureCheckRequest(Body):
+    """What a node is to have signed, as the digest that keys sign."""
+
+    digest: Digest
+    signature: Signature
+
+
 @router.get("", operation_id="list_nodes")
-def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> NodeList:
+def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeAnswer]:
     """All nodes ever admitted, by address."""
-    page = services.listings.nodes(paging.after(_NODES), paging.limit).shown_as(NodeAnswer.model_validate)
-    return NodeList(items=page.items, next_cursor=_NODES.cursor(page.next_key))
+    return _NODES.answer(services.listings.nodes(paging.after(_NODES), paging.limit))
 
 
 @router.post("", operation_id="admit_node", status_code=HTTPStatus.ACCEPTED)
 def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> IntentAnswer:
     """Admit a node on chain; the worker sends the call."""
     intent = services.nodes.admit(request.node, request.signer, request.group, request.name)
-    return IntentAnswer.model_validate(intent_view(intent))
+    return intent_view(intent)
 
 
 @router.get("/{node}", operation_id="get_node")
 def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeAnswer:
     """One node."""
-    return NodeAnswer.model_validate(services.queries.node(node))
+    return services.queries.node(node)
 
 
 # What a node signs is proof enough; still, an operator speaks for its own node only.
@@ -98,14 +137,14 @@ def migrate_stake(
 def withdraw_stake(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> IntentAnswer:
     """Have what has matured of a node's stake paid to its own account."""
     permissions.require_node(caller, node)
-    return IntentAnswer.model_validate(intent_view(services.nodes.withdraw(node)))
+    return intent_view(services.nodes.withdraw(node))
 
 
 @router.post("/{node}/claims", operation_id="claim_rewards", status_code=HTTPStatus.ACCEPTED)
 def claim_rewards(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> IntentAnswer:
     """Have a node's rewards paid to its own account."""
     permissions.require_node(caller, node)
-    return IntentAnswer.model_validate(intent_view(services.nodes.claim(node)))
+    return intent_view(services.nodes.claim(node))
 
 
 @router.post("/{node}/signature-checks", operation_id="check_signature")
@@ -118,4 +157,4 @@ def check_signature(
 
 
 def _relay(services: Services, node: str, call: RegistryMessageCall) -> IntentAnswer:
-    return IntentAnswer.model_validate(intent_view(services.messages.relay_of_node(node, call)))
+    return intent_view(services.messages.relay_of_node(node, call))

@@ -2,10 +2,11 @@
 
 from fastapi import APIRouter
 
+from contracts.api.base import ListPage
+from contracts.api.ledger import RewardLineAnswer
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
 from orchestrator.api.paging import Listing, PagingOfRequest
 from orchestrator.api.routers.paths import NodeInQuery, TaskInQuery
-from orchestrator.api.schemas import RewardLineAnswer, RewardList
 
 router = APIRouter(prefix="/v1/rewards", tags=["ledger"], route_class=TokenFirst)
 
@@ -17,9 +18,8 @@ def list_rewards(
     paging: PagingOfRequest,
     task: TaskInQuery = None,
     node: NodeInQuery = None,
-) -> RewardList:
+) -> ListPage[RewardLineAnswer]:
     """All rewards, by task, round and node; of one task or one node, if wanted."""
     listing = Listing(f"rewards of {task or 'all'}, {node or 'all'}", (int, int, str))
     page = services.listings.rewards(paging.after(listing), paging.limit, task=task, node=node)
-    items = page.shown_as(RewardLineAnswer.model_validate).items
-    return RewardList(items=items, next_cursor=listing.cursor(page.next_key))
+    return listing.answer(page.shown_as(RewardLineAnswer.model_validate))

@@ -5,10 +5,11 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
 
+from contracts.api.base import ListPage
+from contracts.api.identity import SessionAnswer, TicketAnswer
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
 from orchestrator.api.idempotency import holds_a_secret
 from orchestrator.api.paging import Listing, PagingOfRequest
-from orchestrator.api.schemas import SessionAnswer, SessionList, TicketAnswer
 from orchestrator.services.sessions import TICKET_S
 
 router = APIRouter(tags=["sessions"], route_class=TokenFirst)
@@ -19,11 +20,10 @@ SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's
 
 
 @router.get("/v1/sessions", operation_id="list_sessions")
-def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> SessionList:
+def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[SessionAnswer]:
     """The browsers that are signed in, by number; a session that a token opened names it."""
     page = services.sessions.list(paging.after(_SESSIONS), paging.limit)
-    items = page.shown_as(SessionAnswer.model_validate).items
-    return SessionList(items=items, next_cursor=_SESSIONS.cursor(page.next_key))
+    return _SESSIONS.answer(page.shown_as(SessionAnswer.model_validate))
 
 
 @router.delete("/v1/sessions/{session}", operation_id="end_session", status_code=HTTPStatus.NO_CONTENT)

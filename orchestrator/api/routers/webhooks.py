@@ -4,18 +4,14 @@ from http import HTTPStatus
 from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
+from pydantic import ConfigDict, Field
 
+from contracts.api.base import ListPage
+from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
+from orchestrator.api.bodies import Body
 from orchestrator.api.idempotency import holds_a_secret
 from orchestrator.api.paging import Listing, PagingOfRequest
-from orchestrator.api.schemas import (
-    DeliveryAnswer,
-    DeliveryList,
-    WebhookAnswer,
-    WebhookList,
-    WebhookMade,
-    WebhookRequest,
-)
 
 router = APIRouter(prefix="/v1/webhooks", tags=["webhooks"], route_class=TokenFirst)
 
@@ -23,6 +19,17 @@ WebhookInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the webhook's
 DeliveryInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the delivery's number")]
 
 _WEBHOOKS = Listing("webhooks", (int,))
+
+
+class WebhookRequest(Body):
+    """A receiver, and of what it is to be told: kinds of events, ``round.*`` for a family, none for all."""
+
+    model_config = ConfigDict(
+        json_schema_extra={"example": {"url": "https://hooks.example.org/collegium", "kinds": ["round.*"]}}
+    )
+
+    url: Annotated[str, Field(min_length=1, max_length=2000)]
+    kinds: Annotated[tuple[str, ...], Field(max_length=50)] = ()
 
 
 @router.post(
@@ -34,15 +41,14 @@ _WEBHOOKS = Listing("webhooks", (int,))
 def create_webhook(request: WebhookRequest, services: ServicesOfApp, _: Caller) -> WebhookMade:
     """Tell a receiver of what happens from now on; the answer is the only one that has the secret."""
     made, secret = services.webhooks.subscribe(request.url, request.kinds)
-    return WebhookMade(**WebhookAnswer.model_validate(made).model_dump(), secret=secret)
+    return WebhookMade.of(made, secret=secret)
 
 
 @router.get("", operation_id="list_webhooks")
-def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> WebhookList:
+def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[WebhookAnswer]:
     """All webhooks, by number."""
     page = services.webhooks.list(paging.after(_WEBHOOKS), paging.limit)
-    items = page.shown_as(WebhookAnswer.model_validate).items
-    return WebhookList(items=items, next_cursor=_WEBHOOKS.cursor(page.next_key))
+    return _WEBHOOKS.answer(page.shown_as(WebhookAnswer.model_validate))
 
 
 @router.delete("/{webhook}", operation_id="delete_webhook", status_code=HTTPStatus.NO_CONTENT)
@@ -54,12 +60,11 @@ def delete_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -
 @router.get("/{webhook}/deliveries", operation_id="list_deliveries")
 def list_deliveries(
     webhook: WebhookInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> DeliveryList:
+) -> ListPage[DeliveryAnswer]:
     """A webhook's deliveries, newest first."""
     listing = Listing(f"deliveries of {webhook}", (int,))
     page = services.webhooks.deliveries(webhook, paging.after(listing), paging.limit)
-    items = page.shown_as(DeliveryAnswer.model_validate).items
-    return DeliveryList(items=items, next_cursor=listing.cursor(page.next_key))
+    return listing.answer(page.shown_as(DeliveryAnswer.model_validate))
 
 
 @router.post(

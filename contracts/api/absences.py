@@ -1,0 +1,37 @@
+"""Who did not take part in a round."""
+
+from typing import Literal
+
+from pydantic import field_validator
+
+from contracts.absence import AbsenceReason
+from contracts.api.base import Answer
+from contracts.phase import Phase
+
+WorkingPhase = Literal["training", "committing", "revealing", "attesting"]
+
+
+class AbsenceAnswer(Answer):
+    """A node that did not hand in what a phase asked of it, or cannot at the moment.
+
+    ``why`` and ``advice`` are for people. ``reason`` and ``since_unix_s`` are null where the conductor noted
+    nothing.
+    """
+
+    node: str
+    phase: WorkingPhase
+    reason: AbsenceReason | None
+    since_unix_s: int | None
+    why: str
+    advice: str
+
+    @field_validator("phase", mode="before")
+    @classmethod
+    def _phase_by_name(cls, value: object) -> object:
+        return value.label if isinstance(value, Phase) else value
+
+
+class AbsenceList(Answer):
+    """Who did not take part in a round, by phase."""
+
+    items: tuple[AbsenceAnswer, ...]

@@ -1,0 +1,16 @@
+"""Whether the hub is alive, and whether it can work."""
+
+from contracts.api.base import Answer
+
+
+class HealthAnswer(Answer):
+    """The process is alive."""
+
+    status: str
+
+
+class ReadyAnswer(Answer):
+    """What stands in the way of work; empty when nothing does. Work goes on in spite of ``warnings``."""
+
+    not_ready: tuple[str, ...]
+    warnings: tuple[str, ...]

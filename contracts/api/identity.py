@@ -1,0 +1,59 @@
+"""Who may ask: tokens, sessions, and the ways to get one."""
+
+from typing import Literal
+
+from contracts.api.base import Answer
+
+Role = Literal["admin", "operator", "auditor", "conductor"]
+"""The consortium's admin; the operator of one network; an auditor, who reads; the conductor of rounds."""
+
+
+class TokenAnswer(Answer):
+    """A token, without its secret."""
+
+    token: int
+    name: str
+    role: Role
+    node: str | None
+    operations: tuple[str, ...] | None
+    created_unix_s: int
+    expires_unix_s: int
+    issued_by: str
+
+
+class TokenSecretAnswer(TokenAnswer):
+    """A token with its secret, which is never shown again."""
+
+    secret: str
+
+
+class ChallengeAnswer(Answer):
+    """What to sign as a personal message (EIP-191); ``text`` is made of the other fields."""
+
+    url: str
+    node: str
+    signer: str
+    chain_id: int
+    registry: str
+    nonce: str
+    issued_unix_s: int
+    expires_unix_s: int
+    text: str
+
+
+class TicketAnswer(Answer):
+    """A sign-in link, without the hub's own address: it works once, and so long."""
+
+    url: str
+    lasts_s: int
+
+
+class SessionAnswer(Answer):
+    """A browser that is signed in; ``token`` is the one that opened the session, null for people."""
+
+    session: int
+    name: str
+    role: Role
+    node: str | None
+    token: int | None
+    expires_unix_s: int
