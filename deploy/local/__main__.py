@@ -18,6 +18,7 @@ from deploy.local.own_data import DEMO_MODEL
 from deploy.local.profile import PROFILES, Inner
 from deploy.local.report import show
 from deploy.local.supervisor import LauncherError
+from orchestrator.client.errors import HubError
 from tier_local.processes import ProcessTree
 
 GRACE_S = 5.0
@@ -38,7 +39,7 @@ def main() -> int:
         with _own(arguments.folder) as layout, ProcessTree.guard(grace_seconds=GRACE_S) as tree:
             tree.mark_children()
             return _run(arguments, layout, console)
-    except LauncherError as error:
+    except (LauncherError, HubError) as error:
         console.print(f"[red]failed:[/red] {error}", markup=True, soft_wrap=True)
         return EXIT_FAILED
     except Stopped:

@@ -6,11 +6,11 @@ from functools import partial
 
 from deploy.local.commands import Commands
 from deploy.local.hosts import Hosts
-from deploy.local.hub_client import Hub
 from deploy.local.layout import Layout, write_secret
 from deploy.local.networks import NetworkNode
 from deploy.local.supervisor import LauncherError, Supervisor
 from deploy.local.system import BIN, HubAddresses
+from orchestrator.client.api import Client
 
 INVITE_LASTS_S = 3_600
 TIMEOUT_S = 120.0
@@ -23,19 +23,18 @@ def enrol_networks(
     layout: Layout,
     addresses: HubAddresses,
     hosts: Hosts,
-    session: Hub,
+    session: Client,
     nodes: Sequence[NetworkNode],
 ) -> None:
     """Invite every network, have its node bind its keys, approve it, and wait until the chain admits it.
 
     Raises:
-        LauncherError: a network or the hub refuses, or a statement is not of the node that it should be of.
+        LauncherError: a network refuses, or a statement is not of the node that it should be of.
+        HubError: the hub refuses, or does not answer.
     """
     for group, node in enumerate(nodes, start=1):
-        invite = session.post(
-            "/v1/enrolments/invites", {"network": node.name, "group": group, "lasts_s": INVITE_LASTS_S}
-        )
-        write_secret(layout.invite(node.name), invite["secret"])
+        invite = session.invite_network(node.name, group=group, lasts_s=INVITE_LASTS_S)
+        write_secret(layout.invite(node.name), invite.secret)
     hand_in = partial(_hand_in, commands, layout, addresses, hosts)
     with ThreadPoolExecutor(_SIDE_BY_SIDE) as executor:
         numbers = list(executor.map(hand_in, nodes))
@@ -43,7 +42,7 @@ def enrol_networks(
         _approve(session, node, number)
     expected = {node.address for node in nodes}
     supervisor.wait_for(
-        lambda: {node["node"] for node in session.get("/v1/nodes?limit=200")["items"]} == expected,
+        lambda: {node.node for node in session.nodes()} == expected,
         "the nodes to be admitted on chain",
         TIMEOUT_S,
     )
@@ -68,11 +67,11 @@ def _hand_in(
     return int(envelope["data"]["enrolment"])
 
 
-def _approve(session: Hub, node: NetworkNode, number: int) -> None:
+def _approve(session: Client, node: NetworkNode, number: int) -> None:
     """The council's word, after it has compared the account with what the network says of itself."""
-    account = session.get(f"/v1/enrolments/{number}")["statement"]["node"]
+    account = session.enrolment(number).statement.node
     if account != node.address:
         raise LauncherError(
             f"enrolment {number} is of {account}, and the node of {node.name} is {node.address}"
         )
-    session.post(f"/v1/enrolments/{number}/approval")
+    session.approve_enrolment(number)

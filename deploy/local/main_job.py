@@ -5,12 +5,14 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from rich.console import Console
 
 from contracts.accounts import Account
+from contracts.api.rounds import RoundAnswer
 from contracts.deployment import Deployment
 from contracts.task import TaskSpec
 from deploy.local import icd10, random_llama, toy_data
@@ -21,7 +23,6 @@ from deploy.local.enrolment import enrol_networks
 from deploy.local.federations import start_federations
 from deploy.local.hospitals import HOSPITALS, write_policies
 from deploy.local.hosts import Hosts
-from deploy.local.hub_client import Hub
 from deploy.local.layout import Layout, write_json, write_secret
 from deploy.local.networks import NetworkNode, approve_task, prepare_network
 from deploy.local.own_data import DEMO_MODEL
@@ -51,6 +52,7 @@ from deploy.local.system import (
 )
 from deploy.local.test_set import BASE, TRAINED, Measured, TestSet
 from deploy.local.watch import RoundWatcher
+from orchestrator.client.api import Client
 from tier_local.learning.model_cache import folder_of
 
 COMMAND_TIMEOUT_S = 120.0
@@ -115,16 +117,20 @@ class MainJob:
         environment = common_environment()
         self._commands = Commands(layout.logs, environment)
         self._supervisor = Supervisor(layout.logs, environment)
-        self._hub = Hub(self.addresses.orchestrator_url, layout.tokens / "admin")
         self._test_set = TestSet(self._commands, layout, options.model_cache)
         self._stopwatch = Stopwatch()
         self._answers: Sequence[Mapping[str, Any]] = ()
+
+    @cached_property
+    def _hub(self) -> Client:
+        """The admin's session; there is a token once the hub is set up."""
+        return Client(self.addresses.orchestrator_url, (self._layout.tokens / "admin").read_text().strip())
 
     def run(self) -> RunReport:
         """Do everything; the daemons are still up afterwards.
 
         Raises:
-            LauncherError: something failed; the message says what.
+            LauncherError, HubError: something failed; the message says what.
         """
         start_s = time.monotonic()
         SuperLinkTls(self._layout.superlink_tls).make(self.addresses.host.address)
@@ -297,26 +303,26 @@ class MainJob:
 
     def _follow_rounds(
         self, task: int
-    ) -> tuple[list[Mapping[str, Any]], dict[int, "Future[Mapping[str, Measured]]"]]:
+    ) -> tuple[list[RoundAnswer], dict[int, "Future[Mapping[str, Measured]]"]]:
         watcher = RoundWatcher(self._hub, self._layout, self._supervisor, self._console)
-        closed: list[Mapping[str, Any]] = []
+        closed: list[RoundAnswer] = []
         measured: dict[int, Future[Mapping[str, Measured]]] = {}
         last = self._profile.task_config["rounds"]
         for number in range(1, last + 1):
             resource = watcher.follow(task, number, self._profile.wait_for_round_s)
             closed.append(resource)
-            parent = resource["parent_digest"]
-            digest = resource["aggregate_digest"] or parent
+            parent = resource.parent_digest
+            digest = resource.aggregate_digest or parent
             answers = SHOWN_ANSWERS if self._options.own is not None and number == last else 0
             measured[number] = self._test_set.measure_round(self._hub, task, number, parent, digest, answers)
         return closed, measured
 
     def _train_alone(
-        self, nodes: list[NetworkNode], rounds: list[Mapping[str, Any]]
+        self, nodes: list[NetworkNode], rounds: list[RoundAnswer]
     ) -> Mapping[str, Measured] | None:
         if not self._options.baselines:
             return None
-        proposers = [proposal["node"] for resource in rounds for proposal in resource["proposals"]]
+        proposers = [proposal.node for resource in rounds for proposal in resource.proposals]
         inner_rounds = {node.name: proposers.count(node.address) for node in nodes}
         return train_alone(self._commands, self._layout, self._test_set, inner_rounds)
 
@@ -338,9 +344,9 @@ class MainJob:
             return str(error), None
         return None, audit
 
-    def _export(self, rounds: list[Mapping[str, Any]]) -> None:
+    def _export(self, rounds: list[RoundAnswer]) -> None:
         adapter = self._layout.task / "final.safetensors"
-        self._hub.download(rounds[-1]["aggregate_digest"] or rounds[-1]["parent_digest"], adapter)
+        self._hub.download(rounds[-1].aggregate_digest or rounds[-1].parent_digest, adapter)
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
         self._commands.run(
             "export",
@@ -362,7 +368,7 @@ class MainJob:
     def _report(
         self,
         nodes: list[NetworkNode],
-        rounds: list[Mapping[str, Any]],
+        rounds: list[RoundAnswer],
         test_set: TestSetReport,
         fault: str | None,
         audit: AuditReport | None,
@@ -372,8 +378,8 @@ class MainJob:
         poisoned = next((node for node in nodes if node.poisoned), None)
         rewards = {node.address: 0 for node in nodes}
         for resource in rounds:
-            for reward in resource["rewards"]:
-                rewards[reward["node"]] += int(reward["amount"])
+            for reward in resource.rewards:
+                rewards[reward.node] += reward.amount
         return RunReport(
             profile=self._profile.name,
             seed=self._options.seed,

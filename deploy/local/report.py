@@ -11,6 +11,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from contracts.api.rounds import RoundAnswer
 from contracts.hostile_text import shown
 from deploy.local.profile import Inner
 from deploy.local.test_set import TRAINED, Measured, Metric
@@ -99,28 +100,28 @@ class RunReport(_Part):
 
 
 def round_report(
-    resource: Mapping[str, Any], network_of_node: Mapping[str, str], poisoned_node: str | None, journal: Path
+    resource: RoundAnswer, network_of_node: Mapping[str, str], poisoned_node: str | None, journal: Path
 ) -> RoundReport:
     """One round out of the orchestrator's resource and the conductor's journal."""
-    stages, traffic = _journal_of_round(journal, resource["task"], resource["round"])
+    stages, traffic = _journal_of_round(journal, resource.task, resource.round)
     return RoundReport(
-        round=resource["round"],
-        phase=resource["phase"],
-        parent=resource["parent_digest"],
+        round=resource.round,
+        phase=resource.phase.label,
+        parent=resource.parent_digest,
         proposals=tuple(
             ProposalReport(
-                node=proposal["node"],
-                network=network_of_node[proposal["node"]],
-                digest=proposal["adapter_digest"],
-                median_improvement_micronats=proposal["median_improvement_micronats"],
-                accepted=proposal["standing"] == "accepted",
-                poisoned=proposal["node"] == poisoned_node,
+                node=proposal.node,
+                network=network_of_node[proposal.node],
+                digest=proposal.adapter_digest,
+                median_improvement_micronats=proposal.median_improvement_micronats,
+                accepted=proposal.accepted,
+                poisoned=proposal.node == poisoned_node,
             )
-            for proposal in resource["proposals"]
+            for proposal in resource.proposals
         ),
-        aggregate=resource["aggregate_digest"],
-        gas=resource["gas"],
-        seconds={**resource["seconds"], **stages},
+        aggregate=resource.aggregate_digest,
+        gas=resource.gas,
+        seconds={**resource.seconds, **stages},
         bytes=traffic,
     )
 

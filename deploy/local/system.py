@@ -10,11 +10,12 @@ from pathlib import Path
 import httpx
 
 from deploy.local.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
-from deploy.local.hub_client import Hub
 from deploy.local.layout import Layout
 from deploy.local.ports import free_ports
 from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.supervisor import LauncherError, Supervisor
+from orchestrator.client.api import Client
+from orchestrator.client.errors import HubError
 
 BIN = Path(sys.executable).parent
 EVM_BIN = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin"
@@ -82,7 +83,7 @@ def start_chain(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> No
     )
 
 
-def start_orchestrator(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session: Hub) -> None:
+def start_orchestrator(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session: Client) -> None:
     """The API with the dashboard, and the worker; database and contracts must be there."""
     environment = orchestrator_environment(layout, hub)
     supervisor.start(
@@ -94,7 +95,7 @@ def start_orchestrator(supervisor: Supervisor, layout: Layout, hub: HubAddresses
         timeout_s=READY_TIMEOUT_S,
     )
     supervisor.launch("worker", [BIN / "collegium", "worker"], environment=environment, host=hub.host)
-    supervisor.wait_for(session.is_ready, "the orchestrator to be ready", READY_TIMEOUT_S)
+    supervisor.wait_for(lambda: _is_ready(session), "the orchestrator to be ready", READY_TIMEOUT_S)
 
 
 def start_superlink(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> None:
@@ -221,6 +222,14 @@ def orchestrator_environment(layout: Layout, hub: HubAddresses) -> dict[str, str
 def give_gas(rpc_url: str, address: str) -> None:
     """Give an account of the local chain some of its currency (a method of Anvil's)."""
     _rpc(rpc_url, "anvil_setBalance", [address, hex(GAS_ALLOWANCE_WEI)])
+
+
+def _is_ready(session: Client) -> bool:
+    try:
+        session.send("GET", "/readyz")
+    except HubError:
+        return False
+    return True
 
 
 def _answers_rpc(rpc_url: str) -> bool:

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any, Literal
 
 from deploy.local.commands import Commands
-from deploy.local.hub_client import Hub
 from deploy.local.layout import Layout
 from deploy.local.system import BIN
+from orchestrator.client.api import Client
 from tier_local.evaluating.intervals import Interval
 
 TIMEOUT_S = 1_800.0
@@ -59,7 +59,7 @@ class TestSet:
         return self._executor.submit(lambda: self._measure(name, adapter, answers)[TRAINED])
 
     def measure_round(
-        self, hub: Hub, task: int, round_number: int, parent: str, digest: str, answers: int = 0
+        self, hub: Client, task: int, round_number: int, parent: str, digest: str, answers: int = 0
     ) -> "Future[Mapping[str, Measured]]":
         """Start measuring what a round ended with, and the base model beside it, and record it.
 
@@ -72,7 +72,7 @@ class TestSet:
         self._executor.shutdown(wait=False, cancel_futures=True)
 
     def _measure_round(
-        self, hub: Hub, task: int, round_number: int, parent: str, digest: str, answers: int
+        self, hub: Client, task: int, round_number: int, parent: str, digest: str, answers: int
     ) -> Mapping[str, Measured]:
         adapter = self._layout.evaluations / f"round-{round_number}.safetensors"
         hub.download(digest, adapter)
@@ -82,7 +82,7 @@ class TestSet:
         self._record(hub, task, round_number, digest, measured[TRAINED])
         return measured
 
-    def _record(self, hub: Hub, task: int, round_number: int, digest: str, result: Measured) -> None:
+    def _record(self, hub: Client, task: int, round_number: int, digest: str, result: Measured) -> None:
         if result.accuracy is not None:
             hub.post(
                 f"/v1/tasks/{task}/rounds/{round_number}/evaluations",

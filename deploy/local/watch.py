@@ -2,21 +2,21 @@
 
 import contextlib
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
-from deploy.local.hub_client import Hub
+from contracts.api.rounds import RoundAnswer
+from contracts.phase import Phase
 from deploy.local.layout import Layout
 from deploy.local.supervisor import Supervisor
+from orchestrator.client.api import Client
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
-CLOSED_PHASES = ("final", "rejected", "aborted")
 LOOK_EVERY_S = 0.5
 _PROGRESS_MILESTONE = 0.5
 
@@ -36,35 +36,38 @@ class InnerProgress:
 class RoundWatcher:
     """Shows the open round: live on a terminal, as plain lines elsewhere."""
 
-    hub: Hub
+    hub: Client
     layout: Layout
     supervisor: Supervisor
     console: Console
     _said: set[object] = field(default_factory=set)
     _phase_since_unix_s: float = 0.0
 
-    def follow(self, task: int, round_number: int, timeout_s: float) -> Mapping[str, Any]:
+    def follow(self, task: int, round_number: int, timeout_s: float) -> RoundAnswer:
         """Wait until a round is closed; give its resource.
 
         Raises:
             LauncherError: a daemon died, or the round was not closed in time.
+            HubError: the hub refuses, or does not answer.
         """
-        path = f"/v1/tasks/{task}/rounds/{round_number}"
-        latest: dict[str, Any] = {}
+        latest: RoundAnswer | None = None
 
         with Live(console=self.console, transient=True, auto_refresh=False) as live:
 
             def closed() -> bool:
-                latest.update(self.hub.find(path) or {})
-                if latest:
-                    self._show(latest, live)
-                return latest.get("phase") in CLOSED_PHASES
+                nonlocal latest
+                latest = self.hub.round(task, round_number)
+                if latest is None:
+                    return False
+                self._show(latest, live)
+                return latest.phase.closed
 
             self.supervisor.wait_for(closed, f"round {round_number} to close", timeout_s, poll_s=LOOK_EVERY_S)
+        assert latest is not None
         return latest
 
-    def _show(self, resource: Mapping[str, Any], live: Live) -> None:
-        number, phase = resource["round"], resource["phase"]
+    def _show(self, resource: RoundAnswer, live: Live) -> None:
+        number, phase = resource.round, resource.phase.label
         if self._first_time((number, phase)):
             self._phase_since_unix_s = time.time()
             self.console.print(f"round {number}: [bold]{phase}[/bold]{what_happened(resource)}")
@@ -116,32 +119,32 @@ def _sum_of(network: str, parts: Sequence[Progress]) -> InnerProgress:
     return InnerProgress(network, stage, done, total, parts[0].unit)
 
 
-def what_happened(resource: Mapping[str, Any]) -> str:
+def what_happened(resource: RoundAnswer) -> str:
     """What there is to say of a round beside its phase."""
-    match resource["phase"]:
-        case "training":
-            return f" by {len(resource['proposers'])} proposers until all have proposed"
-        case "committing":
-            return f": {len(resource['proposals'])} proposals to score"
-        case "attesting":
-            accepted = sum(proposal["standing"] == "accepted" for proposal in resource["proposals"])
-            return f": {accepted} of {len(resource['proposals'])} proposals accepted"
-        case "final":
-            return f": next parent {resource['aggregate_digest'][:18]}…"
-        case "rejected":
+    match resource.phase:
+        case Phase.TRAINING:
+            return f" by {len(resource.proposers)} proposers until all have proposed"
+        case Phase.COMMITTING:
+            return f": {len(resource.proposals)} proposals to score"
+        case Phase.ATTESTING:
+            accepted = sum(proposal.accepted for proposal in resource.proposals)
+            return f": {accepted} of {len(resource.proposals)} proposals accepted"
+        case Phase.FINAL if resource.aggregate_digest:
+            return f": next parent {resource.aggregate_digest[:18]}…"
+        case Phase.REJECTED:
             return f": {_counts(resource)}; the parent is kept"
-        case "aborted":
+        case Phase.ABORTED:
             return f": too few messages in time ({_counts(resource)}); the parent is kept"
     return ""
 
 
-def _counts(resource: Mapping[str, Any]) -> str:
-    votes = resource["votes"]
+def _counts(resource: RoundAnswer) -> str:
+    votes = resource.votes
     came_in = {
-        "proposals": len(resource["proposals"]),
-        "commits": sum(vote["committed"] for vote in votes),
-        "reveals": sum(vote["revealed"] for vote in votes),
-        "attestations": len(resource["attestations"]),
+        "proposals": len(resource.proposals),
+        "commits": sum(vote.committed for vote in votes),
+        "reveals": sum(vote.revealed for vote in votes),
+        "attestations": len(resource.attestations),
     }
     return ", ".join(f"{count} {what}" for what, count in came_in.items())
 

@@ -190,6 +190,10 @@ class Client(Session):
         """Enrolments, oldest first."""
         return self._list(EnrolmentAnswer, "/v1/enrolments")
 
+    def enrolment(self, enrolment: int) -> EnrolmentAnswer:
+        """One of them."""
+        return parsed(EnrolmentAnswer, self.get(f"/v1/enrolments/{enrolment}"))
+
     def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteAnswer:
         """Make an invite for one network."""
         body = {"network": network, "group": group, "lasts_s": lasts_s}

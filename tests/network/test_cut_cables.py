@@ -20,13 +20,13 @@ from rich.console import Console
 
 from deploy.local.hospitals import HOSPITALS
 from deploy.local.hosts import Host, Hosts
-from deploy.local.hub_client import Hub
 from deploy.local.layout import Layout, write_json
 from deploy.local.main_job import MainJob, Options
 from deploy.local.profile import NETWORK_NAMES, TINY, Inner
 from deploy.local.report import RunReport
-from deploy.local.supervisor import LauncherError
 from deploy.local.system import BIN, common_environment, orchestrator_environment
+from orchestrator.client.api import Client
+from orchestrator.client.errors import HubError
 from tests.integration import network_hosts
 from tests.integration.flower_rig import until
 from tests.integration.network_hosts import NetworkHosts
@@ -50,7 +50,6 @@ class Run:
     hosts: NetworkHosts
     job: MainJob
     layout: Layout
-    hub: Hub
     ended: "Future[RunReport]"
 
     def until(self, condition: Callable[[], object], what: str) -> None:
@@ -65,10 +64,12 @@ class Run:
 
     def round(self) -> dict[str, Any]:
         """The round as the hub shows it; empty before there is one."""
-        if not self.layout.tokens.joinpath("admin").exists():
+        token = self.layout.tokens / "admin"
+        if not token.exists():
             return {}
-        with self.hosts[HUB].entered(), suppress(LauncherError):
-            return self.hub.find("/v1/tasks/1/rounds/1") or {}
+        hub = Client(self.job.addresses.orchestrator_url, token.read_text().strip())
+        with self.hosts[HUB].entered(), hub, suppress(HubError):
+            return hub.get("/v1/tasks/1/rounds/1")
         return {}
 
     def artifact(self, digest: str) -> Path:
@@ -160,7 +161,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
         job = MainJob(TINY, layout, options, Console(file=log), places)
         try:
             ended = executor.submit(_on, hosts[HUB], job.run)
-            yield Run(hosts, job, layout, Hub(job.addresses.orchestrator_url, layout.tokens / "admin"), ended)
+            yield Run(hosts, job, layout, ended)
         finally:
             job.stop()
 

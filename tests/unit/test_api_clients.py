@@ -123,6 +123,7 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "list_approvals": lambda api: list(api.approvals(1)),
     "list_policies": lambda api: list(api.policies(NODE)),
     "list_enrolments": lambda api: list(api.enrolments()),
+    "get_enrolment": lambda api: api.enrolment(1),
     "invite_network": lambda api: api.invite_network("aurora", group=1, lasts_s=3_600),
     "approve_enrolment": lambda api: api.approve_enrolment(1),
     "refuse_enrolment": lambda api: api.refuse_enrolment(1, "not the key on paper"),

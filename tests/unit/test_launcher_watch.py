@@ -8,13 +8,22 @@ import pytest
 
 from deploy.local.layout import Layout
 from deploy.local.watch import InnerProgress, inner_progress, what_happened
+from tests.unit.api_examples import (
+    A_PROPOSAL,
+    A_VOTE,
+    AN_ATTESTATION,
+    round_with,
+)
 from tier_local.report import Progress, Stage
 
 ROUND: dict[str, Any] = {
-    "proposers": ["a", "b", "c"],
-    "proposals": [{"standing": "accepted"}, {"standing": "refused"}],
-    "votes": [{"committed": True, "revealed": True}, {"committed": True, "revealed": False}],
-    "attestations": [{}],
+    "proposers": ["0x" + digit * 40 for digit in "123"],
+    "proposals": [A_PROPOSAL | {"standing": "accepted"}, A_PROPOSAL | {"standing": "refused"}],
+    "votes": [
+        A_VOTE | {"committed": True, "revealed": True},
+        A_VOTE | {"committed": True, "revealed": False},
+    ],
+    "attestations": [AN_ATTESTATION],
     "aggregate_digest": "0x" + "ab" * 32,
 }
 CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
@@ -36,7 +45,7 @@ CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
     ],
 )
 def test_a_round_that_ends_without_a_new_parent_says_what_came_in(phase: str, said: str) -> None:
-    assert what_happened(ROUND | {"phase": phase}) == said
+    assert what_happened(round_with(**ROUND, phase=phase)) == said
 
 
 NOW_UNIX_S = 1_800_000_000
