@@ -97,8 +97,8 @@ def deploy_contracts(
 ) -> Answer:
     """Deploy the contracts; the council's account pays and owns them (COLLEGIUM_COUNCIL_KEY_FILE)."""
     from contracts.accounts import Account
+    from contracts.key_file import read_key
     from orchestrator.adapters.chain.deploy import deploy
-    from orchestrator.adapters.chain.keys import read_key
     from orchestrator.domain.chain import ChainError, StakeTerms
 
     settings = settings_or_error()
@@ -187,7 +187,7 @@ def _known_schema() -> Iterator[None]:
 def checked(work: Callable[[], Result]) -> Result:
     """Do some work whose errors are the operator's settings."""
     from contracts.errors import ContractViolation
-    from orchestrator.adapters.chain.keys import ChainKeyError
+    from contracts.key_file import ChainKeyError
     from orchestrator.settings import SettingsError
 
     try:

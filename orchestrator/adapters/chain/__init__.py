@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from contracts.deployment import Deployment
-from orchestrator.adapters.chain.keys import read_key
+from contracts.key_file import read_key
 from orchestrator.adapters.chain.lanes import USUAL_TERMS, LaneTerms, TransactionLanes
 from orchestrator.adapters.chain.signers import Web3ContractSigners
 from orchestrator.domain.chain import ChainReader

@@ -1,4 +1,4 @@
-"""Private keys of sending accounts: files only their owner can read, one line of 0x and 64 hex digits."""
+"""Private keys of accounts: files only their owner can read, one line of 0x and 64 hex digits."""
 
 import os
 import re

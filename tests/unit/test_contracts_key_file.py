@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.adapters.chain.keys import ChainKeyError, InvalidKeyFile, UnsafeKeyFile, read_key
+from contracts.key_file import ChainKeyError, InvalidKeyFile, UnsafeKeyFile, read_key
 
 KEY = "0x" + "5a" * 32
 
