@@ -1,30 +1,43 @@
 """Checks of artifacts: the task spec, proposed adapters, reports, parents, and the aggregate they make.
 
-Every artifact is read and hashed once; adapters are looked at where they are mapped.
+What the cache knows is not read, unless a new aggregate needs it. Adapters are looked at where they are
+mapped.
 """
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapter, InvalidTaskSpec, NotFinite
-from contracts.manifest import Buffer
+from contracts.manifest import Buffer, Tensors
 from contracts.parent import Parent, next_parent, read_parent
 from contracts.settlement import ProposalTally, aggregation_weights
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.verify.artifact_source import ArtifactSource
+from contracts.verify.cache import Cache
 from contracts.verify.comparison import Comparison, disagreement
-from contracts.verify.verdict import Suspect
+from contracts.verify.verdict import MISSING, Suspect
 
 _MOST_REPORT_BYTES = 16 << 20
 _SPARE_BYTES = 1 << 30
 """How much larger than the manifest says a refused adapter may be for its digest still to be checked."""
 
 
+class Accepted(NamedTuple):
+    """An adapter that goes into the aggregate."""
+
+    node: str
+    digest: str
+    weight: int = 1
+
+
 class ArtifactChecks:
     """Reads artifacts of one task and compares them with their digests and the task's manifest."""
 
-    def __init__(self, source: ArtifactSource, compare: Comparison, spec_digest: str) -> None:
+    def __init__(
+        self, source: ArtifactSource, compare: Comparison, spec_digest: str, cache: Cache | None = None
+    ) -> None:
         """Read the task spec.
 
         Raises:
@@ -32,6 +45,8 @@ class ArtifactChecks:
         """
         self._source = source
         self._compare = compare
+        self._cache = cache or Cache()
+        self._spec_digest = spec_digest
         data = self._required("the task spec", spec_digest, MAX_SPEC_BYTES)
         try:
             self.spec = TaskSpec.parse(bytes(data))
@@ -41,6 +56,8 @@ class ArtifactChecks:
             ) from error
         compare.same("the task spec's canonical form", expected=spec_digest, found=self.spec.digest)
         self._parent: Parent | None = None
+        self._round = 0
+        self._tensors: dict[str, Tensors] = {}
 
     def genesis(self, digest: str) -> None:
         """Check the adapter that the first round starts from.
@@ -49,10 +66,10 @@ class ArtifactChecks:
             Disagreement: the chain and the spec name different ones, or the artifact is wrong.
         """
         self._compare.same("the genesis digest", expected=self.spec.genesis_digest, found=digest)
-        self._parent = self._read_parent("the genesis adapter", digest, None)
+        self._check_parent("the genesis adapter", digest, None)
 
-    def proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> Contribution | None:
-        """Check a proposed adapter; an accepted one is returned for the aggregate.
+    def proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
+        """Check a proposed adapter.
 
         A refused adapter may be missing or break the manifest: that may be why it was refused. What is
         stored under its digest must have that digest all the same.
@@ -60,11 +77,12 @@ class ArtifactChecks:
         Raises:
             Disagreement: stored bytes have another digest, or an accepted adapter is not usable.
         """
-        if accepted:
-            return self._adapter("the accepted adapter", digest, round_number, node)
-        most_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
-        self._optional("the adapter that was not accepted", digest, most_bytes, round_number, node)
-        return None
+        if not accepted:
+            most_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
+            self._optional("the adapter that was not accepted", digest, most_bytes, round_number, node)
+        elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
+            self._adapter(digest, round_number, node)
+            self._cache.put(inputs, digest)
 
     def report(self, round_number: int, node: str, digest: str) -> None:
         """Check a proposal's report, if it is there; a network may keep it to itself.
@@ -79,19 +97,24 @@ class ArtifactChecks:
         weights = aggregation_weights([tally.median_micronats for tally in accepted], self.spec.aggregation)
         return {tally.node: weight for tally, weight in zip(accepted, weights, strict=True)}
 
-    def aggregate_digest(
-        self, round_number: int, parent_digest: str, contributions: Sequence[Contribution]
-    ) -> str:
+    def aggregate_digest(self, round_number: int, parent_digest: str, accepted: Sequence[Accepted]) -> str:
         """The digest of what the task's rule and outer optimiser make of the accepted adapters.
 
         Raises:
-            Disagreement: the parent is not usable, or the rule gives no usable aggregate.
+            Disagreement: an artifact is not usable, or the rule gives no usable aggregate.
         """
+        inputs = ("aggregate", self._spec_digest, parent_digest, accepted)
+        if known := self._cache.get(inputs):
+            return known
+        contributions = [
+            Contribution(node, digest, self._adapter(digest, round_number, node), weight)
+            for node, digest, weight in accepted
+        ]
         parent = self._parent
         if parent is None or parent.digest != parent_digest:
             parent = self._read_parent("the parent's artifact", parent_digest, round_number)
         try:
-            return next_parent(self.spec, parent, contributions).digest
+            aggregate = next_parent(self.spec, parent, contributions).digest
         except NotFinite as error:
             raise disagreement(
                 "the aggregate",
@@ -100,6 +123,8 @@ class ArtifactChecks:
                 round_number=round_number,
                 suspect=Suspect.NODE,
             ) from error
+        self._cache.put(inputs, aggregate)
+        return aggregate
 
     def aggregate_artifact(self, round_number: int, digest: str) -> None:
         """Check the stored aggregate: it is the next parent.
@@ -107,12 +132,18 @@ class ArtifactChecks:
         Raises:
             Disagreement: it is missing, has another digest, or breaks the manifest.
         """
-        self._parent = self._read_parent("the aggregate's artifact", digest, round_number)
+        self._check_parent("the aggregate's artifact", digest, round_number)
 
-    def _adapter(self, what: str, digest: str, round_number: int, node: str) -> Contribution:
+    def _adapter(self, digest: str, round_number: int, node: str) -> Tensors:
+        if round_number != self._round:
+            # Only one round's adapters stay mapped.
+            self._round, self._tensors = round_number, {}
+        if digest in self._tensors:
+            return self._tensors[digest]
+        what = "the accepted adapter"
         data = self._required(what, digest, self.spec.manifest.file_bytes, round_number, node)
         try:
-            tensors = self.spec.manifest.decode(data)
+            self._tensors[digest] = self.spec.manifest.decode(data)
         except InvalidAdapter as error:
             raise disagreement(
                 what,
@@ -122,7 +153,12 @@ class ArtifactChecks:
                 node=node,
                 suspect=Suspect.NODE,
             ) from error
-        return Contribution(node=node, digest=digest, tensors=tensors)
+        return self._tensors[digest]
+
+    def _check_parent(self, what: str, digest: str, round_number: int | None) -> None:
+        if not self._cache.get(inputs := ("parent", self._spec_digest, digest)):
+            self._parent = self._read_parent(what, digest, round_number)
+            self._cache.put(inputs, digest)
 
     def _read_parent(self, what: str, digest: str, round_number: int | None) -> Parent:
         most_bytes = max(self.spec.manifest.file_bytes, self.spec.parent_manifest.file_bytes)
@@ -169,7 +205,7 @@ class ArtifactChecks:
             raise disagreement(
                 what,
                 expected=digest,
-                found="missing",
+                found=MISSING,
                 round_number=round_number,
                 node=node,
                 suspect=Suspect.STORE,
@@ -186,6 +222,8 @@ class ArtifactChecks:
         return data
 
     def _optional(self, what: str, digest: str, most_bytes: int, round_number: int, node: str) -> None:
+        if self._cache.get(inputs := ("bytes", digest)):
+            return
         data = self._source.read(digest, most_bytes=most_bytes)
         if data is None:
             self._compare.unchecked(f"round {round_number}: {what} of {node} is not among the artifacts")
@@ -195,6 +233,7 @@ class ArtifactChecks:
             )
         else:
             self._same_digest(what, digest, data, round_number, node)
+            self._cache.put(inputs, digest)
 
     def _same_digest(
         self, what: str, digest: str, data: Buffer, round_number: int | None, node: str | None

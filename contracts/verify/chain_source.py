@@ -47,6 +47,7 @@ from contracts.verify.rpc import (
     quantity,
 )
 from contracts.verify.transactions import read_transaction
+from contracts.verify.verdict import ClosedRound
 from contracts.verify.views import ViewCall, view_call
 
 _LOG_RANGE_BLOCKS = 2_000
@@ -185,15 +186,8 @@ class ChainSource:
             TaskUnknown: there is no such task.
             ChainUnavailable: the endpoint failed or gave an unusable answer.
         """
-        if task > _MOST_TASKS:
-            raise TaskUnknown(f"no chain has a task {task}")
         at = self._deployment
-        try:
-            view = self._view(facts.TaskView, view_call("Lens", at.lens, "taskOf", task))
-        except RpcRefused as error:
-            if task > self._view(int, view_call("Tasks", at.tasks, "taskCount")):
-                raise TaskUnknown(f"the chain has no task {task}") from error
-            raise
+        view = self._task_view(task)
         events = self._events(task)
         requested = sorted(
             {
@@ -245,7 +239,26 @@ class ChainSource:
             raise ChainUnavailable(f"block {self.block} was replaced while it was read: try again")
         return result
 
+    def is_last_closed(self, task: int, last: ClosedRound | None) -> bool:
+        """Whether that round's block is still there and no round has closed since; errors as of ``task``."""
+        count = self._task_view(task).rounds_closed
+        if last is None:
+            return count == 0
+        block = self._blocks([last.block]).get(last.block)
+        return count == last.round and block is not None and block.hash == last.block_hash
+
     # Views
+
+    def _task_view(self, task: int) -> facts.TaskView:
+        if task > _MOST_TASKS:
+            raise TaskUnknown(f"no chain has a task {task}")
+        at = self._deployment
+        try:
+            return self._view(facts.TaskView, view_call("Lens", at.lens, "taskOf", task))
+        except RpcRefused as error:
+            if task > self._view(int, view_call("Tasks", at.tasks, "taskCount")):
+                raise TaskUnknown(f"the chain has no task {task}") from error
+            raise
 
     def _view(self, kind: type[_T], call: ViewCall) -> _T:
         result: _T
@@ -387,6 +400,7 @@ class ChainSource:
                 index=index,
                 time_unix_s=times[block].time_unix_s if block in times else None,
                 transaction=transactions.get(log.transaction),
+                block_hash=times[block].hash if block in times else None,
             )
             for (block, index), log in logs
         )

@@ -10,6 +10,7 @@ from contracts.deployment import Deployment
 from contracts.events import FaultRecorded
 from contracts.verify.adapters import ArtifactChecks
 from contracts.verify.artifact_source import ArtifactSource
+from contracts.verify.cache import Cache
 from contracts.verify.comparison import Comparison, Disagreement, disagreement
 from contracts.verify.endpoints import Endpoints
 from contracts.verify.facts import TaskFacts
@@ -18,7 +19,7 @@ from contracts.verify.round_log import round_logs
 from contracts.verify.rounds import RoundChecks
 from contracts.verify.signed import SignatureChecks
 from contracts.verify.signers import Signers
-from contracts.verify.verdict import RoundVerdict, Verdict, WrongFact
+from contracts.verify.verdict import RoundVerdict, Suspect, Verdict, WrongFact
 
 
 def verify_task(
@@ -27,6 +28,7 @@ def verify_task(
     deployment: Deployment,
     task: int,
     signers: Signers | None = None,
+    lists_facts: bool = False,
 ) -> Verdict:
     """Recompute everything about a task that follows from public data.
 
@@ -36,8 +38,19 @@ def verify_task(
     Raises:
         CannotVerify: no verdict: an endpoint or the artifact source failed, or there is no such task.
     """
-    endpoints = Endpoints(rpc_urls, deployment)
-    compare = Comparison()
+    compare = Comparison(lists_facts=lists_facts)
+    return verify_at(Endpoints(rpc_urls, deployment), source, task, signers, compare, Cache())
+
+
+def verify_at(
+    endpoints: Endpoints,
+    source: ArtifactSource,
+    task: int,
+    signers: Signers | None,
+    compare: Comparison,
+    cache: Cache,
+) -> Verdict:
+    """As ``verify_task``, at the endpoints' block, and without the work on artifacts that ``cache`` holds."""
     try:
         facts = endpoints.task(task, compare)
     except Disagreement as found:
@@ -48,8 +61,9 @@ def verify_task(
             signers_known=signers is not None,
             wrong=found.wrong,
             facts_compared=compare.facts_compared,
+            facts=tuple(compare.facts),
         )
-    return verify_facts(facts, source, compare, signers)
+    return verify_facts(facts, source, compare, signers, cache)
 
 
 def verify_facts(
@@ -57,15 +71,19 @@ def verify_facts(
     source: ArtifactSource,
     compare: Comparison | None = None,
     signers: Signers | None = None,
+    cache: Cache | None = None,
 ) -> Verdict:
     """As ``verify_task``, for facts already read from a chain."""
     compare = compare or Comparison()
     rounds: list[RoundVerdict] = []
     wrong: WrongFact | None = None
     try:
-        _verify(task, source, compare, signers, rounds)
+        _verify(task, source, compare, signers, cache, rounds)
     except Disagreement as found:
         wrong = found.wrong
+        if wrong.suspect is Suspect.NODE and wrong.round is None and not compare.signatures:
+            # Any endpoint can show a broken task that no node has approved.
+            wrong = wrong.model_copy(update={"suspect": Suspect.ENDPOINT})
     return Verdict(
         task=task.task,
         block=task.block,
@@ -76,6 +94,9 @@ def verify_facts(
         facts_compared=compare.facts_compared,
         facts_unchecked=compare.facts_unchecked,
         rounds=tuple(rounds),
+        rounds_closed=task.view.rounds_closed,
+        closed=task.closed,
+        facts=tuple(compare.facts),
         wrong=wrong,
         notes=tuple(compare.notes),
     )
@@ -86,12 +107,13 @@ def _verify(
     source: ArtifactSource,
     compare: Comparison,
     signers: Signers | None,
+    cache: Cache | None,
     rounds: list[RoundVerdict],
 ) -> None:
     signatures = SignatureChecks(task, signers, compare)
     signatures.approvals()
     config = task.view.config
-    artifacts = ArtifactChecks(source, compare, config.spec_digest)
+    artifacts = ArtifactChecks(source, compare, config.spec_digest, cache)
     artifacts.genesis(config.genesis_digest)
     logs = round_logs(task.events)
     played = replay(task, logs)

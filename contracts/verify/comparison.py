@@ -1,6 +1,7 @@
 """Counts facts that agree and stops at the first that does not."""
 
-from contracts.verify.verdict import Suspect, WrongFact
+from contracts.hostile_text import printable
+from contracts.verify.verdict import Suspect, WrongFact, fact_name
 
 _MOST_CHARACTERS = 2_400
 """Enough for the digests of sixteen proposals."""
@@ -17,7 +18,9 @@ class Disagreement(Exception):
 class Comparison:
     """The facts compared so far, and what could not be compared."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, lists_facts: bool = False) -> None:
+        self._lists_facts = lists_facts
+        self.facts: list[str] = []
         self.facts_compared = 0
         self.facts_unchecked = 0
         self.signatures = 0
@@ -43,6 +46,8 @@ class Comparison:
             raise disagreement(
                 fact, expected=expected, found=found, round_number=round_number, node=node, suspect=suspect
             )
+        if self._lists_facts:
+            self.facts.append(f"{fact_name(fact, round_number, node)} is {_text(found)}")
 
     def unchecked(self, reason: str, *, facts: int = 1) -> None:
         """Count facts that could not be compared, and say why."""
@@ -76,4 +81,4 @@ def _text(value: object) -> str:
     if value is None:
         return "absent"
     text = str(list(value)) if isinstance(value, tuple) else str(value)
-    return text if len(text) <= _MOST_CHARACTERS else text[:_MOST_CHARACTERS] + " …"
+    return printable(text if len(text) <= _MOST_CHARACTERS else text[:_MOST_CHARACTERS] + " …")

@@ -18,7 +18,7 @@ from contracts.verify.comparison import Comparison, Disagreement, disagreement
 from contracts.verify.deployed import check_codes, check_wiring
 from contracts.verify.errors import CannotVerify, ChainUnavailable
 from contracts.verify.facts import TaskFacts
-from contracts.verify.verdict import Suspect
+from contracts.verify.verdict import ClosedRound, Suspect
 
 _MOST_LAG_S = 300
 """One that hides the newest blocks would otherwise have all of them show an older model."""
@@ -27,11 +27,13 @@ _MOST_LAG_S = 300
 class Endpoints:
     """The endpoints at ``rpc_urls``, the first of which is believed where all agree.
 
+    The newest ``confirmations`` blocks are not read.
+
     Raises:
         CannotVerify: one does not answer, is another chain than the deployment's, or far behind the others.
     """
 
-    def __init__(self, rpc_urls: Sequence[str], deployment: Deployment) -> None:
+    def __init__(self, rpc_urls: Sequence[str], deployment: Deployment, confirmations: int = 0) -> None:
         self._deployment = deployment
         self._chains: list[tuple[str, ChainSource]] = []
         for url in rpc_urls:
@@ -50,7 +52,26 @@ class Endpoints:
                         f"{last} has no block after {self.block}, and {host} has had one for more than "
                         f"{_MOST_LAG_S // 60} minutes: ask another endpoint than {last}"
                     )
+        if confirmations:
+            self.block -= confirmations
+            if self.block < deployment.block:
+                raise ChainUnavailable(f"the contracts do not have {confirmations} confirmations yet")
+            for host, chain in self._chains:
+                with _naming(host):
+                    chain.go_back_to(self.block)
         self.block_time_unix_s = self._chains[0][1].block_time_unix_s
+
+    def is_last_closed(self, task: int, last: ClosedRound | None) -> bool:
+        """Whether all say that ``last`` is still the task's last closed round: two questions to each.
+
+        Raises:
+            CannotVerify: one failed, or there is no such task.
+        """
+        for host, chain in self._chains:
+            with _naming(host):
+                if not chain.is_last_closed(task, last):
+                    return False
+        return True
 
     def task(self, task: int, compare: Comparison) -> TaskFacts:
         """All facts of a task, from contracts that are the committed ones.

@@ -10,11 +10,12 @@ from enum import IntEnum
 
 from contracts import abi
 from contracts.deployment import Deployment
-from contracts.events import Approved, Attested, Committed, Event, Proposed
+from contracts.events import Approved, Attested, Committed, Event, Proposed, RoundClosed
 from contracts.phase import Phase
 from contracts.settlement import Fault, Standing
 from contracts.task_config import TaskConfig
 from contracts.unbonding import UnbondingEntry
+from contracts.verify.verdict import ClosedRound
 
 # The deployment
 
@@ -204,6 +205,8 @@ class LoggedEvent:
     time_unix_s: int | None
     transaction: Transaction | None = None
     """Of the task's signed events only."""
+    block_hash: str | None = None
+    """Known where the time is."""
 
 
 @dataclass(frozen=True)
@@ -255,3 +258,19 @@ class TaskFacts:
     holdings: tuple[Holdings, ...]
     wallets: frozenset[str]
     """Signing keys that are contracts (ERC-1271)."""
+
+    @property
+    def closed(self) -> tuple[ClosedRound, ...]:
+        """The task's closed rounds, as far as their blocks are served."""
+        return tuple(
+            ClosedRound(
+                round=event.round,
+                block=logged.block,
+                block_hash=logged.block_hash,
+                model_digest=event.parent_digest,
+            )
+            for logged in self.events
+            if isinstance(event := logged.event, RoundClosed)
+            and event.task == self.task
+            and logged.block_hash
+        )

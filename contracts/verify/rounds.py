@@ -1,17 +1,16 @@
 """Recomputes one round from what nodes said in it, and compares step by step in the round's order."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from contracts import settlement
-from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidMessage
 from contracts.events import Attested, Revealed
 from contracts.messages import Reveal
 from contracts.phase import Phase
 from contracts.settlement import AttestedAggregate, Outcome, ProposalTally, ProposedAdapter, Rules
-from contracts.verify.adapters import ArtifactChecks
+from contracts.verify.adapters import Accepted, ArtifactChecks
 from contracts.verify.comparison import Comparison, disagreement
 from contracts.verify.expected_round import ExpectedRound
 from contracts.verify.facts import RoundFacts, TaskFacts
@@ -317,23 +316,23 @@ class RoundChecks:
 
     # Adapters, aggregate, close
 
-    def _adapters(self, tallies: tuple[ProposalTally, ...]) -> list[Contribution]:
+    def _adapters(self, tallies: tuple[ProposalTally, ...]) -> list[Accepted]:
         """Check all proposed adapters; the accepted ones are returned."""
         accepted_tallies = [tally for tally in tallies if tally.accepted]
         weights = self._artifacts.weights(accepted_tallies)
-        accepted: list[Contribution] = []
+        accepted: list[Accepted] = []
         for logged in self._log.proposed:
-            contribution = self._artifacts.proposal(
+            self._artifacts.proposal(
                 self._round.number,
                 logged.node,
                 logged.adapter_digest,
                 accepted=logged.node in weights,
             )
-            if contribution is not None:
-                accepted.append(replace(contribution, weight=weights[logged.node]))
+            if logged.node in weights:
+                accepted.append(Accepted(logged.node, logged.adapter_digest, weights[logged.node]))
         return accepted
 
-    def _attestation(self, accepted: list[Contribution]) -> settlement.AttestationResult:
+    def _attestation(self, accepted: list[Accepted]) -> settlement.AttestationResult:
         """What was attested; a quorum must have attested the aggregate that anyone can recompute."""
         logged = {attested.node: attested for attested in self._log.attested}
         for node in logged:

@@ -8,6 +8,7 @@ import json
 import re
 import sys
 import time
+import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -57,6 +58,8 @@ class JsonRpc:
             self._client = httpx.Client(headers=HEADERS, timeout=min(timeout_s, 20.0))
         except (ValueError, OSError) as error:
             raise ChainUnavailable(f"no connection can be set up: {error}") from error
+        # A watcher makes one for every check.
+        weakref.finalize(self, self._client.close)
 
     def ask(self, method: str, *parameters: object) -> Any:
         """The result of one call: whatever JSON the endpoint gives.

@@ -4,6 +4,11 @@ from enum import StrEnum
 
 from pydantic import BaseModel, ConfigDict
 
+from contracts.digests import Digest
+
+MISSING = "missing"
+"""What is found of an artifact that the store does not have."""
+
 
 class _Part(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -49,9 +54,23 @@ class WrongFact(_Part):
     @property
     def sentence(self) -> str:
         """The fact in one sentence."""
-        where = f"round {self.round}: " if self.round is not None else ""
-        whose = f" of {self.node}" if self.node is not None else ""
-        return f"{where}{self.fact}{whose} should be {self.expected}, but is {self.found}"
+        return f"{fact_name(self.fact, self.round, self.node)} should be {self.expected}, but is {self.found}"
+
+
+def fact_name(fact: str, round_number: int | None, node: str | None) -> str:
+    """A fact with its round and its node, where it has them."""
+    where = f"round {round_number}: " if round_number is not None else ""
+    whose = f" of {node}" if node is not None else ""
+    return f"{where}{fact}{whose}"
+
+
+class ClosedRound(_Part):
+    """The block that closed a round, and the task's model after it, as the endpoints show them."""
+
+    round: int
+    block: int
+    block_hash: Digest
+    model_digest: Digest
 
 
 class RoundVerdict(_Part):
@@ -90,6 +109,11 @@ class Verdict(_Part):
     facts_unchecked: int = 0
     """Facts that could not be checked; ``notes`` say why."""
     rounds: tuple[RoundVerdict, ...] = ()
+    rounds_closed: int = 0
+    closed: tuple[ClosedRound, ...] = ()
+    """Checked or not; without those whose block is no longer served."""
+    facts: tuple[str, ...] = ()
+    """Each fact that agrees, if that was asked for."""
     notes: tuple[str, ...] = ()
     """What could not be checked, and why that is no fault."""
 

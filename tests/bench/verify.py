@@ -9,11 +9,12 @@ import hashlib
 import tempfile
 from pathlib import Path
 
+from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
 from contracts.manifest import Manifest
 from contracts.parent import next_parent, read_parent
 from contracts.task import TaskSpec
-from contracts.verify.adapters import ArtifactChecks
+from contracts.verify.adapters import Accepted, ArtifactChecks
 from contracts.verify.artifact_source import FolderSource
 from contracts.verify.comparison import Comparison
 from tests.bench._adapters import ADAPTERS, adapter
@@ -38,21 +39,18 @@ def _measure(folder: Path) -> Row:
     digests = [_store(folder, manifest.encode(adapter(seed))) for seed in range(ADAPTERS)]
     spec_digest = _store(folder, _spec(manifest, genesis_digest).canonical_bytes())
     source = FolderSource(folder)
+    accepted = [Accepted(f"0x{number:040x}", digest) for number, digest in enumerate(digests, start=1)]
 
     def checked() -> tuple[ArtifactChecks, str]:
         checks = ArtifactChecks(source, Comparison(), spec_digest)
-        accepted = []
-        for number, digest in enumerate(digests, start=1):
-            contribution = checks.proposal(1, f"0x{number:040x}", digest, accepted=True)
-            assert contribution is not None
-            accepted.append(contribution)
+        for each in accepted:
+            checks.proposal(1, each.node, each.digest, accepted=True)
         return checks, checks.aggregate_digest(1, genesis_digest, accepted)
 
     checks, aggregate_digest = checked()
     contributions = [
-        contribution
-        for number, digest in enumerate(digests, start=1)
-        if (contribution := checks.proposal(1, f"0x{number:040x}", digest, accepted=True)) is not None
+        Contribution(node, digest, manifest.decode(_path(folder, digest).read_bytes()))
+        for node, digest, _ in accepted
     ]
     parent = read_parent(checks.spec, genesis_digest, _path(folder, genesis_digest).read_bytes())
     assert _store(folder, next_parent(checks.spec, parent, contributions).data) == aggregate_digest

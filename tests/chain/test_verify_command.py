@@ -67,7 +67,13 @@ def test_it_says_ok(story: Story, command: Callable[..., Any]) -> None:
     model = story.stage.view(story.task, story.last).aggregate_digest
     assert f"{story.last}  {model[2:]}" in result.stdout
     assert "by the keys in the endpoint's registry (see --signers)" in result.stdout
-    envelope = json.loads(command("--json").stdout)
+    rows = result.stdout.splitlines()
+    assert max(map(len, rows)) <= 80
+    assert ["round", "phase", "accepted", "votes", "faults", "paid"] in [row.split() for row in rows]
+    assert [row.split()[0] for row in rows if "paused" in row] == [str(story.paused)]
+    envelope = json.loads(command("--json", "--facts").stdout)
+    assert len(envelope["data"]["facts"]) == envelope["data"]["facts_compared"]
+    assert f"round {story.last}: the aggregate is {model}" in envelope["data"]["facts"]
     assert envelope["ok"] is True
     assert envelope["data"]["facts_unchecked"] == 0
     paused = envelope["data"]["rounds"][story.paused - 1]
@@ -101,9 +107,10 @@ def test_it_names_the_wrong_fact(story: Story, command: Callable[..., Any]) -> N
     proposal = story.stage.view(story.task, story.final).proposals[0]
     path = story.stage.path(proposal.adapter_digest)
     with changed(path, flip_one_byte(path)):
-        words, result = command(), command("--json")
+        words, result = command("--facts"), command("--json")
     assert (words.exit_code, result.exit_code) == (1, 1)
     assert f"WRONG: round 1: the digest of the accepted adapter of {proposal.node}" in words.stdout
+    assert "agrees: round 1: the seed is 0x" in words.stdout
     assert "suspect the artifact store, no partner" in words.stdout
     envelope = json.loads(result.stdout)
     assert envelope["ok"] is False
@@ -227,12 +234,3 @@ def test_deeply_nested_answers_do_not_end_the_process(options: Callable[..., lis
         done = run(program, *options(rpc_url=url))
     assert done.returncode == 2, (done.returncode, done.stderr)
     assert "no verdict" in done.stderr
-
-
-def test_its_table_fits_a_terminal(story: Story, command: Callable[..., Any]) -> None:
-    rows = command().stdout.splitlines()
-    assert max(map(len, rows)) <= 80
-    headings = ["round", "phase", "accepted", "votes", "faults", "paid"]
-    assert headings in [row.split() for row in rows]
-    (paused,) = [row for row in rows if "paused" in row]
-    assert paused.split()[0] == str(story.paused)

@@ -26,6 +26,7 @@ def test_the_verifier_runs_after_a_plain_install(tmp_path: Path) -> None:
 
     said = run([bin_folder / "collegium", "verify", "--help"])
     assert "--rpc-url" in said
+    assert "--validator" in run([bin_folder / "collegium", "verdicts", "--help"])
     checked = run([bin_folder / "python", "-c", "import contracts.verify.cli, sys; print(*sys.modules)"])
     assert "contracts.verify.rounds" in checked.split()
     installed = {path.name for path in (tmp_path / "venv").glob("lib/python*/site-packages/*")}

@@ -17,7 +17,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import InvalidTaskSpec, NotFinite
 from contracts.manifest import FloatArray, Manifest, Tensors
 from contracts.parent import next_parent, read_parent
-from contracts.verify.adapters import ArtifactChecks
+from contracts.verify.adapters import Accepted, ArtifactChecks
 from contracts.verify.artifact_source import FolderSource
 from contracts.verify.comparison import Comparison
 from tests.lora_adapters import MODULES, RANK, lora_adapter, updates
@@ -214,8 +214,7 @@ def test_a_verifier_recomputes_the_fold_from_files(tmp_path: Path) -> None:
     adapters = {f"0x{seed:040x}": lora_adapter(seed, PARENT) for seed in range(1, 5)}
     digests = {node: store(tmp_path, manifest.encode(adapter)) for node, adapter in adapters.items()}
     checks = ArtifactChecks(FolderSource(tmp_path), Comparison(), store(tmp_path, spec.canonical_bytes()))
-    mapped = [checks.proposal(1, node, digest, accepted=True) for node, digest in digests.items()]
-    found = checks.aggregate_digest(1, genesis, [each for each in mapped if each is not None])
+    found = checks.aggregate_digest(1, genesis, [Accepted(*each) for each in digests.items()])
     in_memory = [Contribution(node, digests[node], adapter) for node, adapter in adapters.items()]
     parent = read_parent(spec, genesis, manifest.encode(PARENT))
     assert found == next_parent(spec, parent, in_memory).digest

@@ -1,0 +1,96 @@
+"""How a verdict is printed, for people and as JSON."""
+
+import json
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+
+import typer
+from rich import box
+from rich.console import Console
+from rich.table import Table
+
+from contracts.hostile_text import printable
+from contracts.verify.verdict import Verdict
+
+
+def print_verdict(verdict: Verdict, as_json: bool) -> None:
+    """Print all of it; with ``as_json`` the envelope is alone on stdout."""
+    if as_json:
+        _print_envelope(_envelope(verdict))
+    else:
+        say(Console(), heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold")
+        for fact in verdict.facts:
+            typer.echo(printable(f"agrees: {fact}"))
+        Console().print(_table(verdict))
+    _say_result(verdict, Console(stderr=as_json))
+
+
+def _envelope(verdict: Verdict) -> dict[str, object]:
+    envelope: dict[str, object] = {"ok": verdict.ok, "data": verdict.model_dump(mode="json")}
+    if verdict.wrong is not None:
+        envelope["error"] = {"code": "wrong_fact", "message": verdict.wrong.sentence}
+    return envelope
+
+
+def _print_envelope(envelope: dict[str, object]) -> None:
+    typer.echo(json.dumps(envelope))
+
+
+def _table(verdict: Verdict) -> Table:
+    # Narrow enough for a terminal of 80 columns.
+    table = Table(box=box.SIMPLE)
+    for title in ("round", "phase", "accepted", "votes", "faults", "paid"):
+        table.add_column(title, no_wrap=True)
+    for checked in verdict.rounds:
+        table.add_row(
+            str(checked.round),
+            "paused" if checked.was_paused else checked.phase,
+            f"{checked.accepted} of {checked.proposals}",
+            f"{checked.reveals}+{checked.attested}",
+            str(checked.faults),
+            f"{Decimal(checked.paid).scaleb(-verdict.token_decimals):,.2f}",
+        )
+    table.caption = "votes: scores revealed + attestations; paid: tokens"
+    return table
+
+
+def heading(task: int, block: int, block_time_unix_s: int) -> str:
+    """Which block was read, and how old it is."""
+    sealed = datetime.fromtimestamp(block_time_unix_s, UTC)
+    age = datetime.now(UTC) - sealed
+    is_past = age >= timedelta()
+    days, seconds = abs(age).days, abs(age).seconds
+    hours, minutes = seconds // 3600, seconds % 3600 // 60
+    length = f"{days} d {hours} h" if days else f"{hours} h {minutes} min"
+    when = f"{length} ago" if is_past else f"{length} from now"
+    return f"Task {task} at block {block} of {sealed:%Y-%m-%d %H:%M:%S} UTC, {when}"
+
+
+def _say_result(verdict: Verdict, console: Console) -> None:
+    models = {each.round: each.aggregate_digest for each in verdict.rounds if each.aggregate_digest}
+    if models:
+        say(console, "the model after each final round, by its file's SHA-256:", "default")
+    for number, digest in models.items():
+        say(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
+    for note in verdict.notes:
+        say(console, f"not checked: {note}", "yellow")
+    whose = "your signers file" if verdict.signers_known else "the endpoint's registry (see --signers)"
+    say(console, f"signatures: {verdict.signatures}, by the keys in {whose}", "default")
+    unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
+    if verdict.wrong is None:
+        say(console, f"ok: {verdict.facts_compared} facts agree{unchecked}", "green")
+    else:
+        say(console, f"WRONG: {verdict.wrong.sentence}", "bold red")
+        say(console, f"suspect {verdict.wrong.suspect.advice}", "default")
+
+
+def say_no_verdict(reason: str, as_json: bool, code: str) -> None:
+    """Print why there is no verdict."""
+    if as_json:
+        _print_envelope({"ok": False, "error": {"code": code, "message": reason}})
+    say(Console(stderr=True), f"no verdict: {reason}", "red")
+
+
+def say(console: Console, sentence: str, style: str) -> None:
+    """Print one line. A hostile endpoint or file may have a word in it, and could clear the screen."""
+    console.print(printable(sentence), style=style, markup=False, highlight=False, soft_wrap=True)

@@ -1,0 +1,367 @@
+"""``collegium verify --watch`` and ``collegium verdicts``, among hostile endpoints, stores and forgers."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+from typer.testing import CliRunner
+
+from contracts.digests import ZERO_DIGEST
+from contracts.files import write_whole
+from contracts.manifest import Buffer
+from contracts.signatures import address_of
+from contracts.verify import cache, cli, verdicts_cli
+from contracts.verify.adapters import Accepted, ArtifactChecks
+from contracts.verify.artifact_source import FolderSource
+from contracts.verify.chain_source import ChainSource
+from contracts.verify.checks import verify_facts
+from contracts.verify.comparison import Comparison, Disagreement
+from contracts.verify.errors import BadInput
+from contracts.verify.signed_verdict import SignedVerdict
+from contracts.verify.watch import folder
+from contracts.verify.watch.loop import keep_watching
+from contracts.verify.watch.watcher import VERIFY_AGAIN_S, Watched, Watcher
+from contracts.verify.watch.webhook import Webhook
+from tests.chain.anvil import RICH_KEYS, running_anvil
+from tests.chain.stage import Acts, Stage
+from tests.chain.tampering import AnswerWithError, tampering_proxy
+from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
+from tests.chain.test_verify import changed
+from tests.chain.test_verify_endpoint import endpoint
+from tests.chain.test_verify_signatures import known
+
+KEY, OTHER_KEY = RICH_KEYS
+VALIDATOR, OTHER = map(address_of, RICH_KEYS)
+TASK = 1
+NOW = int(time.time())
+DEAD = "http://127.0.0.1:1"
+SOURCES = "--task 1 --deployment deployment.json"
+WATCH = f"{SOURCES} --watch --signers signers.txt --key-file validator.key --folder watch --confirmations 0"
+
+
+@pytest.fixture(scope="module")
+def one_round(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+    path = tmp_path_factory.mktemp("watched")
+    with running_anvil(path / "anvil.log") as anvil:
+        stage = Stage(anvil, path / "artifacts", groups=(1, 2, 3))
+        stage.create_task(rounds=3, proposers=2, voters=3)
+        play(stage)
+        yield stage
+
+
+@pytest.fixture
+def stage(one_round: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+    """A task with one final round; the working folder has a validator's files."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("COLLEGIUM_RPC_URL", one_round.anvil.rpc_url)
+    monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", str(one_round.artifacts))
+    Path("deployment.json").write_bytes(one_round.deployment.to_json())
+    Path("signers.txt").write_text("\n".join(f"{node} {node}" for node in one_round.nodes))
+    write_whole(Path("validator.key"), KEY.encode(), is_private=True)
+    snapshot = one_round.rpc("evm_snapshot")
+    yield one_round
+    one_round.rpc("evm_revert", snapshot)
+
+
+def play(stage: Stage, **acts: Any) -> None:
+    stage.play(TASK, stage.open_round(TASK), Acts(**acts))
+
+
+@contextmanager
+def watching(stage: Stage, webhook_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
+    source, at = FolderSource(stage.artifacts), stage.deployment
+    watched = Watched([stage.anvil.rpc_url], source, at, TASK, known(stage), 0, 2 * VERIFY_AGAIN_S, 60)
+    with folder.open_folder(Path("watch"), at, TASK, KEY) as opened:
+        yield Watcher(
+            replace(watched, **changes), opened, Webhook(webhook_url) if webhook_url else None, print
+        )
+
+
+def check(stage: Stage, answer: int = 200, **changes: Any) -> list[str]:
+    """Start a watcher for one check; the kinds of the alerts that it posts."""
+    kinds = []
+
+    def take(body: bytes) -> tuple[int, bytes]:
+        kinds.append(json.loads(body)["kind"])
+        return answer, b""
+
+    with endpoint(take) as url, watching(stage, url, **changes) as watcher:
+        watcher.check(NOW)
+    return kinds
+
+
+def signed(where: str = "verdicts") -> list[SignedVerdict]:
+    return [SignedVerdict.read(file) for file in sorted(Path("watch", where).iterdir())]
+
+
+def metric(name: str, suspect: str | None = None) -> float:
+    (value,) = (
+        sample.value
+        for family in text_string_to_metric_families(Path("watch/metrics.prom").read_text())
+        for sample in family.samples
+        if (sample.name, sample.labels.get("suspect")) == (f"collegium_verify_{name}", suspect)
+    )
+    return value
+
+
+def count(more: str = "") -> Any:
+    return CliRunner().invoke(
+        verdicts_cli.app, f"{SOURCES} --folder watch/verdicts --validator {VALIDATOR} {more}"
+    )
+
+
+def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(stage: Stage) -> None:
+    fetched = []
+
+    class Counting(FolderSource):
+        def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+            fetched.append(digest)
+            return super().read(digest, most_bytes=most_bytes)
+
+    assert check(stage) == []
+    with watching(stage, source=Counting(stage.artifacts), confirmations=1) as watcher:
+        stage.anvil.mine()
+        watcher.check(NOW)
+        assert fetched == [stage.specs[TASK].digest]
+        play(stage)
+        closing = stage.rpc("eth_getBlockByNumber", "latest", False)
+        watcher.check(NOW)
+        assert (len(signed()), len(fetched)) == (1, 1)
+        stage.anvil.mine()
+        watcher.check(NOW)
+        # The spec twice; the parent, two adapters, their reports and the aggregate.
+        assert len(fetched) == 2 + 6
+        watcher.check(NOW + VERIFY_AGAIN_S)
+        assert fetched[8:] == fetched[:1]
+        assert (metric("rounds"), metric("outage")) == (2, 0)
+        watcher.check(NOW + 10 * VERIFY_AGAIN_S)
+        assert "stands still" in str(watcher.status.outage)
+    last = signed()[1]
+    assert (last.result, last.block, last.block_hash) == ("ok", int(closing["number"], 16), closing["hash"])
+    assert last.model_digest == stage.view(TASK, 2).aggregate_digest
+
+
+def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wrong(stage: Stage) -> None:
+    snapshot = stage.rpc("evm_snapshot")
+    play(stage)
+    with watching(stage, DEAD) as watcher:
+        watcher.check(NOW)
+        first, second = signed()
+        stage.rpc("evm_revert", snapshot)
+        play(stage, attested=dict.fromkeys(stage.nodes, "0x" + "ba" * 32))
+        watcher.check(NOW)
+    assert signed("withdrawn") == [second]
+    assert (signed()[0], signed()[1].result) == (first, "wrong")
+    assert check(stage, rpc_urls=[DEAD]) == ["reorganisation", "wrong", "outage"]
+    assert (metric("wrong", "node"), metric("reorganisations_total"), metric("rounds")) == (1, 1, 1)
+    result = CliRunner().invoke(cli.app, f"{WATCH} --exit-on-wrong")
+    assert result.exit_code == 1
+    assert "WRONG: round 2: the aggregate that the quorum attested" in result.stdout
+    stage.request_round(TASK)
+    stage.tasks("pause", TASK)
+    result = count("--round 3")
+    assert result.exit_code == 1
+    assert "signed that round 2 is wrong" in result.stdout
+
+
+def test_a_bad_store_gets_nothing_signed_and_alerts_wait_for_the_webhook(stage: Stage) -> None:
+    adapter = stage.path(stage.view(TASK, 1).proposals[0].adapter_digest)
+    with changed(adapter, None):
+        assert check(stage, answer=500) == ["outage"]
+    assert (metric("outage"), metric("wrong", "store"), metric("unsent_alerts")) == (1, 0, 1)
+    with changed(adapter, b"other bytes"):
+        assert check(stage) == ["outage", "wrong"]
+        assert check(stage) == []
+    assert (signed(), metric("wrong", "store")) == ([], 1)
+    assert check(stage) == ["ok"]
+    # An endpoint that is behind is no reorganisation.
+    assert check(stage, confirmations=1) == ["outage"]
+    assert len(signed()) == 1
+
+
+def test_it_stays_up_through_an_outage_and_asks_less_often(stage: Stage) -> None:
+    waits: list[float] = []
+
+    def busy(request: dict[str, Any], result: Any) -> Any:
+        if len(waits) < 4:
+            raise AnswerWithError("busy \ud800")
+        return result
+
+    def wait(seconds: float) -> None:
+        waits.append(seconds)
+        if len(waits) == 5:
+            raise KeyboardInterrupt
+
+    with (
+        tampering_proxy(stage.anvil.rpc_url, busy) as url,
+        watching(stage, rpc_urls=[url]) as watcher,
+        pytest.raises(KeyboardInterrupt),
+    ):
+        keep_watching(watcher, 1, once=False, exit_on_wrong=True, wait=wait)
+    assert (waits, len(signed())) == ([2, 4, 8, 8, 1], 1)
+
+
+def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    check(stage)
+    (verdict,) = signed()
+
+    def events_cut(request: dict[str, Any], result: Any) -> Any:
+        return result[:-10] if request["method"] == "eth_getLogs" else result
+
+    def no_text(request: dict[str, Any], result: Any) -> Any:
+        return result | {"to": "\ud800"} if "Transaction" in request["method"] else result
+
+    def no_block(request: dict[str, Any], result: Any) -> Any:
+        return None if request["params"] == [hex(verdict.block), False] else result
+
+    def other_hash(request: dict[str, Any], result: Any) -> Any:
+        return result | {"hash": ZERO_DIGEST} if no_block(request, result) is None else result
+
+    stage.anvil.mine()
+    honest = stage.anvil.rpc_url
+    for lie, others, kind in (
+        (no_block, [], "outage"),
+        (events_cut, [], "wrong"),
+        (no_text, [honest], "wrong"),
+        (other_hash, [honest], "wrong"),
+    ):
+        with tampering_proxy(honest, lie) as url:
+            assert check(stage, rpc_urls=[url, *others]) == [kind], lie
+        assert (signed(), metric("wrong", "endpoint")) == ([verdict], kind == "wrong")
+    # Alone it can make up reorganisations, but not until the disk is full.
+    monkeypatch.setattr(folder, "MOST_WITHDRAWN", 0)
+    with tampering_proxy(honest, other_hash) as url:
+        assert check(stage, rpc_urls=[url]) == ["outage"]
+    assert signed() == [verdict]
+
+
+def test_a_broken_spec_that_nobody_signed_accuses_no_node(stage: Stage) -> None:
+    facts = ChainSource(stage.anvil.rpc_url, stage.deployment).task(TASK)
+    config = replace(facts.view.config, spec_digest=stage.store(b"no spec"))
+    made_up = replace(facts, events=(), view=replace(facts.view, config=config))
+    wrong = verify_facts(made_up, FolderSource(stage.artifacts), signers=known(stage)).wrong
+    assert wrong is not None
+    assert (wrong.fact, wrong.suspect) == ("the task spec", "endpoint")
+
+
+def test_no_second_verdict_is_signed_for_one_block(stage: Stage) -> None:
+    check(stage)
+    other = signed()[0].model_copy(update={"model_digest": ZERO_DIGEST})
+    (file,) = Path("watch/verdicts").iterdir()
+    file.write_bytes(other.to_file(KEY))
+    assert "WRONG" in count().stdout
+    file.rename(Path("watch/withdrawn", file.name))
+    assert (check(stage), signed()) == (["wrong"], [])
+
+
+def test_the_cache_answers_only_for_the_same_inputs(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, view = Path("cache"), stage.view(TASK, 1)
+    file.write_bytes(f"{ZERO_DIGEST}=0x12".encode() + b"\xff")
+    one, two = (Accepted(each.node, each.adapter_digest) for each in view.proposals)
+
+    def aggregate(parent: str, *accepted: Accepted) -> str:
+        source, spec = FolderSource(stage.artifacts), stage.specs[TASK].digest
+        return ArtifactChecks(source, Comparison(), spec, cache.Cache(file)).aggregate_digest(
+            1, parent, accepted
+        )
+
+    monkeypatch.setattr(cache, "MOST_ENTRIES", 1)
+    digest = aggregate(view.parent_digest, one, two)
+    aggregate(view.parent_digest, one)
+    with changed(stage.path(one.digest), None):
+        assert aggregate(view.parent_digest, one, two) == digest
+        for inputs in (
+            (view.parent_digest, one),
+            (view.parent_digest, one, two._replace(weight=2)),
+            (view.aggregate_digest, one, two),
+        ):
+            with pytest.raises(Disagreement, match="missing"):
+                aggregate(*inputs)
+
+
+def test_forged_copied_and_foreign_verdicts_do_not_count(stage: Stage) -> None:
+    check(stage)
+    (mine,) = signed()
+    theirs = mine.model_copy(update={"validator": OTHER})
+    good, stranger = theirs.to_file(OTHER_KEY), stage.nodes[0]
+    elsewhere = {"chain": 5, "contract": OTHER, "task": 2, "round": 2, "block_hash": ZERO_DIGEST}
+    forged = [
+        *(theirs.model_copy(update={name: to}).to_file(OTHER_KEY) for name, to in elsewhere.items()),
+        mine.model_copy(update={"validator": stranger, "result": "wrong"}).to_file(
+            stage.key_of[stranger].hex()
+        ),
+        theirs.to_file(KEY),
+        good.replace(b"result: ok", b"result: wrong"),
+        good.replace(b"result: ok", b"result: wrong\nresult: ok"),
+        good[:-1] + b" " * 2000 + b"\nresult: wrong",
+        good[:-20],
+        b"\xff\x1b[2J\n" * 9,
+        b"",
+    ]
+    for number, data in enumerate([*forged, mine.to_file(KEY)]):
+        Path(f"watch/verdicts/{number}").write_bytes(data)
+    os.mkfifo("watch/verdicts/pipe")
+    Path("watch/verdicts/endless\nok").symlink_to("/dev/zero")
+    result = count(f"--validator {OTHER} --validator {VALIDATOR.lower()}")
+    assert (result.exit_code, result.stdout.count("not counted")) == (2, len(forged) + 2), result.output
+    assert "1 of 2 validators" in result.stderr
+    assert "\nok" not in result.stdout
+    assert count(f"--validator {OTHER} --at-least 1").exit_code == 0
+    Path("watch/verdicts/good").write_bytes(good)
+    assert "ok: 2 of 2" in count(f"--validator {OTHER}").stdout
+
+
+def test_bad_input_is_refused(stage: Stage) -> None:
+    write_whole(Path("zero.key"), ZERO_DIGEST.encode(), is_private=True)
+    for arguments, words in (
+        (f"{WATCH} --rpc-url {DEAD}", "nobody is accused"),
+        (f"{WATCH} --task 2", "the folder of another task"),
+        (f"{WATCH} --key-file nothing", "key file nothing"),
+        (f"{WATCH} --key-file zero.key", "no private key"),
+        (f"{WATCH} --webhook-url secret", "no http(s) address"),
+        (WATCH.replace("--signers signers.txt", ""), "--watch needs"),
+        (SOURCES, "--once needs --watch"),
+    ):
+        result = CliRunner().invoke(cli.app, f"{arguments} --once")
+        assert (result.exit_code, words in result.output) == (2, True), result.output
+        assert "Traceback" not in result.output
+    with watching(stage), pytest.raises(BadInput, match="another watcher"), watching(stage):
+        pass
+
+
+def test_the_documents_examples_work(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    key, watch, collect, by_hand = re.findall(r"^```bash\n(.*?)^```$", DOCUMENT.read_text(), re.M | re.S)
+    monkeypatch.setenv("PATH", f"{FOUNDRY}:{os.environ['PATH']}")
+    monkeypatch.setenv("ETH_RPC_URL", stage.anvil.rpc_url)
+    monkeypatch.setenv("ARTIFACTS", str(stage.artifacts))
+
+    def bash(block: str) -> int:
+        return subprocess.run(["bash", "-euc", block], timeout=60, check=False).returncode
+
+    def arguments(block: str) -> list[str]:
+        return shlex.split(os.path.expandvars(block.replace("\\\n", "")))[2:]
+
+    Path("validator.key").unlink()
+    assert bash(key) == 0
+    stage.anvil.mine(12)
+    result = CliRunner().invoke(cli.app, [*arguments(watch), "--once"])
+    assert result.exit_code == 0, result.output
+    monkeypatch.setenv("VALIDATOR", re.findall(r" as (0x\w+)", result.stdout)[0])
+    (file,) = Path(shutil.copytree("watch/verdicts", "collected")).iterdir()
+    result = CliRunner().invoke(verdicts_cli.app, arguments(collect))
+    assert f"signed round 1 with model {stage.view(TASK, 1).aggregate_digest}" in result.stdout
+    monkeypatch.setenv("FILE", str(file))
+    assert bash(by_hand) == 0
+    file.write_text(file.read_text().replace("task: 1", "task: 2"))
+    assert bash(by_hand) != 0
