@@ -34,6 +34,9 @@ def run() -> list[Row]:
     model = model_cache.folder_of(model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE), MODEL_CACHE)
     with tempfile.TemporaryDirectory() as name, processes() as pool, ThreadPoolExecutor(2) as seeds:
         folder = Path(name)
+        # Not in the threads: while the library makes its list of codes, it gives others a part of it.
+        for seed in SEEDS:
+            icd10.build(seed, folder / str(seed), NETWORK_NAMES, len(HOSPITALS))
         spec = pool.submit(genesis, DEMO.draft, MODEL_CACHE, folder).result()
         first = adapter_of(spec, (folder / "adapter.safetensors").read_bytes())
         found = list(seeds.map(partial(_accuracy, Consortium(model, spec, pool), first, folder), SEEDS))
@@ -43,7 +46,6 @@ def run() -> list[Row]:
 
 def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) -> float:
     spec, data = consortium.spec, folder / str(seed)
-    icd10.build(seed, data, NETWORK_NAMES, len(HOSPITALS))
     encoder = Encoder(load_tokenizer(consortium.model), spec.data)
 
     def examples(*path: str) -> list[Example]:
