@@ -240,6 +240,9 @@ class ProjectionRepository(Protocol):
     ) -> list[SlashState]:
         """The slashes after a number, by number, of a task or a node where one is named."""
 
+    def slashes_of_rounds(self, task: int, round_numbers: Iterable[int]) -> list[SlashState]:
+        """The slashes for faults in a few of a task's rounds, by number."""
+
     def slashes_of_task(self, task: int) -> list[SlashState]:
         """The slashes for faults in a task's rounds, by number."""
 

@@ -156,7 +156,7 @@ def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tu
         return ()
     last = unit.projection.last_block()
     now_unix_s = clock.now_unix_s() if last is None else last.timestamp_unix_s
-    slashes = unit.projection.slashes_of_task(states[0].task)
+    slashes = unit.projection.slashes_of_rounds(states[0].task, [state.round for state in states])
     gas = unit.outbox.gas_of_rounds(states[0].task, states[0].round, states[-1].round)
     return tuple(
         _round_view(

@@ -5,9 +5,12 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from sqlalchemy import update
 
 from contracts.digests import sha256_digest
 from contracts.settlement import Fault
+from orchestrator.adapters.database.document_kinds import key_of
+from orchestrator.adapters.database.projection_models import DOCUMENTS
 from orchestrator.domain.identity import Principal
 from orchestrator.domain.state import SlashState
 from orchestrator.services.sessions import SESSION_S, SessionService
@@ -74,3 +77,14 @@ def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
     listed = rig.get("/v1/tasks/1/rounds?limit=3")["items"]
     assert [bool(each["gas"]) for each in listed] == [True, False, False]
     assert [[slash["round"] for slash in each["slashes"]] for each in listed] == [[], [2], [3]]
+
+
+def test_a_round_is_read_without_the_slashes_of_other_rounds(rig: Rig) -> None:
+    """The conductor asks several times a second, and an absent node adds a slash with each round."""
+    rig.start_task(rounds=1)
+    rig.play_round(1)
+    repeat_first_round(rig)
+    with rig.records._reading.begin() as connection:
+        connection.execute(update(DOCUMENTS).filter_by(kind="slash", key=key_of(3)).values(body="unreadable"))
+    assert rig.auditor.get("/v1/tasks/1/rounds/3").status_code == 503
+    assert [slash["slash"] for slash in rig.get("/v1/tasks/1/rounds/2")["slashes"]] == [2]

@@ -35,6 +35,8 @@ class Label(StrEnum):
     """What documents are found by. A document keeps every label that one of its versions had."""
 
     TASK = "task"
+    ROUND = "round"
+    """The key of a round."""
     NODE = "node"
     CLOSED = "closed"
     """The phase that a round ended in. The values of all labels below are digests."""
@@ -78,7 +80,8 @@ def documents_of(state: Projected) -> Iterator[Document]:
             yield Document(state, block, key_of(state.node))
         case SlashState():
             labels = (Label.TASK, str(state.task)), (Label.NODE, state.node)
-            yield Document(state, block, key_of(state.slash), labels)
+            of_round = Label.ROUND, key_of(state.task, state.round)
+            yield Document(state, block, key_of(state.slash), (*labels, of_round))
         case TaskState():
             labels = (Label.SPEC, state.config.spec_digest), (Label.GENESIS, state.config.genesis_digest)
             yield Document(state, block, key_of(state.task), labels)

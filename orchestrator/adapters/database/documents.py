@@ -76,6 +76,12 @@ class DocumentStore:
         query = _CURRENT.where(*(labelled or [_within(DOCUMENTS.c.key, under, after)])).limit(limit)
         return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
+    def with_any(self, kind: type[Body], label: Label, values: Iterable[str]) -> list[Body]:
+        """The current versions that have a label with one of some values, by key."""
+        keys = select(LABELS.c.key).filter_by(label=label, kind=KINDS[kind]).where(LABELS.c.value.in_(values))
+        query = _CURRENT.where(DOCUMENTS.c.key.in_(keys))
+        return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
+
     def keys_with(self, label: Label, *, after: str, limit: int) -> list[str]:
         """The keys after a key that have a label, whatever its value, in order."""
         query = select(LABELS.c.key).where(LABELS.c.label == label, LABELS.c.key > after)

@@ -132,6 +132,12 @@ class SqlProjectionRepository:
         labels = {Label.TASK: task, Label.NODE: node}
         return self._documents.find(SlashState, labels, after=key_of(slash), limit=limit)
 
+    def slashes_of_rounds(self, task: int, round_numbers: Iterable[int]) -> list[SlashState]:
+        """The slashes for faults in a few of a task's rounds, by number."""
+        return self._documents.with_any(
+            SlashState, Label.ROUND, [key_of(task, each) for each in round_numbers]
+        )
+
     def slashes_of_task(self, task: int) -> list[SlashState]:
         """The slashes for faults in a task's rounds, by number."""
         return self._documents.find(SlashState, {Label.TASK: task})
