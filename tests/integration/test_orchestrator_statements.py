@@ -5,17 +5,21 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from sqlalchemy import update
+from sqlalchemy import text, update
+from sqlalchemy.orm import Session
 
 from contracts.digests import sha256_digest
 from contracts.settlement import Fault
 from orchestrator.adapters.database.document_kinds import key_of
+from orchestrator.adapters.database.engine import open_engine, writing
+from orchestrator.adapters.database.projection import SqlProjectionRepository
 from orchestrator.adapters.database.projection_models import DOCUMENTS
 from orchestrator.domain.identity import Principal
 from orchestrator.domain.state import SlashState
 from orchestrator.services.sessions import SESSION_S, SessionService
 from tests.integration.databases import Databases, statements
 from tests.integration.orchestrator_double_rig import Rig
+from tests.integration.postgresql_pool import DatabasePool
 
 ROUNDS = 25
 MOST_STATEMENTS = 30
@@ -88,3 +92,23 @@ def test_a_round_is_read_without_the_slashes_of_other_rounds(rig: Rig) -> None:
         connection.execute(update(DOCUMENTS).filter_by(kind="slash", key=key_of(3)).values(body="unreadable"))
     assert rig.auditor.get("/v1/tasks/1/rounds/3").status_code == 503
     assert [slash["slash"] for slash in rig.get("/v1/tasks/1/rounds/2")["slashes"]] == [2]
+
+
+def test_postgresql_without_statistics_reads_each_label_once(postgresql_pool: DatabasePool) -> None:
+    server = postgresql_pool.server
+    name = server.create_database(postgresql_pool.template)
+    engine = open_engine(server.url(name))
+    slashes = [SlashState(number, "0x" + "ab" * 20, 1, number, Fault.ABSENT, 1, 1) for number in range(500)]
+    rows_read = text(
+        "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relname ~ 'chain_'"
+    )
+    try:
+        with Session(writing(engine)) as session:
+            projection = SqlProjectionRepository(session)
+            projection.save(*slashes)
+            before = session.scalar(rows_read)
+            assert projection.slashes_of_task(1) == slashes
+            assert len(slashes) <= session.scalar(rows_read) - before < 10 * len(slashes)
+    finally:
+        engine.dispose()
+        server.drop_database(name)

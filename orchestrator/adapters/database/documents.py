@@ -11,7 +11,18 @@ from functools import cache
 from typing import Any, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
-from sqlalchemy import ColumnElement, bindparam, delete, func, select, text, update
+from sqlalchemy import (
+    ColumnElement,
+    Select,
+    Subquery,
+    bindparam,
+    delete,
+    func,
+    intersect,
+    select,
+    text,
+    update,
+)
 from sqlalchemy.orm import Session
 
 from orchestrator.adapters.database.document_kinds import KINDS, Document, Label
@@ -63,23 +74,20 @@ class DocumentStore:
 
         A label whose value is None is not asked for.
         """
-        labelled: list[ColumnElement[bool]] = [
-            DOCUMENTS.c.key.in_(
-                select(LABELS.c.key)
-                .filter_by(label=label, value=str(value), kind=KINDS[kind])
-                .where(_within(LABELS.c.key, under, after))
-            )
+        labelled = [
+            _keys(kind, label, [str(value)]).where(_within(LABELS.c.key, under, after))
             for label, value in (labels or {}).items()
             if value is not None
         ]
-        # Not both: SQLite would walk the whole range instead of looking the labelled keys up.
-        query = _CURRENT.where(*(labelled or [_within(DOCUMENTS.c.key, under, after)])).limit(limit)
+        if labelled:
+            query = _bodies(intersect(*labelled).order_by("key").limit(limit).subquery())
+        else:
+            query = _CURRENT.where(_within(DOCUMENTS.c.key, under, after)).limit(limit)
         return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def with_any(self, kind: type[Body], label: Label, values: Iterable[str]) -> list[Body]:
         """The current versions that have a label with one of some values, by key."""
-        keys = select(LABELS.c.key).filter_by(label=label, kind=KINDS[kind]).where(LABELS.c.value.in_(values))
-        query = _CURRENT.where(DOCUMENTS.c.key.in_(keys))
+        query = _bodies(_keys(kind, label, values).distinct().subquery())
         return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def keys_with(self, label: Label, *, after: str, limit: int) -> list[str]:
@@ -142,6 +150,16 @@ class DocumentStore:
     def prune(self, block: int) -> None:
         """Forget the versions that only a rewind to below that block would need."""
         self._session.execute(delete(DOCUMENTS).where(DOCUMENTS.c.replaced_block <= block))
+
+
+def _keys(kind: type, label: Label, values: Iterable[str]) -> Select[Any]:
+    return select(LABELS.c.key).filter_by(label=label, kind=KINDS[kind]).where(LABELS.c.value.in_(values))
+
+
+def _bodies(keys: Subquery) -> Select[Any]:
+    # No join: without statistics, as after a rebuild, PostgreSQL compares each key with each document.
+    body = select(DOCUMENTS.c.body).where(_IS_CURRENT, DOCUMENTS.c.key == keys.c.key).scalar_subquery()
+    return select(body).select_from(keys).order_by(keys.c.key)
 
 
 def _within(key: ColumnElement[str], under: str | None, after: str = "") -> ColumnElement[bool]:
