@@ -15,7 +15,6 @@ from starlette.types import Lifespan
 from contracts.deployment import Deployment
 from orchestrator import dashboard
 from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.adapters.database import open_records
 from orchestrator.api import description, problems
 from orchestrator.api.access import Caller, TokenFirst
 from orchestrator.api.audit import AuditMiddleware
@@ -58,8 +57,9 @@ from orchestrator.composition import (
     open_signers,
 )
 from orchestrator.dashboard import SingleSignOn
+from orchestrator.database import Records, open_records
 from orchestrator.domain.artifacts import ArtifactStore
-from orchestrator.domain.ports import Clock, ContractSigners, Records
+from orchestrator.domain.ports import Clock, ContractSigners
 from orchestrator.logs import configure_logs
 from orchestrator.options import AppOptions
 from orchestrator.services.audit import AuditedRecords, AuditService

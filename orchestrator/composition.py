@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from contracts.deployment import Deployment
 from orchestrator.adapters.artifacts import FolderArtifactStore
 from orchestrator.adapters.chain import open_contract_signers
-from orchestrator.adapters.database import DatabaseRecords, open_records
 from orchestrator.adapters.notifications import HttpReceivers
+from orchestrator.database import DatabaseRecords, Records, open_records
 from orchestrator.domain.artifacts import ArtifactStore
-from orchestrator.domain.ports import Clock, ContractSigners, Records, WebhookReceivers
+from orchestrator.domain.ports import Clock, ContractSigners, WebhookReceivers
 from orchestrator.services.absences import AbsenceService
 from orchestrator.services.artifacts import ArtifactService
 from orchestrator.services.audit import AuditService

@@ -1,9 +1,13 @@
 """What a deployment decides about the web application, beside the adapters that it works with."""
 
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
-from orchestrator.domain.single_sign_on import IdentityProvider, RoleMap
+from orchestrator.domain.single_sign_on import RoleMap
 from orchestrator.services.throttle import Limits
+
+if TYPE_CHECKING:
+    from orchestrator.adapters.oidc import OidcProvider
 
 NODE_GAS_DAILY = 500_000
 """Some ten returns, rotations or exits."""
@@ -22,7 +26,7 @@ class AppOptions:
 
     public_url: str = "http://127.0.0.1:8080"
     limits: Limits = field(default_factory=Limits)
-    identity_provider: IdentityProvider | None = None
+    identity_provider: "OidcProvider | None" = None
     node_gas_daily: int = NODE_GAS_DAILY
     artifact_daily_bytes: int = ARTIFACT_DAILY_BYTES
     roles: RoleMap = field(default_factory=RoleMap)

@@ -5,17 +5,20 @@ Private keys and tokens are never settings: settings name the files that hold th
 
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
-from typing import Annotated, Literal, TypeVar
+from typing import TYPE_CHECKING, Annotated, Literal, TypeVar
 
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from contracts.deployment import Deployment
 from orchestrator.domain.outbox import OutboxRules
-from orchestrator.domain.single_sign_on import IdentityProvider, RoleMap
+from orchestrator.domain.single_sign_on import RoleMap
 from orchestrator.options import ARTIFACT_DAILY_BYTES, NODE_GAS_DAILY, AppOptions
 from orchestrator.services.private_files import PrivateFileError, read_private
 from orchestrator.services.throttle import Limits
+
+if TYPE_CHECKING:
+    from orchestrator.adapters.oidc import OidcProvider
 
 _LEAST_KEY_BYTES = 32
 _WEI_PER_GWEI = 10**9
@@ -146,7 +149,7 @@ class Settings(BaseSettings):
             artifact_daily_bytes=self.artifact_daily_bytes,
         )
 
-    def _identity_provider(self) -> IdentityProvider | None:
+    def _identity_provider(self) -> "OidcProvider | None":
         if self.oidc_issuer is None:
             return None
         # Authlib is loaded where people sign in by it, and nowhere else.

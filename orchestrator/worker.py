@@ -22,8 +22,10 @@ from orchestrator.composition import (
     open_outlet,
     open_retention,
 )
+from orchestrator.database import Records
 from orchestrator.domain.chain import ChainError
-from orchestrator.domain.ports import Clock, Records, RecordsUnavailable
+from orchestrator.domain.ports import Clock
+from orchestrator.domain.records import RecordsUnavailable
 from orchestrator.logs import configure_logs
 from orchestrator.services.anchoring import AuditAnchoring
 from orchestrator.services.conductors import Conductors

@@ -12,8 +12,9 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollecto
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from orchestrator.database import Records
 from orchestrator.domain.chain import ChainError, ChainReader
-from orchestrator.domain.ports import Records, RecordsUnavailable
+from orchestrator.domain.records import RecordsUnavailable
 
 
 class WorkerMetrics:

@@ -1,1 +1,1 @@
-"""One folder per outside thing; each implements ports that the domain declares."""
+"""One folder or module per outside thing. Services reach them only through ports of the domain."""

@@ -52,13 +52,13 @@ class _Discovery(BaseModel):
 
 
 class OidcProvider:
-    """``IdentityProvider`` over one OpenID provider."""
+    """One OpenID provider."""
 
     def __init__(self, client: OidcClient) -> None:
         self._client = client
 
     def begin(self, attempt: Attempt, redirect_url: str) -> str:
-        """Where the browser goes to sign in."""
+        """Where the browser goes to sign in. Raises Unavailable."""
         with self._session(redirect_url) as session:
             url, _ = session.create_authorization_url(
                 self._discover().authorization_endpoint,
@@ -69,7 +69,10 @@ class OidcProvider:
         return str(url)
 
     def finish(self, attempt: Attempt, redirect_url: str, code: str, issuer: str | None) -> Person:
-        """Who came back with ``code``; ``issuer`` as the provider named itself, where it does (RFC 9207)."""
+        """Who came back with ``code``; ``issuer`` as the provider named itself, where it does (RFC 9207).
+
+        Raises Unauthenticated, Unavailable.
+        """
         if issuer is not None and issuer != self._client.issuer:
             raise Unauthenticated("the answer comes from another identity provider")
         found = self._discover()

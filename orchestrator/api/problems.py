@@ -29,7 +29,7 @@ from orchestrator.domain.errors import (
     Unauthenticated,
     Unavailable,
 )
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.domain.records import RecordsUnavailable
 from orchestrator.domain.versions import PreconditionFailed
 from orchestrator.services.audit import note_refusal
 from orchestrator.services.correlation import correlation_id

@@ -14,9 +14,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from orchestrator.api.connections import recognise
 from orchestrator.api.observation import operation_of
+from orchestrator.database import Records
 from orchestrator.domain.errors import TooManyRequests
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.services.throttle import Throttle
 
 OPERATIONS = frozenset(

@@ -1,9 +1,9 @@
 """What stays after a request: rows and files."""
 
 from orchestrator.adapters.artifacts.folder import MOST_PARTS
-from orchestrator.adapters.database.projection import KEPT_BLOCKS
 from orchestrator.api.observation import MOST_STRANGERS_LINES
 from orchestrator.bounds.table import Bound, duration, size
+from orchestrator.database.projection import KEPT_BLOCKS
 from orchestrator.domain.absences import WORKING_PHASES
 from orchestrator.domain.idempotency import KEPT_S, MOST_KEYS
 from orchestrator.domain.refusals import MOST_TOLD_APART, WINDOW_S

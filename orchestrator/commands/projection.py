@@ -83,9 +83,9 @@ def rebuild(
 def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
     """The service over the hub's database and a replica in a file."""
     from orchestrator.adapters.chain import open_endpoints, open_reader
-    from orchestrator.adapters.database import open_records
-    from orchestrator.adapters.database.migrate import migrate
     from orchestrator.composition import SystemClock, open_database
+    from orchestrator.database import open_records
+    from orchestrator.database.migrate import migrate
     from orchestrator.domain.chain import ChainError
     from orchestrator.domain.errors import OrchestratorError
     from orchestrator.services.projection_repair import ProjectionRepair, Replica
@@ -114,7 +114,7 @@ def _replica_name(settings: "Settings") -> str:
     import hashlib
     from importlib.metadata import version
 
-    from orchestrator.adapters.database.revision import revisions
+    from orchestrator.database.revision import revisions
 
     told = f"{checked(settings.deployment).model_dump_json()} {settings.confirmations} {version('collegium')}"
     told += f" {revisions()[-1]}"

@@ -67,8 +67,8 @@ def worker() -> None:
 @answering
 def migrate(as_json: JsonOption = False) -> Answer:
     """Bring the database to the schema of this version."""
-    from orchestrator.adapters.database.migrate import migrate as run_migrations
     from orchestrator.composition import SystemClock
+    from orchestrator.database.migrate import migrate as run_migrations
     from orchestrator.services.audit import attempt_here
 
     entry = attempt_here("migrate").entry("done", SystemClock().now_unix_s())
@@ -165,7 +165,7 @@ def _require_strength(settings: "Settings") -> None:
 
 
 def require_schema(settings: "Settings") -> None:
-    from orchestrator.adapters.database.revision import is_migrated
+    from orchestrator.database.revision import is_migrated
 
     with _known_schema():
         has_schema = is_migrated(settings.database_url)
@@ -176,7 +176,7 @@ def require_schema(settings: "Settings") -> None:
 
 @contextmanager
 def _known_schema() -> Iterator[None]:
-    from orchestrator.adapters.database.revision import UnknownSchema
+    from orchestrator.database.revision import UnknownSchema
 
     try:
         yield

@@ -7,7 +7,8 @@ from fastapi import FastAPI
 from orchestrator.dashboard import ledger_routes, provider_sign_in, routes, sign_in, static_files
 from orchestrator.dashboard.pages import missing_vendor_files
 from orchestrator.dashboard.setting import DashboardSetting, SingleSignOn
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.database import Records
+from orchestrator.domain.ports import Clock
 from orchestrator.services.feed import EventFeed
 from orchestrator.services.ledger_facts import LedgerFactsService
 from orchestrator.services.queries import QueryService

@@ -25,7 +25,7 @@ from orchestrator.dashboard.view import (
 )
 from orchestrator.dashboard.words import event_row, says_twice
 from orchestrator.domain.outbox import Intent, subject_of
-from orchestrator.domain.ports import EvaluationRecord
+from orchestrator.domain.records import EvaluationRecord
 from orchestrator.domain.state import NodeState, SlashState
 from orchestrator.domain.terms import MAX_ROUNDS
 from orchestrator.services.task_facts import TaskFacts

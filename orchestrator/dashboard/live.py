@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 
 from orchestrator.dashboard.words import PANELS, panels_of
-from orchestrator.domain.ports import StreamEvent
+from orchestrator.domain.records import StreamEvent
 from orchestrator.services.feed import Batch
 
 TRUSTED_FOR_S = 15.0

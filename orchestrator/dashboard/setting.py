@@ -1,10 +1,11 @@
 """What the dashboard's routes work with, put on the application by ``register``."""
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from starlette.requests import Request
 
-from orchestrator.domain.single_sign_on import IdentityProvider, RoleMap
+from orchestrator.domain.single_sign_on import RoleMap
 from orchestrator.services.feed import EventFeed
 from orchestrator.services.ledger_facts import LedgerFactsService
 from orchestrator.services.queries import QueryService
@@ -14,12 +15,15 @@ from orchestrator.services.throttle import Throttle
 from orchestrator.services.tokens import TokenService
 from orchestrator.services.turns import Places
 
+if TYPE_CHECKING:
+    from orchestrator.adapters.oidc import OidcProvider
+
 
 @dataclass(frozen=True)
 class SingleSignOn:
     """The identity provider, what its groups may do, and where it sends people back to."""
 
-    provider: IdentityProvider
+    provider: "OidcProvider"
     roles: RoleMap
     public_url: str
 

@@ -4,7 +4,7 @@ from contracts.phase import Phase
 from orchestrator.dashboard import text
 from orchestrator.dashboard.rounds import FAULTS
 from orchestrator.dashboard.view import EventRow, Tone
-from orchestrator.domain.ports import StreamEvent
+from orchestrator.domain.records import StreamEvent
 
 PANELS = ("header", "decisions", "accuracy", "nodes", "rounds", "rewards", "events")
 """The panels of the task page, by the name they are asked for."""

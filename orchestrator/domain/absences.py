@@ -3,9 +3,8 @@
 The chain says who was drawn and handed nothing in; the conductor, which asked them, notes what kept them.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Protocol
 
 from contracts.absence import AbsenceReason
 from contracts.phase import Phase
@@ -78,19 +77,6 @@ class Absence:
     since_unix_s: int | None
     why: str
     advice: str
-
-
-class AbsenceRepository(Protocol):
-    """Notes by round and phase."""
-
-    def of_round(self, task: int, round_number: int) -> dict[Phase, tuple[AbsenceNote, ...]]:
-        """All notes of a round, by node."""
-
-    def of_rounds(self, task: int, first: int, last: int) -> dict[int, dict[Phase, tuple[AbsenceNote, ...]]]:
-        """The same for each round from ``first`` to ``last`` that has notes."""
-
-    def replace(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
-        """Have these notes of a phase, and no others."""
 
 
 def missing(state: RoundState, phase: Phase) -> tuple[str, ...]:

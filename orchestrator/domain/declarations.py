@@ -4,10 +4,10 @@ Nobody else may declare it, the consortium's admin neither. A policy is kept in 
 so that an approval on chain can be read with the document that its digest stands for.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Any, Literal, Protocol
+from typing import Any, Literal
 
 from orchestrator.domain.errors import NotAllowed
 from orchestrator.domain.identity import Principal
@@ -41,28 +41,6 @@ class PolicyVersion:
     digest: str
     document: dict[str, Any]
     declared_unix_s: int
-
-
-class DeclarationRepository(Protocol):
-    """Sites and policies."""
-
-    def sites(self, node: str) -> list[Site]:
-        """A network's sites, by name."""
-
-    def set_sites(self, node: str, sites: Sequence[Site]) -> None:
-        """Replace a network's sites."""
-
-    def newest_policy(self, node: str) -> PolicyVersion | None:
-        """A network's policy as it is now."""
-
-    def policies_after(self, node: str, version: int, limit: int) -> list[PolicyVersion]:
-        """The versions of a network's policy after one, oldest first."""
-
-    def remove_policies(self, node: str, until: int, keep: Collection[str]) -> None:
-        """Forget versions up to one, but for those with certain digests."""
-
-    def add_policy(self, policy: PolicyVersion) -> None:
-        """Keep a new version."""
 
 
 def version_of_sites(sites: Sequence[Site]) -> str:

@@ -5,7 +5,6 @@ whoever wants to say something else needs another invite.
 """
 
 from dataclasses import dataclass
-from typing import Protocol
 
 from contracts.api.enrolment import EnrolmentStatus
 from contracts.digests import ZERO_DIGEST
@@ -78,38 +77,6 @@ class EnrolmentRecord:
     changed_unix_s: int
     reason: str | None = None
     """Why it was refused."""
-
-
-class EnrolmentRepository(Protocol):
-    """Invites and enrolments."""
-
-    def add_invite(
-        self, digest: str, network: str, group: int, now_unix_s: int, expires_unix_s: int
-    ) -> InviteRecord:
-        """Record an invite."""
-
-    def remove_unused_invites(self, before_unix_s: int) -> None:
-        """Forget invites that ended before a time and let nobody in."""
-
-    def invite(self, digest: str) -> InviteRecord | None:
-        """The invite whose secret has that digest."""
-
-    def add(
-        self, invite: InviteRecord, statement: Enrolment, signature: str, now_unix_s: int
-    ) -> EnrolmentRecord:
-        """Keep a statement, which uses the invite up."""
-
-    def get(self, enrolment: int) -> EnrolmentRecord | None:
-        """The enrolment of that number."""
-
-    def all(self) -> list[EnrolmentRecord]:
-        """All enrolments, oldest first."""
-
-    def after(self, enrolment: int, limit: int) -> list[EnrolmentRecord]:
-        """The enrolments after a number, oldest first."""
-
-    def save(self, record: EnrolmentRecord) -> None:
-        """Store what became of an enrolment; its statement and signature stay as they are."""
 
 
 def check_invite(invite: InviteRecord | None, now_unix_s: int) -> InviteRecord:

@@ -8,7 +8,6 @@ after that only what and why.
 import hashlib
 import json
 from dataclasses import dataclass
-from typing import Protocol
 
 from contracts.audit import AuditEntry
 
@@ -49,22 +48,3 @@ def kind_of(entry: AuditEntry) -> str:
         *(entry.task, entry.round, entry.node),
     )
     return hashlib.sha256(json.dumps(said).encode()).hexdigest()
-
-
-class RefusalRepository(Protocol):
-    """The kinds of refusals of the present windows."""
-
-    def count(self, kind: str, more: int) -> bool:
-        """Add to a kind's count; False where it has no window."""
-
-    def begin(self, kind: str, account: str, refusal: RefusalCount, now_unix_s: int) -> None:
-        """Begin a kind's window."""
-
-    def kinds_of(self, account: str) -> int:
-        """How many kinds one account has."""
-
-    def take(self, until_unix_s: int, limit: int) -> list[RefusalCount]:
-        """Forget windows that began until then, and give what they counted."""
-
-    def is_any_over(self, until_unix_s: int) -> bool:
-        """Whether a window began until then."""

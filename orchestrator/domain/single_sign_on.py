@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Protocol, Self
+from typing import Self
 
 from pydantic import TypeAdapter
 
@@ -38,16 +38,6 @@ class Person:
     subject: str
     name: str
     values: frozenset[str]
-
-
-class IdentityProvider(Protocol):
-    """An OpenID provider."""
-
-    def begin(self, attempt: Attempt, redirect_url: str) -> str:
-        """Where the browser goes to sign in. Raises Unavailable."""
-
-    def finish(self, attempt: Attempt, redirect_url: str, code: str, issuer: str | None) -> Person:
-        """Who came back. Raises Unauthenticated, Unavailable."""
 
 
 @dataclass(frozen=True)

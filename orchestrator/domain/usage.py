@@ -6,7 +6,6 @@ more by making more tokens, and nobody uses up what is another's.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Protocol
 
 from orchestrator.domain.errors import TooManyRequests
 
@@ -35,19 +34,6 @@ class Usage:
 
     changes: int = 0
     stored_bytes: int = 0
-
-
-class UsageRepository(Protocol):
-    """Usage of the present day by caller."""
-
-    def add(self, account: str, day: int, more: Usage) -> Usage:
-        """Count more; what it is then."""
-
-    def of(self, account: str, day: int) -> Usage:
-        """What a caller did in a day so far."""
-
-    def remove_before(self, day: int) -> None:
-        """Forget earlier days."""
 
 
 def check_usage(usage: Usage, role: str, now_unix_s: int, *, most_bytes: int | None = None) -> None:

@@ -2,7 +2,7 @@
 
 from alembic import context
 
-from orchestrator.adapters.database.models import Base
+from orchestrator.database.models import Base
 
 
 def run() -> None:

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from contracts.phase import Phase
+from orchestrator.database import Records, Unit
 from orchestrator.domain.absences import Absence, AbsenceNote, absences
 from orchestrator.domain.errors import NotDrawn, NotFound
-from orchestrator.domain.ports import Records, Unit
 from orchestrator.domain.state import RoundState
 
 

@@ -10,10 +10,11 @@ them only in order.
 from dataclasses import dataclass
 
 from contracts.audit import epoch_root
+from orchestrator.database import Records, Unit
 from orchestrator.domain.audit import AuditEpoch
 from orchestrator.domain.chain import AnchorEpoch
 from orchestrator.domain.outbox import Intent
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.reconciler import may_ask_again
 from orchestrator.services.audit import NO_ROLE
 from orchestrator.services.outbox import enqueue

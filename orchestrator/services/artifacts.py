@@ -3,11 +3,12 @@
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 
+from orchestrator.database import Records
 from orchestrator.domain import permissions
 from orchestrator.domain.artifacts import ArtifactStore, UploadPiece, UploadProgress
 from orchestrator.domain.errors import NotPublicYet
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.usage import DAY_S, Usage, check_usage
 
 UPLOAD = "put_artifact"

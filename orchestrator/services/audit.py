@@ -13,10 +13,11 @@ from dataclasses import dataclass
 
 from contracts.audit import AuditEntry, AuditOutcome, AuditRow
 from contracts.hash_chain import MOST_EXACT
+from orchestrator.database import Records, Unit
 from orchestrator.domain.audit import ANY_ROW, AuditFilter
 from orchestrator.domain.errors import OrchestratorError
 from orchestrator.domain.pages import Key, Page
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.usage import DAY_S, MOST_CHANGES, NEVER_REFUSED, Usage, check_usage
 from orchestrator.services.correlation import new_correlation_id
 from orchestrator.services.refusals import RefusalLog

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.domain.records import RecordsUnavailable
 
 LONGEST_WAIT_S = 60.0
 """Work that several share ends by itself: units of work have deadlines of their own, shorter than this."""

@@ -10,15 +10,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 from contracts.waits import is_over
-from orchestrator.domain.ports import (
-    Clock,
-    FlowerError,
-    FlowerRunNotFound,
-    FlowerRunRecord,
-    FlowerRuns,
-    Records,
-)
+from orchestrator.database import Records
+from orchestrator.domain.ports import Clock, FlowerError, FlowerRunNotFound, FlowerRuns
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import FlowerRunRecord
 
 LOST_AFTER_S = 30
 """A submission that nobody has finished for so long is lost: Flower's command takes seconds. Before that, it

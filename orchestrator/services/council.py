@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from orchestrator.database import Records
 from orchestrator.domain.chain import (
     Call,
     CancelTask,
@@ -22,7 +23,7 @@ from orchestrator.domain.council import (
 )
 from orchestrator.domain.errors import NotFound
 from orchestrator.domain.outbox import Intent
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.state import SlashState, TaskState
 from orchestrator.domain.versions import check_version, version_of_task
 from orchestrator.services.messages import chain_time_unix_s

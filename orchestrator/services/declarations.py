@@ -7,6 +7,7 @@ from typing import Any
 import rfc8785
 
 from contracts.digests import sha256_digest
+from orchestrator.database import Records, Unit
 from orchestrator.domain import permissions
 from orchestrator.domain.declarations import (
     PolicyVersion,
@@ -18,7 +19,7 @@ from orchestrator.domain.declarations import (
 from orchestrator.domain.errors import NotFound, Unacceptable, UnknownNode
 from orchestrator.domain.identity import Principal
 from orchestrator.domain.pages import Key, Page
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.projection import Announcement
 from orchestrator.domain.versions import check_version
 

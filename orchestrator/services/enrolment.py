@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 from contracts.deployment import Deployment
 from contracts.messages import Enrolment
+from orchestrator.database import Records, Unit
 from orchestrator.domain.chain import AdmitNode
 from orchestrator.domain.enrolment import (
     EnrolmentRecord,
@@ -17,7 +18,7 @@ from orchestrator.domain.enrolment import (
 from orchestrator.domain.errors import Conflict, NotFound
 from orchestrator.domain.outbox import Intent
 from orchestrator.domain.pages import Key, Page
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.projection import Announcement
 from orchestrator.domain.signatures import SignatureClaim
 from orchestrator.services.audit import identify

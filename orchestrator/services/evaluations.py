@@ -2,9 +2,11 @@
 
 from dataclasses import dataclass
 
+from orchestrator.database import Records
 from orchestrator.domain.errors import Conflict, NotFound
-from orchestrator.domain.ports import Clock, EvaluationRecord, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import EvaluationRecord
 
 MOST_OF_A_ROUND = 100
 

@@ -14,7 +14,7 @@ from functools import partial
 from contracts.api.identity import Role
 from orchestrator.domain.errors import TooManyRequests, Unavailable
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.ports import RecordsUnavailable, StreamEvent
+from orchestrator.domain.records import RecordsUnavailable, StreamEvent
 from orchestrator.services.pace import Pace
 from orchestrator.services.queries import QueryService
 from orchestrator.services.turns import Turns

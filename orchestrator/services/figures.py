@@ -3,9 +3,10 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
+from orchestrator.database import Records
 from orchestrator.domain.artifacts import ArtifactStore
 from orchestrator.domain.figures import HubFigures, StoreUsage
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.services.queries import QueryService
 
 _USAGE_AGE_S = 60

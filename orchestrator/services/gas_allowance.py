@@ -8,10 +8,10 @@ relayer's cost is charged when it is sent again.
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from orchestrator.database import Unit
 from orchestrator.domain.chain import Claim, NodeMessageCall, RelayApproval, RoundMessageCall, Withdraw
 from orchestrator.domain.errors import TooManyRequests
 from orchestrator.domain.outbox import Intent, subject_of
-from orchestrator.domain.ports import Unit
 from orchestrator.services.outbox import enqueue_after
 
 _DAY_S = 24 * 3600

@@ -5,7 +5,8 @@ Kept for good are the audit log, what is on chain, and calls that were put there
 
 from dataclasses import dataclass
 
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.database import Records
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.usage import DAY_S
 
 EVENTS_KEPT_S = 90 * DAY_S

@@ -4,6 +4,7 @@ import secrets
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
+from orchestrator.database import Records
 from orchestrator.domain.idempotency import (
     KEPT_S,
     MOST_KEYS,
@@ -15,7 +16,7 @@ from orchestrator.domain.idempotency import (
     RequestStillRunning,
     TooManyKeys,
 )
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.services.audit import asker
 
 

@@ -7,9 +7,11 @@ from itertools import groupby
 
 from contracts import events
 from contracts.events import Event
+from orchestrator.database import Records, Unit
+from orchestrator.database.projection import ProjectionRepository
 from orchestrator.domain.chain import Block, ChainError, ChainReader, IndexedEvent, StakeTerms
 from orchestrator.domain.outbox import reorganised
-from orchestrator.domain.ports import Clock, ProjectionRepository, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.projection import Announcement, Ledger, step
 from orchestrator.domain.state import ApprovalState, Projected, RegistryState, RoundState
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from orchestrator.database import Records, Unit
 from orchestrator.domain.chain import (
     Block,
     Call,
@@ -22,15 +23,7 @@ from orchestrator.domain.chain import (
 )
 from orchestrator.domain.errors import OrchestratorError
 from orchestrator.domain.lease import Lease, claimed, seized
-from orchestrator.domain.ports import (
-    Clock,
-    FlowerRuns,
-    Lanes,
-    Records,
-    RunStatus,
-    Unit,
-    WebhookReceivers,
-)
+from orchestrator.domain.ports import Clock, FlowerRuns, Lanes, RunStatus, WebhookReceivers
 
 logger = logging.getLogger(__name__)
 

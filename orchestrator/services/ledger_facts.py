@@ -4,9 +4,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from contracts.api.ledger import IntentStatus, SlashStatus
+from orchestrator.database import Records
 from orchestrator.domain.outbox import Intent
 from orchestrator.domain.pages import NEWEST, Page
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.state import NodeState, SlashState
 from orchestrator.services.queries import final_block
 

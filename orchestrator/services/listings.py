@@ -7,8 +7,10 @@ from contracts.api.ledger import IntentAnswer, IntentStatus, SlashAnswer
 from contracts.api.nodes import NodeAnswer
 from contracts.api.rounds import RoundAnswer
 from contracts.api.tasks import TaskAnswer
+from orchestrator.database import Records
 from orchestrator.domain.pages import NEWEST, Key, Page
-from orchestrator.domain.ports import Clock, EvaluationRecord, Records, RewardLine
+from orchestrator.domain.ports import Clock
+from orchestrator.domain.records import EvaluationRecord, RewardLine
 from orchestrator.services.queries import (
     final_block,
     intent_view,

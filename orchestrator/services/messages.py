@@ -8,6 +8,7 @@ from functools import cached_property
 from contracts.api.ledger import IntentStatus
 from contracts.deployment import Deployment
 from contracts.errors import ContractViolation
+from orchestrator.database import Records, Unit
 from orchestrator.domain.admission import Place, check_round_message
 from orchestrator.domain.artifacts import ArtifactStore
 from orchestrator.domain.chain import (
@@ -31,7 +32,7 @@ from orchestrator.domain.errors import (
 )
 from orchestrator.domain.membership import Membership, check_node_message
 from orchestrator.domain.outbox import Intent, message_key
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.signatures import SignatureClaim
 from orchestrator.domain.state import NodeState, TaskState
 from orchestrator.services.audit import record_change

@@ -13,10 +13,10 @@ from contracts.phase import Phase
 from contracts.settlement import Standing
 from contracts.task.adapter import Lora
 from contracts.task.data import strata_of
+from orchestrator.database import Records, Unit
 from orchestrator.domain.artifacts import ArtifactStore
 from orchestrator.domain.errors import NotFound
 from orchestrator.domain.pages import Key, Page
-from orchestrator.domain.ports import Records, Unit
 from orchestrator.domain.state import RoundState, TaskState
 from orchestrator.services.queries import task_of_unit
 from orchestrator.services.reports import reports_of

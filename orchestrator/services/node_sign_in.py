@@ -9,9 +9,10 @@ from contracts.deployment import Deployment
 from contracts.digests import digest_text
 from contracts.errors import InvalidMessage
 from contracts.sign_in import SignIn
+from orchestrator.database import Records, Unit
 from orchestrator.domain.credentials import SessionRecord
 from orchestrator.domain.errors import BadSignature, Unauthenticated, UnknownNode
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.signatures import SignatureClaim, UnprovenSignature
 from orchestrator.services.audit import identify
 from orchestrator.services.challenges import Challenge, new_nonce, read_nonce

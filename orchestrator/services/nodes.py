@@ -2,11 +2,12 @@
 
 from dataclasses import dataclass
 
+from orchestrator.database import Records, Unit
 from orchestrator.domain.chain import AdmitNode, Claim, Withdraw
 from orchestrator.domain.errors import Conflict, UnknownNode
 from orchestrator.domain.membership import check_claim, check_withdrawal
 from orchestrator.domain.outbox import Intent
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.state import NodeState
 from orchestrator.services.gas_allowance import GasAllowance
 from orchestrator.services.messages import chain_time_unix_s

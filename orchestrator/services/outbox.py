@@ -9,6 +9,7 @@ from typing import cast
 
 from contracts.api.ledger import IntentStatus
 from contracts.waits import is_over
+from orchestrator.database import Records, Unit
 from orchestrator.domain.chain import (
     Call,
     CallRefused,
@@ -34,7 +35,7 @@ from orchestrator.domain.outbox import (
     replacement_fees,
     subject_of,
 )
-from orchestrator.domain.ports import Clock, Lanes, Records, Unit
+from orchestrator.domain.ports import Clock, Lanes
 from orchestrator.domain.projection import Announcement
 from orchestrator.services.correlation import about, correlation_id
 from orchestrator.services.tracing import Attribute, span

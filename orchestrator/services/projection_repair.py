@@ -7,9 +7,10 @@ the replica: who is killed on the way goes on from there.
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from orchestrator.database import Records
 from orchestrator.domain.chain import Block, ChainError, ChainReader, IndexedEvent, StakeTerms
 from orchestrator.domain.errors import Conflict
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.projection_rows import Difference, first_difference
 from orchestrator.services.indexer import Indexer
 from orchestrator.services.lease import LeasedReader, LeasedRecords, WorkerLease

@@ -8,19 +8,14 @@ from contracts.api.nodes import NodeAnswer
 from contracts.api.rounds import ProposalAnswer, RoundAnswer, StandingName, VoteAnswer
 from contracts.api.tasks import ApprovalAnswer, TaskAnswer, TaskStatus, TaskTerms
 from contracts.settlement import Fault, Standing
+from orchestrator.database import Records, Unit
 from orchestrator.domain.chain import CreateTask
 from orchestrator.domain.council import funding_refusal
 from orchestrator.domain.errors import NotFound, UnknownNode
 from orchestrator.domain.outbox import Intent, subject_of
 from orchestrator.domain.pages import Key, Page
-from orchestrator.domain.ports import (
-    Clock,
-    Records,
-    RecordsUnavailable,
-    StreamEvent,
-    TaskOrder,
-    Unit,
-)
+from orchestrator.domain.ports import Clock
+from orchestrator.domain.records import RecordsUnavailable, StreamEvent, TaskOrder
 from orchestrator.domain.state import NodeState, RegistryState, RoundState, SlashState, TaskState, VoteState
 from orchestrator.domain.witnesses import Verdict
 from orchestrator.services.tasks import fund_key, order_of

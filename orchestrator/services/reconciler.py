@@ -2,8 +2,9 @@
 
 from dataclasses import dataclass
 
+from orchestrator.database import Records, Unit
 from orchestrator.domain.chain import ChainReader
-from orchestrator.domain.ports import Clock, FlowerRunRecord, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.reconciler import (
     Action,
     RunRecord,
@@ -13,6 +14,7 @@ from orchestrator.domain.reconciler import (
     may_ask_again,
     next_actions,
 )
+from orchestrator.domain.records import FlowerRunRecord
 from orchestrator.domain.state import TaskState
 from orchestrator.services.correlation import new_correlation_id
 from orchestrator.services.tasks import fund_key, order_of

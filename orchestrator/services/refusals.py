@@ -10,7 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from contracts.audit import AuditEntry
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.database import Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.refusals import (
     MOST_TOLD_APART,
     WINDOW_S,

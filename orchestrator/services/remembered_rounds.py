@@ -8,8 +8,8 @@ remembered as it was, and the contract has the last word on every message anyway
 from dataclasses import dataclass, field
 from threading import Lock
 
+from orchestrator.database import Unit
 from orchestrator.domain.chain import Block
-from orchestrator.domain.ports import Unit
 from orchestrator.domain.state import RoundState
 
 

@@ -6,9 +6,9 @@ from pydantic import ValidationError
 
 from contracts.api.models import NetworkReportAnswer, ReportAnswer
 from contracts.phase import Phase
+from orchestrator.database import Records
 from orchestrator.domain.artifacts import ArtifactStore, ArtifactTooLarge
 from orchestrator.domain.errors import NotFound
-from orchestrator.domain.ports import Records
 from orchestrator.domain.state import RoundState
 
 _MOST_REPORT_BYTES = 1 << 16

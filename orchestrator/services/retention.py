@@ -7,9 +7,10 @@ leaves a row in the audit log.
 
 from dataclasses import dataclass
 
+from orchestrator.database import Records, Unit
 from orchestrator.domain.artifacts import ArtifactStore, StoredFile
 from orchestrator.domain.errors import Conflict
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.services.audit import Attempt, Deed
 from orchestrator.services.correlation import new_correlation_id
 

@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from contracts.api.identity import Role
+from orchestrator.database import Records, Unit
 from orchestrator.domain.credentials import OpenSession, SessionKind, SessionRecord
 from orchestrator.domain.errors import NotFound, Unauthenticated
 from orchestrator.domain.identity import Principal
 from orchestrator.domain.pages import Key, Page
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.services.audit import identify
 from orchestrator.services.tokens import is_live
 

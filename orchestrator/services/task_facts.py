@@ -3,11 +3,13 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from orchestrator.database import Records, Unit
 from orchestrator.domain.absences import Absence, absences
 from orchestrator.domain.chain import Block
 from orchestrator.domain.errors import NotFound
 from orchestrator.domain.outbox import Intent, subject_of
-from orchestrator.domain.ports import Clock, EvaluationRecord, FlowerRunRecord, Records, StreamEvent, Unit
+from orchestrator.domain.ports import Clock
+from orchestrator.domain.records import EvaluationRecord, FlowerRunRecord, StreamEvent
 from orchestrator.domain.state import NodeState, RegistryState, RoundState, SlashState, TaskState
 from orchestrator.services.queries import final_block
 

@@ -6,12 +6,14 @@ from contracts.api.ledger import IntentStatus
 from contracts.manifest import Manifest
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task_config import TaskConfig
+from orchestrator.database import Records, Unit
 from orchestrator.domain.artifacts import ArtifactStore
 from orchestrator.domain.chain import CreateTask
 from orchestrator.domain.errors import ArtifactMissing, Conflict, NotFound, WrongTerms
 from orchestrator.domain.outbox import Intent
-from orchestrator.domain.ports import Clock, Records, TaskOrder, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import TaskOrder
 from orchestrator.domain.state import TaskState
 from orchestrator.domain.terms import check_durations, check_terms
 from orchestrator.services.outbox import enqueue

@@ -11,12 +11,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from contracts.api.identity import Role
+from orchestrator.database import Records, Unit
 from orchestrator.domain import permissions
 from orchestrator.domain.credentials import NewToken, TokenRecord
 from orchestrator.domain.errors import Conflict, NotAllowed, NotFound, Unacceptable, Unauthenticated
 from orchestrator.domain.identity import Principal
 from orchestrator.domain.pages import Key, Page
-from orchestrator.domain.ports import Clock, Records, Unit
+from orchestrator.domain.ports import Clock
 from orchestrator.services.batcher import Batcher
 from orchestrator.services.private_files import private_file
 

@@ -9,7 +9,8 @@ import threading
 import time
 from dataclasses import dataclass
 
-from orchestrator.domain.ports import Records, RecordsUnavailable
+from orchestrator.database import Records
+from orchestrator.domain.records import RecordsUnavailable
 
 STILL_S = 0.03
 """How long nobody must have written: what many nodes send at the same time comes closer together."""

@@ -20,9 +20,11 @@ from datetime import UTC, datetime
 from standardwebhooks import Webhook
 
 from contracts.api.events import DeliveryStatus
+from orchestrator.database import Records
 from orchestrator.domain.errors import NotFound, Unacceptable, Unavailable, WebhookRefused
 from orchestrator.domain.pages import NEWEST, Key, Page
-from orchestrator.domain.ports import Clock, Records, StreamEvent, WebhookFailed, WebhookReceivers
+from orchestrator.domain.ports import Clock, WebhookFailed, WebhookReceivers
+from orchestrator.domain.records import StreamEvent
 from orchestrator.domain.webhooks import MOST_ATTEMPTS, Delivery, Subscription, is_kind_pattern, pause_s
 from orchestrator.services.lease import LeaseLost
 

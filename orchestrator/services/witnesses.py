@@ -4,8 +4,9 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
+from orchestrator.database import Records
 from orchestrator.domain.chain import ChainError
-from orchestrator.domain.ports import Clock, Records
+from orchestrator.domain.ports import Clock
 from orchestrator.domain.witnesses import ChainWitness, Sighting, Verdict, first_dispute, judge
 
 CHECKED_EVERY_S = 10

@@ -13,9 +13,9 @@ from pathlib import Path
 import httpx
 
 from deploy.local.ports import free_ports
-from orchestrator.adapters.database import open_records
-from orchestrator.adapters.database.migrate import migrate
 from orchestrator.composition import SystemClock
+from orchestrator.database import open_records
+from orchestrator.database.migrate import migrate
 from orchestrator.services.tokens import TokenService
 from tests.integration.orchestrator_double_rig import DEPLOYMENT
 

@@ -36,9 +36,9 @@ from deploy.local.chain_setup import set_up_demo_accounts
 from deploy.local.ports import free_ports
 from orchestrator.adapters.chain import open_reader
 from orchestrator.adapters.chain.deploy import deploy
-from orchestrator.adapters.database import open_records
-from orchestrator.adapters.database.migrate import migrate
 from orchestrator.composition import SystemClock
+from orchestrator.database import open_records
+from orchestrator.database.migrate import migrate
 from orchestrator.domain.chain import StakeTerms
 from orchestrator.services.tokens import TokenService
 from tests.bench._hub import process, wait_until_it_answers

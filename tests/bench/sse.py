@@ -13,7 +13,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from orchestrator.adapters.database import DatabaseRecords, open_records
+from orchestrator.database import DatabaseRecords, open_records
 from orchestrator.domain.projection import Announcement
 from tests.bench._hub import ServedHub, served_hub
 from tests.bench._rows import Row

@@ -14,9 +14,9 @@ from contracts.api.ledger import IntentStatus
 from contracts.audit import AuditEntry, epoch_root
 from contracts.verify.anchors import read_anchors
 from contracts.verify.errors import ChainUnavailable
-from orchestrator.adapters.database import DatabaseRecords
 from orchestrator.cli import app
 from orchestrator.commands import audit as commands
+from orchestrator.database import DatabaseRecords
 from orchestrator.domain.chain import AnchorEpoch, CallRefused
 from orchestrator.domain.outbox import OutboxRules
 from orchestrator.services.anchoring import AuditAnchoring

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from orchestrator.adapters.database import DatabaseRecords
 from orchestrator.cli import app
+from orchestrator.database import DatabaseRecords
 from orchestrator.services.indexer import Indexer
 from tests.chain.world import World
 from tests.integration.databases import new_database, open_quick_records

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from orchestrator.adapters.chain import open_endpoints, open_reader, open_witnesses
-from orchestrator.adapters.database import DatabaseRecords
+from orchestrator.database import DatabaseRecords
 from orchestrator.domain.chain import ChainError
 from orchestrator.domain.witnesses import Sighting, Verdict, judge
 from orchestrator.services.witnesses import CHECKED_EVERY_S, Witnesses, sentences

@@ -21,11 +21,11 @@ from fastapi.testclient import TestClient
 
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
-from orchestrator.adapters.database import open_records
 from orchestrator.app import create_app_from_environment
+from orchestrator.database import open_records
 from orchestrator.domain.chain import Block
 from orchestrator.domain.idempotency import RUNNING_S
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.domain.records import RecordsUnavailable
 from orchestrator.settings import Settings, load_settings
 from tests.faults.chain import Chain
 from tests.faults.mortal import Death, run_worker, serve_api

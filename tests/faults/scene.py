@@ -16,10 +16,10 @@ from contracts.task import TaskSpec
 from contracts.verify.views import view_call
 from deploy.local.chain_setup import set_up_demo_accounts
 from orchestrator.adapters.chain.deploy import deploy
-from orchestrator.adapters.database import open_records
-from orchestrator.adapters.database.migrate import migrate
-from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
 from orchestrator.composition import SystemClock
+from orchestrator.database import open_records
+from orchestrator.database.migrate import migrate
+from orchestrator.database.projection_models import PROJECTION_TABLES
 from orchestrator.services.tokens import TokenService
 from orchestrator.worker import build_worker
 from tests.chain.anvil import Anvil

@@ -51,7 +51,7 @@ from orchestrator.domain.chain import (
     StakeTerms,
 )
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.ports import EvaluationRecord, TaskOrder
+from orchestrator.domain.records import EvaluationRecord, TaskOrder
 from orchestrator.services.evaluations import EvaluationService
 from orchestrator.services.indexer import Indexer
 from orchestrator.services.sessions import SESSION_S, SessionService

@@ -11,9 +11,9 @@ from typing import Any, Protocol
 
 from sqlalchemy import event, inspect
 
-from orchestrator.adapters.database import DatabaseRecords, open_records
-from orchestrator.adapters.database.engine import open_engine
-from orchestrator.adapters.database.migrate import migrate
+from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database.engine import open_engine
+from orchestrator.database.migrate import migrate
 from tests.integration.postgresql import PostgresqlServer
 from tests.integration.postgresql_pool import DatabasePool
 

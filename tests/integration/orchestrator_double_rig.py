@@ -14,9 +14,10 @@ from contracts.digests import sha256_digest
 from orchestrator.adapters.artifacts import FolderArtifactStore
 from orchestrator.app import create_app
 from orchestrator.composition import WebhookOutlet, build_deliveries
+from orchestrator.database import Records
 from orchestrator.domain.chain import ChainError
 from orchestrator.domain.outbox import OutboxRules
-from orchestrator.domain.ports import FlowerError, FlowerRunNotFound, FlowerRuns, Lanes, Records, RunStatus
+from orchestrator.domain.ports import FlowerError, FlowerRunNotFound, FlowerRuns, Lanes, RunStatus
 from orchestrator.domain.signatures import SignatureClaim
 from orchestrator.options import AppOptions
 from orchestrator.services.anchoring import AuditAnchoring

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from contracts.task_config import TaskConfig
-from orchestrator.adapters.database import DatabaseRecords
+from orchestrator.database import DatabaseRecords, Records, Unit
 from orchestrator.domain.chain import (
     Call,
     CreateTask,
@@ -17,7 +17,6 @@ from orchestrator.domain.chain import (
     SignedTransaction,
 )
 from orchestrator.domain.outbox import Intent, OutboxRules
-from orchestrator.domain.ports import Records, Unit
 from orchestrator.services.outbox import OutboxProcessor, enqueue
 from tests.integration.orchestrator_chain_double import ChainDouble, LaneDouble, LanesDouble
 from tests.integration.orchestrator_double_rig import ClockDouble

@@ -15,15 +15,15 @@ from sqlalchemy.exc import IntegrityError
 
 from contracts.audit import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from orchestrator.adapters.database import open_records
-from orchestrator.adapters.database.audit import SqlAuditRepository
-from orchestrator.adapters.database.audit_models import AuditRowRow
 from orchestrator.api.paging import Listing
 from orchestrator.api.routers.audit import _short_digest
-from orchestrator.domain.audit import ANY_ROW, AuditRepository
+from orchestrator.database import Records, Unit, open_records
+from orchestrator.database.audit import AuditRepository
+from orchestrator.database.audit_models import AuditRowRow
+from orchestrator.domain.audit import ANY_ROW
 from orchestrator.domain.credentials import SessionRecord
-from orchestrator.domain.ports import Records, RecordsUnavailable, Unit
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import RecordsUnavailable
 from orchestrator.domain.refusals import MOST_TOLD_APART, WINDOW_S
 from orchestrator.services.audit import ANONYMOUS, NO_ROLE, Attempt, AuditService, Deed, Subject
 from orchestrator.services.refusals import RefusalLog, write_counts
@@ -256,7 +256,7 @@ def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
         raise RecordsUnavailable("the disk is full")
 
     with monkeypatch.context() as patched:
-        patched.setattr(SqlAuditRepository, "append", fail)
+        patched.setattr(AuditRepository, "append", fail)
         network = NETWORKS[1]
         body = {"node": network.address, "signer": network.address, "group": 2, "name": network.name}
         assert rig.admin.post("/v1/nodes", json=body).status_code == 503
@@ -421,7 +421,7 @@ def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
 
 WRITER = """
 import sys
-from orchestrator.adapters.database import open_records
+from orchestrator.database import open_records
 from contracts.audit import AuditEntry
 records = open_records(sys.argv[1])
 print("ready", flush=True)

@@ -6,7 +6,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.domain.records import RecordsUnavailable
 from orchestrator.services.batcher import Batcher
 from tests.integration.waiting import DEADLINE_S, until
 

@@ -14,11 +14,11 @@ import pytest
 
 from contracts.api.identity import Role
 from deploy.local.ports import free_ports
-from orchestrator.adapters.database import open_records
 from orchestrator.client.api import Client
 from orchestrator.client.errors import HubRefused, HubUnreachable
 from orchestrator.client.events import Event, Follower
 from orchestrator.composition import SystemClock
+from orchestrator.database import open_records
 from orchestrator.domain.projection import Announcement
 from orchestrator.services.tokens import TokenService
 from tests.integration.databases import new_database

@@ -11,12 +11,12 @@ import pytest
 from contracts.api.ledger import SlashStatus
 from contracts.settlement import Fault
 from contracts.unbonding import UnbondingEntry
-from orchestrator.adapters.database import DatabaseRecords, engine, open_records, turns
-from orchestrator.adapters.database.engine import open_engine, writing
+from orchestrator.database import DatabaseRecords, engine, open_records, turns
+from orchestrator.database.engine import open_engine, writing
 from orchestrator.domain.chain import Advance, RequestRound, StakeTerms
 from orchestrator.domain.errors import Conflict
-from orchestrator.domain.ports import RecordsUnavailable
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import RecordsUnavailable
 from orchestrator.domain.state import (
     ApprovalState,
     NodeState,

@@ -10,11 +10,11 @@ from typing import TypeVar
 
 import pytest
 
-from orchestrator.adapters.database import DatabaseRecords
+from orchestrator.database import DatabaseRecords
 from orchestrator.domain.errors import TooManyRequests, Unavailable
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.ports import RecordsUnavailable, StreamEvent
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import RecordsUnavailable, StreamEvent
 from orchestrator.services import feed as feed_module
 from orchestrator.services.feed import EventFeed
 from orchestrator.services.pace import Pace

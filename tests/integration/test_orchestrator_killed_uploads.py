@@ -16,11 +16,11 @@ import pytest
 from contracts.digests import sha256_digest
 from orchestrator.adapters.artifacts import FolderArtifactStore
 from orchestrator.adapters.artifacts import folder as folder_module
+from orchestrator.database import Records, Unit
 from orchestrator.domain.artifacts import UploadPiece
 from orchestrator.domain.chain import Block
 from orchestrator.domain.errors import NotFound
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.ports import Records, Unit
 from orchestrator.services.artifacts import UPLOAD, ArtifactService
 from orchestrator.services.audit import Attempt, AuditedRecords, Deed, attempting
 from orchestrator.services.retention import UNFINISHED_KEPT_S, RetentionService

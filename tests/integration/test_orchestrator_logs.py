@@ -17,8 +17,8 @@ import pytest
 
 from contracts.api.ledger import IntentStatus
 from deploy.local.ports import free_ports
-from orchestrator.adapters.database import open_records
 from orchestrator.api import observation
+from orchestrator.database import open_records
 from orchestrator.domain.chain import RequestRound
 from orchestrator.services.correlation import begin, correlation_id
 from orchestrator.services.tokens import TokenService

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from sqlalchemy.engine import make_url
 
-from orchestrator.adapters.database import DatabaseRecords, open_records
-from orchestrator.adapters.database.engine import LONGEST_WAIT_S
-from orchestrator.adapters.database.migrate import migrate
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database.engine import LONGEST_WAIT_S
+from orchestrator.database.migrate import migrate
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import RecordsUnavailable
 from tests.integration.databases import Databases, PostgresqlDatabases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.postgresql import PostgresqlServer, running_postgresql

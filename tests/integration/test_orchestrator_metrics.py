@@ -19,7 +19,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from contracts.digests import sha256_digest
 from orchestrator.adapters.artifacts import FolderArtifactStore
 from orchestrator.domain.figures import HubFigures
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.domain.records import RecordsUnavailable
 from orchestrator.domain.witnesses import Verdict
 from orchestrator.services.figures import FigureService
 from tests.integration.databases import Databases

@@ -11,11 +11,11 @@ from alembic.script import ScriptDirectory
 from sqlalchemy import inspect
 from typer.testing import CliRunner
 
-from orchestrator.adapters.database.engine import open_engine
-from orchestrator.adapters.database.migrate import alembic_config, migrate
-from orchestrator.adapters.database.models import Base
-from orchestrator.adapters.database.revision import is_migrated
 from orchestrator.cli import app
+from orchestrator.database.engine import open_engine
+from orchestrator.database.migrate import alembic_config, migrate
+from orchestrator.database.models import Base
+from orchestrator.database.revision import is_migrated
 from tests.integration.databases import Databases, all_rows
 
 

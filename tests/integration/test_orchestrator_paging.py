@@ -17,11 +17,12 @@ from contracts.phase import Phase
 from contracts.settlement import Fault
 from contracts.task_config import TaskConfig
 from orchestrator.api.paging import MOST_ITEMS
+from orchestrator.database import Unit
 from orchestrator.domain.chain import CreateTask, StakeTerms
 from orchestrator.domain.credentials import NewToken
 from orchestrator.domain.declarations import PolicyVersion
-from orchestrator.domain.ports import EvaluationRecord, TaskOrder, Unit
 from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import EvaluationRecord, TaskOrder
 from orchestrator.domain.state import (
     NodeState,
     PhaseStart,

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Engine, text
 
-from orchestrator.adapters.database import DatabaseRecords
-from orchestrator.adapters.database.engine import open_engine
-from orchestrator.adapters.database.postgresql_deadline import DeadlineConnection
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.database import DatabaseRecords
+from orchestrator.database.engine import open_engine
+from orchestrator.database.postgresql_deadline import DeadlineConnection
+from orchestrator.domain.records import RecordsUnavailable
 from tests.integration.databases import PostgresqlDatabases
 from tests.integration.postgresql_pool import DatabasePool
 

@@ -8,9 +8,9 @@ import pytest
 from sqlalchemy import text
 
 from contracts.events import TaskCreated
-from orchestrator.adapters.database import DatabaseRecords
-from orchestrator.adapters.database.engine import open_engine
-from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
+from orchestrator.database import DatabaseRecords
+from orchestrator.database.engine import open_engine
+from orchestrator.database.projection_models import PROJECTION_TABLES
 from orchestrator.domain.chain import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.services.lease import LeaseLost, WorkerLease
 from orchestrator.services.projection_repair import ProjectionMoves, ProjectionRepair, Replica
@@ -226,7 +226,7 @@ def test_a_rebuild_that_is_killed_while_it_writes_changes_nothing_and_the_worker
         raise Interrupted
 
     with monkeypatch.context() as patch:
-        patch.setattr("orchestrator.adapters.database.projection.insert_rows", lambda *_: dies(lease))
+        patch.setattr("orchestrator.database.projection.insert_rows", lambda *_: dies(lease))
         patch.setattr(WorkerLease, "release", dies)
         with pytest.raises(Interrupted):
             repairs.new().rebuild(rig.records, lease)

@@ -11,8 +11,8 @@ from sqlalchemy import select
 from contracts.api.ledger import IntentStatus
 from contracts.events import Proposed, RoundRequested, StakeDeposited, TaskCreated
 from contracts.messages import Exit
-from orchestrator.adapters.database.projection import SqlProjectionRepository
-from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
+from orchestrator.database.projection import ProjectionRepository
+from orchestrator.database.projection_models import PROJECTION_TABLES
 from orchestrator.domain.chain import ChainError, CreateTask, IndexedEvent
 from orchestrator.domain.state import Projected
 from orchestrator.services import indexer
@@ -350,7 +350,7 @@ def test_old_versions_go_with_the_hashes_of_their_blocks(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     kept = 4
-    monkeypatch.setattr("orchestrator.adapters.database.projection.KEPT_BLOCKS", kept)
+    monkeypatch.setattr("orchestrator.database.projection.KEPT_BLOCKS", kept)
     rig.admit_networks()
     for depth in (kept - 1, kept):
         for _ in range(2 * kept):
@@ -373,15 +373,15 @@ def test_others_write_while_much_is_indexed(
         rig.chain.stake(NETWORKS[0].address, 5)
         rig.chain.mine()
     at_once: list[int] = []
-    save = SqlProjectionRepository.save
+    save = ProjectionRepository.save
 
-    def counted(projection: SqlProjectionRepository, *states: Projected) -> None:
+    def counted(projection: ProjectionRepository, *states: Projected) -> None:
         at_once.append(len(states))
         save(projection, *states)
 
     with monkeypatch.context() as patch:
         patch.setattr(indexer, "_EVENTS_AT_ONCE", 2)
-        patch.setattr(SqlProjectionRepository, "save", counted)
+        patch.setattr(ProjectionRepository, "save", counted)
         rig.worker.indexer.run_once()
     assert at_once == [2, 2, 1]
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")

@@ -11,9 +11,8 @@ from pathlib import Path
 import pytest
 from starlette.types import Message, Receive, Scope, Send
 
-from orchestrator.adapters.database import open_records
 from orchestrator.api import response_cache
-from orchestrator.domain.ports import Unit
+from orchestrator.database import Unit, open_records
 from orchestrator.services.throttle import Throttle
 from orchestrator.services.tokens import TokenService
 from tests.integration.orchestrator_double_rig import NO_LIMITS, Rig

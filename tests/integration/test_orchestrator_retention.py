@@ -14,9 +14,9 @@ from typer.testing import CliRunner
 from contracts.digests import sha256_digest
 from orchestrator.adapters.artifacts import FolderArtifactStore
 from orchestrator.adapters.artifacts import folder as folder_module
-from orchestrator.adapters.database import open_records
 from orchestrator.cli import app
 from orchestrator.commands.output import ExitCode
+from orchestrator.database import open_records
 from orchestrator.domain.chain import Block
 from orchestrator.services.retention import UNFINISHED_KEPT_S, ChainNotCurrent, RetentionService
 from tests.integration.databases import Databases

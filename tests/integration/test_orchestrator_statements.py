@@ -10,10 +10,10 @@ from sqlalchemy.orm import Session
 
 from contracts.digests import sha256_digest
 from contracts.settlement import Fault
-from orchestrator.adapters.database.document_kinds import key_of
-from orchestrator.adapters.database.engine import open_engine, writing
-from orchestrator.adapters.database.projection import SqlProjectionRepository
-from orchestrator.adapters.database.projection_models import DOCUMENTS
+from orchestrator.database.document_kinds import key_of
+from orchestrator.database.engine import open_engine, writing
+from orchestrator.database.projection import ProjectionRepository
+from orchestrator.database.projection_models import DOCUMENTS
 from orchestrator.domain.identity import Principal
 from orchestrator.domain.state import SlashState
 from orchestrator.services.sessions import SESSION_S, SessionService
@@ -104,7 +104,7 @@ def test_postgresql_without_statistics_reads_each_label_once(postgresql_pool: Da
     )
     try:
         with Session(writing(engine)) as session:
-            projection = SqlProjectionRepository(session)
+            projection = ProjectionRepository(session)
             projection.save(*slashes)
             before = session.scalar(rows_read)
             assert projection.slashes_of_task(1) == slashes

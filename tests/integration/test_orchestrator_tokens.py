@@ -208,8 +208,8 @@ def test_an_order_that_makes_no_sense_is_refused(rig: Rig, order: dict[str, Any]
 
 
 def test_secrets_are_not_shown_by_accident(tmp_path: Path) -> None:
-    from orchestrator.adapters.database import open_records
     from orchestrator.composition import SystemClock
+    from orchestrator.database import open_records
 
     records = open_records(new_database(tmp_path))
     issued = TokenService(records, SystemClock()).issue_to_signer(NODE, NODE, 60)

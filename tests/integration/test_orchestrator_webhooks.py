@@ -20,8 +20,9 @@ from orchestrator.adapters.notifications import HttpReceivers
 from orchestrator.adapters.notifications.addresses import Address, is_public
 from orchestrator.cli import app
 from orchestrator.composition import WebhookOutlet
+from orchestrator.database import Records, Unit
 from orchestrator.domain.errors import WebhookRefused
-from orchestrator.domain.ports import Records, Unit, WebhookFailed
+from orchestrator.domain.ports import WebhookFailed
 from orchestrator.domain.projection import Announcement
 from orchestrator.domain.webhooks import MOST_ATTEMPTS, Subscription, is_kind_pattern, pause_s
 from orchestrator.services.lease import LeaseLost

@@ -3,7 +3,7 @@
 import pytest
 from sqlalchemy import create_engine, text
 
-from orchestrator.adapters.database import open_records
+from orchestrator.database import open_records
 from orchestrator.domain.projection import Announcement
 from tests.integration.databases import all_rows
 from tests.integration.postgresql_pool import DatabasePool

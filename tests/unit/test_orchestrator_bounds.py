@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.adapters.database.models import Base
 from orchestrator.bounds import BOUNDS, flower
 from orchestrator.bounds.table import Bound, document, duration, size
+from orchestrator.database.models import Base
 from orchestrator.settings import Settings
 from tests.api_description import DESCRIPTION
 

@@ -1,4 +1,4 @@
-"""The content-addressed artifact store of ``orchestrator.domain.ports``, in a local folder."""
+"""The content-addressed artifact store of ``orchestrator.domain.artifacts``, in a local folder."""
 
 from orchestrator.adapters.artifacts.folder import FolderArtifactStore
 

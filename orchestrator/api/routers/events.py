@@ -12,7 +12,7 @@ from contracts.api.events import EventAnswer
 from orchestrator.api.access import Caller, ServicesOfApp, TokenFirst
 from orchestrator.closing_stream import ClosingStream
 from orchestrator.domain.identity import Principal
-from orchestrator.domain.ports import StreamEvent
+from orchestrator.domain.records import StreamEvent
 from orchestrator.services.bundle import Services
 
 _MEDIA_TYPE = "text/event-stream"

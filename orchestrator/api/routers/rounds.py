@@ -29,7 +29,7 @@ from orchestrator.domain.chain import (
     RoundMessageCall,
 )
 from orchestrator.domain.pages import Page
-from orchestrator.domain.ports import EvaluationRecord
+from orchestrator.domain.records import EvaluationRecord
 from orchestrator.services.bundle import Services
 from orchestrator.services.queries import intent_view
 

@@ -8,13 +8,13 @@ from functools import cached_property
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.document_kinds import Label, documents_of, key_of
-from orchestrator.adapters.database.documents import DocumentStore
-from orchestrator.adapters.database.projection_models import BLOCKS, CURSOR, PROJECTION_TABLES
-from orchestrator.adapters.database.projection_rows import insert_rows, read_rows
+from orchestrator.database.document_kinds import Label, documents_of, key_of
+from orchestrator.database.documents import DocumentStore
+from orchestrator.database.projection_models import BLOCKS, CURSOR, PROJECTION_TABLES
+from orchestrator.database.projection_rows import insert_rows, read_rows
 from orchestrator.domain.chain import Block
-from orchestrator.domain.ports import RewardLine
 from orchestrator.domain.projection_rows import ProjectionRow
+from orchestrator.domain.records import RewardLine
 from orchestrator.domain.state import (
     ApprovalState,
     NodeState,
@@ -31,8 +31,8 @@ _NAMING = (Label.SPEC, Label.GENESIS, Label.PROPOSED, Label.REPORTED, Label.DISC
 """Every artifact that the chain names has one of these: a parent is a genesis or an aggregate."""
 
 
-class SqlProjectionRepository:
-    """``ProjectionRepository`` over one session."""
+class ProjectionRepository:
+    """The chain's state as last indexed; may be dropped and built again."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -213,7 +213,12 @@ class SqlProjectionRepository:
         return any(self._documents.keys_by_label(_NAMING, digest).values())
 
     def digest_is_public(self, digest: str) -> bool:
-        """Whether the chain names the digest in a way that makes its artifact readable by all."""
+        """Whether the chain names the digest in a way that makes its artifact readable by all.
+
+        A task's spec or genesis, which the council names. What nodes name: a proposal or its report once
+        the round's proposal phase is over, or an aggregate; but no adapter that is a proposal in a round
+        whose proposal phase is not over, because a node could name it elsewhere to read it early.
+        """
         keys = self._documents.keys_by_label(_NAMING, digest)
         is_proposed_now = bool(keys[Label.PROPOSED] - keys[Label.DISCLOSED])
         return bool(

@@ -25,9 +25,9 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.document_kinds import KINDS, Document, Label
-from orchestrator.adapters.database.projection_models import DOCUMENTS, LABELS
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.database.document_kinds import KINDS, Document, Label
+from orchestrator.database.projection_models import DOCUMENTS, LABELS
+from orchestrator.domain.records import RecordsUnavailable
 
 Body = TypeVar("Body")
 

@@ -7,14 +7,14 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from contracts.audit import AuditEntry, AuditOutcome, AuditRow
-from orchestrator.adapters.database.audit_models import AuditEpochRow, AuditRowRow
+from orchestrator.database.audit_models import AuditEpochRow, AuditRowRow
 from orchestrator.domain.audit import AuditEpoch, AuditFilter
 
 _BATCH_ROWS = 1000
 
 
-class SqlAuditRepository:
-    """``AuditRepository`` over one session."""
+class AuditRepository:
+    """The log. There is no way to change or remove a row."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

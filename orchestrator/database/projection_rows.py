@@ -7,8 +7,8 @@ from typing import Any
 from sqlalchemy import Column, ColumnElement, String, insert, select
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.projection_models import PROJECTION_TABLES
-from orchestrator.adapters.database.text_order import by_bytes
+from orchestrator.database.projection_models import PROJECTION_TABLES
+from orchestrator.database.text_order import by_bytes
 from orchestrator.domain.projection_rows import ProjectionRow
 
 _ROWS_AT_ONCE = 500

@@ -3,12 +3,12 @@
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.models import IdempotencyRow
+from orchestrator.database.models import IdempotencyRow
 from orchestrator.domain.idempotency import Claim, IdempotencyRecord, KeptAnswer
 
 
-class SqlIdempotencyRepository:
-    """``IdempotencyRepository`` over one session."""
+class IdempotencyRepository:
+    """Requests that carry an ``Idempotency-Key``."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import BigInteger, ForeignKey, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.adapters.database.models import Address, Base, DigestText, RowNumber
+from orchestrator.database.models import Address, Base, DigestText, RowNumber
 
 
 class EnrolmentRow(Base):

@@ -5,9 +5,9 @@ from alembic.config import Config
 from sqlalchemy.orm import Session
 
 from contracts.audit import AuditEntry
-from orchestrator.adapters.database.audit import SqlAuditRepository
-from orchestrator.adapters.database.engine import open_engine, writing
-from orchestrator.adapters.database.revision import revision_of, revisions
+from orchestrator.database.audit import AuditRepository
+from orchestrator.database.engine import open_engine, writing
+from orchestrator.database.revision import revision_of, revisions
 
 _SCRIPTS = "orchestrator:migrations"
 
@@ -30,7 +30,7 @@ def migrate(database_url: str, entry: AuditEntry | None = None) -> str:
             command.upgrade(config, after)
             if entry is not None and after != before:
                 with Session(connection, join_transaction_mode="control_fully") as session:
-                    SqlAuditRepository(session).append(entry)
+                    AuditRepository(session).append(entry)
                     session.commit()
             connection.commit()
             return after

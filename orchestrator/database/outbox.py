@@ -10,7 +10,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from contracts.api.ledger import IntentStatus
-from orchestrator.adapters.database.models import IntentRow, TransactionRow
+from orchestrator.database.models import IntentRow, TransactionRow
 from orchestrator.domain.chain import Call, Fees, SignedTransaction
 from orchestrator.domain.errors import Conflict
 from orchestrator.domain.figures import Backlog
@@ -22,8 +22,8 @@ _ERROR_LENGTH = 500
 _APPROVAL = "approval"
 
 
-class SqlOutboxRepository:
-    """``OutboxRepository`` over one session."""
+class OutboxRepository:
+    """Intents, in the order they were queued."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -273,7 +273,11 @@ class SqlOutboxRepository:
         return _intent(row)
 
     def save(self, intent: Intent, expected: IntentStatus) -> None:
-        """Store an intent's new state; Conflict when its stored status is not ``expected``."""
+        """Store an intent's new state.
+
+        Raises:
+            Conflict: its stored status is not ``expected``, or another intent holds its place in the slot.
+        """
         self._change(intent.id, expected, _values(intent))
 
     def save_all(self, intents: Sequence[Intent], expected: IntentStatus) -> None:

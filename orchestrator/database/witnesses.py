@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.models import WitnessRow
+from orchestrator.database.models import WitnessRow
 from orchestrator.domain.witnesses import Verdict
 
 
-class SqlWitnessRepository:
-    """``WitnessRepository`` over one session."""
+class WitnessRepository:
+    """What was last found out about the RPC endpoints."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -3,7 +3,7 @@
 from sqlalchemy import JSON, ForeignKey, String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.adapters.database.models import Address, Base, RowNumber
+from orchestrator.database.models import Address, Base, RowNumber
 
 
 class TokenRow(Base):

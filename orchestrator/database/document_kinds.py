@@ -9,7 +9,7 @@ from enum import StrEnum
 
 from contracts.phase import Phase
 from contracts.settlement import Standing
-from orchestrator.domain.ports import RewardLine
+from orchestrator.domain.records import RewardLine
 from orchestrator.domain.state import (
     ApprovalState,
     NodeState,

@@ -6,12 +6,12 @@ from sqlalchemy import CursorResult, delete, func, select, update
 from sqlalchemy.orm import Session
 
 from contracts.audit import AuditEntry
-from orchestrator.adapters.database.audit_models import RefusalRow
+from orchestrator.database.audit_models import RefusalRow
 from orchestrator.domain.refusals import RefusalCount
 
 
-class SqlRefusalRepository:
-    """``RefusalRepository`` over one session."""
+class RefusalRepository:
+    """The kinds of refusals of the present windows."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

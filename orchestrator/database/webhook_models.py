@@ -3,7 +3,7 @@
 from sqlalchemy import JSON, BigInteger, ForeignKey, Index, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.adapters.database.models import Base, RowNumber
+from orchestrator.database.models import Base, RowNumber
 
 
 class SubscriptionRow(Base):

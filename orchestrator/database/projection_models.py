@@ -2,7 +2,7 @@
 
 from sqlalchemy import BigInteger, Column, Index, String, Table, Text, text
 
-from orchestrator.adapters.database.models import Base, DigestText
+from orchestrator.database.models import Base, DigestText
 
 # Lists are paged by key, and PostgreSQL would order text by the language of its operator.
 _Key = String(100).with_variant(String(100, collation="C"), "postgresql")

@@ -6,14 +6,14 @@ from sqlalchemy import ColumnElement, and_, delete, func, select, update
 from sqlalchemy.orm import Session
 
 from contracts.api.events import DeliveryStatus
-from orchestrator.adapters.database.webhook_models import DeliveryRow, SubscriptionRow
+from orchestrator.database.webhook_models import DeliveryRow, SubscriptionRow
 from orchestrator.domain.webhooks import Delivery, Subscription
 
 _ERROR_LENGTH = 300
 
 
-class SqlWebhookRepository:
-    """``WebhookRepository`` over one session."""
+class WebhookRepository:
+    """Subscriptions and their deliveries."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -73,7 +73,10 @@ class SqlWebhookRepository:
         return self._session.scalar(query) is not None
 
     def claim(self, now_unix_s: int, until_unix_s: int, but_for: Collection[int] = ()) -> Delivery | None:
-        """The pending delivery whose time came first, one attempt further; nobody else gets it meanwhile."""
+        """The pending delivery whose time came first, one attempt further; ``but_for`` as above.
+
+        Nobody else gets it before ``until_unix_s``.
+        """
         query = (
             select(DeliveryRow)
             .where(_is_due(now_unix_s, but_for))

@@ -7,12 +7,12 @@ from sqlalchemy.orm import Session
 
 from contracts.api.enrolment import EnrolmentStatus
 from contracts.messages import Enrolment
-from orchestrator.adapters.database.enrolment_models import EnrolmentRow, InviteRow
+from orchestrator.database.enrolment_models import EnrolmentRow, InviteRow
 from orchestrator.domain.enrolment import EnrolmentRecord, InviteRecord
 
 
-class SqlEnrolmentRepository:
-    """``EnrolmentRepository`` over one session."""
+class EnrolmentRepository:
+    """Invites and enrolments."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

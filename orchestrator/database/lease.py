@@ -2,14 +2,14 @@
 
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.models import LeaseRow
+from orchestrator.database.models import LeaseRow
 from orchestrator.domain.lease import Lease
 
 _LEASE = 1
 
 
-class SqlLeaseRepository:
-    """``LeaseRepository`` over one session."""
+class LeaseRepository:
+    """The worker's lease."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

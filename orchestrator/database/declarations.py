@@ -8,13 +8,13 @@ import rfc8785
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.declaration_models import PolicyRow, SiteRow
-from orchestrator.adapters.database.text_order import by_bytes
+from orchestrator.database.declaration_models import PolicyRow, SiteRow
+from orchestrator.database.text_order import by_bytes
 from orchestrator.domain.declarations import PolicyVersion, Site, SiteState
 
 
-class SqlDeclarationRepository:
-    """``DeclarationRepository`` over one session."""
+class DeclarationRepository:
+    """Sites and policies."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -7,7 +7,7 @@ from sqlalchemy.orm import Mapped, Session, mapped_column
 
 from contracts.absence import AbsenceReason
 from contracts.phase import Phase
-from orchestrator.adapters.database.models import Address, Base
+from orchestrator.database.models import Address, Base
 from orchestrator.domain.absences import AbsenceNote
 
 
@@ -24,8 +24,8 @@ class AbsenceNoteRow(Base):
     since_unix_s: Mapped[int]
 
 
-class SqlAbsenceRepository:
-    """``AbsenceRepository`` over one session."""
+class AbsenceRepository:
+    """Notes by round and phase."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

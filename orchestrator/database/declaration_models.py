@@ -3,7 +3,7 @@
 from sqlalchemy import String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.adapters.database.models import Address, Base, DigestText
+from orchestrator.database.models import Address, Base, DigestText
 
 
 class SiteRow(Base):

@@ -1,44 +1,48 @@
-"""Units of work: a unit is one transaction; a writing one holds the database's write lock from its start."""
+"""Units of work: a unit is one transaction; a writing one holds the database's write lock from its start.
+
+What was written in a unit becomes visible all at once when its ``with`` block ends without an error, and not
+at all otherwise.
+"""
 
 import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, Protocol
 
 from sqlalchemy import CursorResult, Engine, PoolProxiedConnection, event
 from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError, SQLAlchemyError
 from sqlalchemy.exc import TimeoutError as NoConnectionFree
 from sqlalchemy.orm import ORMExecuteState, Session, UOWTransaction
 
-from orchestrator.adapters.database.absences import SqlAbsenceRepository
-from orchestrator.adapters.database.audit import SqlAuditRepository
-from orchestrator.adapters.database.audit_models import AuditRowRow, RefusalRow, UsageRow
-from orchestrator.adapters.database.credentials import (
-    SqlSessionRepository,
-    SqlTokenRepository,
+from orchestrator.database.absences import AbsenceRepository
+from orchestrator.database.audit import AuditRepository
+from orchestrator.database.audit_models import AuditRowRow, RefusalRow, UsageRow
+from orchestrator.database.credentials import (
+    SessionRepository,
+    TokenRepository,
 )
-from orchestrator.adapters.database.declarations import SqlDeclarationRepository
-from orchestrator.adapters.database.engine import open_engine, writing
-from orchestrator.adapters.database.enrolment import SqlEnrolmentRepository
-from orchestrator.adapters.database.hub_records import (
-    SqlEvaluationRepository,
-    SqlFlowerRunRepository,
-    SqlNodeNameRepository,
-    SqlStreamRepository,
-    SqlTaskOrderRepository,
+from orchestrator.database.declarations import DeclarationRepository
+from orchestrator.database.engine import open_engine, writing
+from orchestrator.database.enrolment import EnrolmentRepository
+from orchestrator.database.hub_records import (
+    EvaluationRepository,
+    FlowerRunRepository,
+    NodeNameRepository,
+    StreamRepository,
+    TaskOrderRepository,
 )
-from orchestrator.adapters.database.idempotency import SqlIdempotencyRepository
-from orchestrator.adapters.database.lease import SqlLeaseRepository
-from orchestrator.adapters.database.models import IdempotencyRow, StreamRow
-from orchestrator.adapters.database.outbox import SqlOutboxRepository
-from orchestrator.adapters.database.projection import SqlProjectionRepository
-from orchestrator.adapters.database.refusals import SqlRefusalRepository
-from orchestrator.adapters.database.turns import Turn
-from orchestrator.adapters.database.usage import SqlUsageRepository
-from orchestrator.adapters.database.webhooks import SqlWebhookRepository
-from orchestrator.adapters.database.witnesses import SqlWitnessRepository
+from orchestrator.database.idempotency import IdempotencyRepository
+from orchestrator.database.lease import LeaseRepository
+from orchestrator.database.models import IdempotencyRow, StreamRow
+from orchestrator.database.outbox import OutboxRepository
+from orchestrator.database.projection import ProjectionRepository
+from orchestrator.database.refusals import RefusalRepository
+from orchestrator.database.turns import Turn
+from orchestrator.database.usage import UsageRepository
+from orchestrator.database.webhooks import WebhookRepository
+from orchestrator.database.witnesses import WitnessRepository
 from orchestrator.domain.errors import Conflict
-from orchestrator.domain.ports import RecordsUnavailable
+from orchestrator.domain.records import RecordsUnavailable
 
 _NOT_MIGRATED = ("42P01", "42703")
 """PostgreSQL's codes for a missing table and a missing column; for SQLite both are operational errors."""
@@ -47,30 +51,30 @@ _NO_STATE = (StreamRow, IdempotencyRow, AuditRowRow, RefusalRow, UsageRow)
 """What is written of a change, and is none itself."""
 
 
-class SqlUnit:
-    """``Unit`` over one session."""
+class Unit:
+    """One transaction and its repositories."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self.absences = SqlAbsenceRepository(session)
-        self.declarations = SqlDeclarationRepository(session)
-        self.enrolments = SqlEnrolmentRepository(session)
-        self.audit = SqlAuditRepository(session)
-        self.refusals = SqlRefusalRepository(session)
-        self.usage = SqlUsageRepository(session)
-        self.projection = SqlProjectionRepository(session)
-        self.outbox = SqlOutboxRepository(session)
-        self.lease = SqlLeaseRepository(session)
-        self.witnesses = SqlWitnessRepository(session)
-        self.stream = SqlStreamRepository(session)
-        self.orders = SqlTaskOrderRepository(session)
-        self.names = SqlNodeNameRepository(session)
-        self.tokens = SqlTokenRepository(session)
-        self.sessions = SqlSessionRepository(session)
-        self.evaluations = SqlEvaluationRepository(session)
-        self.flower_runs = SqlFlowerRunRepository(session)
-        self.idempotency = SqlIdempotencyRepository(session)
-        self.webhooks = SqlWebhookRepository(session)
+        self.absences = AbsenceRepository(session)
+        self.declarations = DeclarationRepository(session)
+        self.enrolments = EnrolmentRepository(session)
+        self.audit = AuditRepository(session)
+        self.refusals = RefusalRepository(session)
+        self.usage = UsageRepository(session)
+        self.projection = ProjectionRepository(session)
+        self.outbox = OutboxRepository(session)
+        self.lease = LeaseRepository(session)
+        self.witnesses = WitnessRepository(session)
+        self.stream = StreamRepository(session)
+        self.orders = TaskOrderRepository(session)
+        self.names = NodeNameRepository(session)
+        self.tokens = TokenRepository(session)
+        self.sessions = SessionRepository(session)
+        self.evaluations = EvaluationRepository(session)
+        self.flower_runs = FlowerRunRepository(session)
+        self.idempotency = IdempotencyRepository(session)
+        self.webhooks = WebhookRepository(session)
 
     def take_changes(self) -> bool:
         """Whether the unit has changed anything that is state since this was asked last."""
@@ -123,6 +127,22 @@ def _note_statement(state: ORMExecuteState) -> Any:
     return result
 
 
+class Records(Protocol):
+    """Where units come from: the database, or a wrapper that audits writes or ties them to the lease."""
+
+    def read(self) -> AbstractContextManager[Unit]:
+        """A unit that sees one consistent state and changes nothing."""
+
+    def write(self) -> AbstractContextManager[Unit]:
+        """A unit that is committed at the end of its block, or undone by an error."""
+
+    def version(self) -> int | None:
+        """A number that changes whenever anything is written; None when that cannot be told at once.
+
+        It is asked for on the event loop: it must not wait.
+        """
+
+
 class DatabaseRecords:
     """``Records`` over a database that SQLAlchemy knows."""
 
@@ -133,16 +153,16 @@ class DatabaseRecords:
         self._turn = Turn()
 
     @contextmanager
-    def read(self) -> Iterator[SqlUnit]:
+    def read(self) -> Iterator[Unit]:
         """A unit that sees one consistent state and changes nothing."""
         with _translated(), Session(self._reading) as session:
-            yield SqlUnit(session)
+            yield Unit(session)
 
     @contextmanager
-    def write(self) -> Iterator[SqlUnit]:
+    def write(self) -> Iterator[Unit]:
         """A unit that is committed at the end of its block, or undone by an error."""
         with _translated(), self._turn, _WatchedSession(self._writing) as session, session.begin():
-            yield SqlUnit(session)
+            yield Unit(session)
 
     def version(self) -> int | None:
         """A number that changes with every commit to a SQLite file; None elsewhere.

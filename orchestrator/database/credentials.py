@@ -7,7 +7,7 @@ from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
 from contracts.api.identity import Role
-from orchestrator.adapters.database.credential_models import ChallengeKeyRow, SessionRow, TokenRow
+from orchestrator.database.credential_models import ChallengeKeyRow, SessionRow, TokenRow
 from orchestrator.domain.credentials import (
     NewToken,
     OpenSession,
@@ -17,8 +17,8 @@ from orchestrator.domain.credentials import (
 )
 
 
-class SqlTokenRepository:
-    """``TokenRepository`` over one session."""
+class TokenRepository:
+    """API tokens."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -83,8 +83,8 @@ class SqlTokenRepository:
         self._session.execute(delete(TokenRow).where(TokenRow.expires_unix_s <= now_unix_s))
 
 
-class SqlSessionRepository:
-    """``SessionRepository`` over one session of the database."""
+class SessionRepository:
+    """Sessions, tickets and challenges."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -3,12 +3,12 @@
 from sqlalchemy import delete, update
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.audit_models import UsageRow
+from orchestrator.database.audit_models import UsageRow
 from orchestrator.domain.usage import Usage
 
 
-class SqlUsageRepository:
-    """``UsageRepository`` over one session."""
+class UsageRepository:
+    """Usage of the present day by caller."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -5,31 +5,31 @@ from typing import cast
 from sqlalchemy import delete, func, select, tuple_
 from sqlalchemy.orm import Session
 
-from orchestrator.adapters.database.document_kinds import Label
-from orchestrator.adapters.database.models import (
+from orchestrator.database.document_kinds import Label
+from orchestrator.database.models import (
     EvaluationRow,
     FlowerRunRow,
     NodeNameRow,
     StreamRow,
     TaskOrderRow,
 )
-from orchestrator.adapters.database.projection_models import LABELS
-from orchestrator.adapters.database.text_order import by_bytes
-from orchestrator.adapters.database.webhook_models import DeliveryRow, SubscriptionRow
-from orchestrator.domain.ports import (
+from orchestrator.database.projection_models import LABELS
+from orchestrator.database.text_order import by_bytes
+from orchestrator.database.webhook_models import DeliveryRow, SubscriptionRow
+from orchestrator.domain.projection import Announcement
+from orchestrator.domain.records import (
     EvaluationRecord,
     FlowerRunRecord,
     FlowerRunStatus,
     StreamEvent,
     TaskOrder,
 )
-from orchestrator.domain.projection import Announcement
 
 _ERROR_LENGTH = 500
 
 
-class SqlTaskOrderRepository:
-    """``TaskOrderRepository`` over one session."""
+class TaskOrderRepository:
+    """Tasks that the admin ordered."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -70,8 +70,8 @@ class SqlTaskOrderRepository:
         self._session.flush()
 
 
-class SqlNodeNameRepository:
-    """``NodeNameRepository`` over one session."""
+class NodeNameRepository:
+    """Display names of nodes."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -85,8 +85,8 @@ class SqlNodeNameRepository:
         self._session.merge(NodeNameRow(node=node, name=name))
 
 
-class SqlEvaluationRepository:
-    """``EvaluationRepository`` over one session."""
+class EvaluationRepository:
+    """Evaluations on test sets."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -146,8 +146,8 @@ class SqlEvaluationRepository:
         self._session.flush()
 
 
-class SqlFlowerRunRepository:
-    """``FlowerRunRepository`` over one session."""
+class FlowerRunRepository:
+    """Submissions of conductors."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -190,8 +190,8 @@ class SqlFlowerRunRepository:
         self._session.execute(delete(FlowerRunRow).where(FlowerRunRow.changed_unix_s < unix_s))
 
 
-class SqlStreamRepository:
-    """``StreamRepository`` over one session."""
+class StreamRepository:
+    """What happened, for whoever follows."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import BigInteger, Index, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.adapters.database.models import Address, Base, DigestText
+from orchestrator.database.models import Address, Base, DigestText
 
 _ShortText = String(200)
 
