@@ -241,11 +241,6 @@ class RoundCard:
         """Gas of everything that the control plane sent for this round."""
         return sum(row.gas for row in self.gas)
 
-    @property
-    def accepted_count(self) -> int:
-        """Proposals that passed the vote."""
-        return sum(row.accepted is True for row in self.proposals)
-
 
 @dataclass(frozen=True)
 class RoundsPanel:

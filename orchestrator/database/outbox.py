@@ -17,7 +17,6 @@ from orchestrator.domain.figures import Backlog
 from orchestrator.domain.outbox import IN_FLIGHT, Intent, Slot, decode_call, encode_call, subject_of
 
 _IN_FLIGHT = tuple(sorted(status.value for status in IN_FLIGHT))
-_UNSETTLED = (IntentStatus.QUEUED.value, *_IN_FLIGHT)
 _ERROR_LENGTH = 500
 _APPROVAL = "approval"
 
@@ -144,11 +143,6 @@ class OutboxRepository:
             .limit(limit)
         )
         return [_intent(row) for row in self._session.scalars(query)]
-
-    def count_unsettled(self) -> int:
-        """How many intents are queued or in flight."""
-        query = select(func.count()).select_from(IntentRow).where(IntentRow.status.in_(_UNSETTLED))
-        return self._session.scalar(query) or 0
 
     def gas_of_rounds(self, task: int, first: int, last: int) -> dict[int, dict[str, int]]:
         """Gas used per kind of call, for each round from ``first`` to ``last`` that used any."""

@@ -134,11 +134,6 @@ class QueryService:
         with self.records.read() as unit:
             return tuple(unit.stream.after(event_id, limit))
 
-    def newest_events(self, limit: int) -> tuple[StreamEvent, ...]:
-        """What happened last, newest first."""
-        with self.records.read() as unit:
-            return tuple(unit.stream.newest(limit))
-
     def last_event_id(self) -> int:
         """The newest event's number; 0 without any."""
         with self.records.read() as unit:

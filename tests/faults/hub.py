@@ -408,7 +408,7 @@ class Hub:
     def has_nothing_left(self) -> bool:
         """Whether everything that was recorded for the chain has come to its end."""
         with suppress(RecordsUnavailable), self.records.read() as unit:
-            return unit.outbox.count_unsettled() == 0
+            return not unit.outbox.has_queued() and not unit.outbox.open_slots()
         return False
 
     def is_up_to_date(self) -> bool:

@@ -155,7 +155,7 @@ class Setting:
 
     def settle(self, processor: OutboxProcessor) -> None:
         """Work until everything is mined or refused."""
-        self._work_until(processor, lambda: self._count_unsettled() == 0)
+        self._work_until(processor, self._is_settled)
 
     def finish(self, processor: OutboxProcessor) -> None:
         """Work until every end is final."""
@@ -167,9 +167,9 @@ class Setting:
         with self.records.read() as unit:
             return unit.outbox.transactions_of(intent.sender, intent.nonce)
 
-    def _count_unsettled(self) -> int:
+    def _is_settled(self) -> bool:
         with self.records.read() as unit:
-            return unit.outbox.count_unsettled()
+            return not unit.outbox.has_queued() and not unit.outbox.open_slots()
 
     def _work_until(self, processor: OutboxProcessor, is_done: Callable[[], bool]) -> None:
         for _ in range(MOST_STEPS):

@@ -139,7 +139,8 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
     for where, body, status, code in cases:
         assert refusal(rig, where, body) == (status, code), (where, code)
     with rig.records.read() as unit:
-        assert unit.outbox.count_unsettled() == 0
+        assert not unit.outbox.has_queued()
+        assert not unit.outbox.open_slots()
 
 
 def test_one_nonce_is_one_message(rig: Rig) -> None:
@@ -231,7 +232,8 @@ def test_absences_keep_a_node_out_until_it_says_that_it_is_back(rig: Rig) -> Non
     for _ in range(5):
         rig.turn()
     assert rig.get("/v1/tasks/1")["rounds_requested"] == 2, "with three nodes no round of four voters opens"
-    kinds = [event.announcement.kind for event in rig.app.state.services.queries.newest_events(80)]
+    with rig.records.read() as unit:
+        kinds = [event.announcement.kind for event in unit.stream.newest(80)]
     assert kinds.count("fault.recorded") == 2
     assert kinds.count("node.absent_too_often") == 1
 
