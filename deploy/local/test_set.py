@@ -102,8 +102,8 @@ class TestSet:
         envelope = self._commands.run_json(
             f"evaluate-{name}",
             [
-                # The rounds go on beside it, and go first.
-                *("nice", "-n", "19", BIN / "collegium", "local", "evaluate", "--json"),
+                # At no lower priority: beside a heavy program it would hardly run, and the end waits for it.
+                *(BIN / "collegium", "local", "evaluate", "--json"),
                 *("--task", self._layout.spec, "--records", self._layout.test_records),
                 *("--adapter", f"{TRAINED}={adapter}", "--model-cache", self._model_cache),
                 *("--written", str(answers), "--answers", str(answers)),
