@@ -161,6 +161,8 @@ class MainJob:
             ),
         )
         self._answers = measured[len(rounds)].result()[TRAINED].answers
+        # Anew: the hub may see a round close before it has counted the gas of its last transactions.
+        rounds = list(self._hub.rounds(task))
         report = self._report(nodes, rounds, test_set, fault, audit, time.monotonic() - start_s)
         write_json(self._layout.report, report.to_json())
         return report
