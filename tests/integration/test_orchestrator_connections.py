@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from http.client import HTTPResponse
 from ipaddress import ip_network
 
 import httpx
@@ -79,13 +80,19 @@ def eventually(look: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
-def ask(connection: socket.socket, rig: Rig) -> bytes:
-    """The beginning of an answer to somebody with a good token."""
+def status_of_answer(connection: socket.socket) -> int:
+    """Reads all of it: the body may come apart from the head, and with unread bytes a socket looks open."""
+    with HTTPResponse(connection) as answer:
+        answer.begin()
+        answer.read()
+        return answer.status
+
+
+def ask(connection: socket.socket, rig: Rig) -> None:
+    """Somebody with a good token is answered."""
     token = rig.auditor.headers["Authorization"]
     connection.sendall(HEAD + f"Authorization: {token}\r\n\r\n".encode())
-    answer = connection.recv(1 << 16)
-    assert answer.startswith(b"HTTP/1.1 200 ")
-    return answer
+    assert status_of_answer(connection) == 200
 
 
 def test_a_connection_that_says_nothing_is_ended(port: int) -> None:
@@ -219,7 +226,7 @@ def test_behind_a_proxy_strangers_give_way_too(rig: Rig) -> None:
         # A member's: until somebody else asks over it.
         assert is_open(kept)
         kept.sendall(b"GET /healthz HTTP/1.1\r\nHost: hub\r\n\r\n")
-        assert kept.recv(1 << 16).startswith(b"HTTP/1.1 200 ")
+        assert status_of_answer(kept) == 200
         for _ in range(MOST):
             stack.enter_context(dial(port)).sendall(slow)
         eventually(lambda: not is_open(kept))
