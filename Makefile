@@ -48,11 +48,11 @@ setup: $(VENV)/.ready $(EVM)/node_modules/.ready $(DASHBOARD)/node_modules/.read
   $(OIDC_PROVIDER)/node_modules/.ready ## install everything: .venv and three node_modules
 
 .PHONY: demo
-demo: setup ## run the main job on real parts; DATA=file, MODEL=folder-or-name, INNER=deployed, POISON=1, BASELINES=1, KEEP=1, SEED=n, FOLDER=dir
+demo: setup ## run the main job on real parts; DATA=file, MODEL=folder-or-name, INNER=deployed, POISON=1, MONEY=1, BASELINES=1, KEEP=1, SEED=n, FOLDER=dir
 	$(BIN)/python -m deploy.local --folder $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
 	  $(if $(INNER),--inner $(INNER)) \
-	  $(if $(POISON),--poison) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
+	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 .PHONY: test
 test: setup ## all checks and all tests
@@ -69,12 +69,14 @@ test-python: setup ## all Python tests but the long ones of faults; four side by
 .PHONY: test-faults
 test-faults: setup ## everything killed at every step, reorganisations, faults of RPC, disk, clock, database
 	$(MAKE) --jobs=3 --output-sync=target test-faults-of-the-worker test-faults-of-the-api test-faults-around-the-hub
+	$(MAKE) test-faults-of-networks
 	$(MAKE) test-faults-under-load
 
 # Side by side, because each is a chain of processes that wait for one another.
 FAULTS := COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest
 FAULTS_OF_THE_WORKER := tests/faults/test_killed_workers.py
 FAULTS_OF_THE_API := tests/faults/test_killed_api.py tests/faults/test_reorganisations.py
+FAULTS_OF_NETWORKS := tests/e2e/test_unruly_networks.py
 FAULTS_UNDER_LOAD := tests/faults/test_busy_machine.py
 
 .PHONY: test-faults-of-the-worker
@@ -88,7 +90,11 @@ test-faults-of-the-api: setup ## the API killed at every commit and in every upl
 .PHONY: test-faults-around-the-hub
 test-faults-around-the-hub: setup ## the other faults: of chain, Flower's daemons, RPC, disk, clock, database, launcher, hospitals
 	$(FAULTS) tests/faults $(addprefix --ignore=,$(FAULTS_OF_THE_WORKER) $(FAULTS_OF_THE_API) $(FAULTS_UNDER_LOAD)) $(PYTEST_ARGS)
-	$(FAULTS) tests/integration tests/e2e -m fault $(PYTEST_ARGS)
+	$(FAULTS) tests/integration tests/e2e --ignore=$(FAULTS_OF_NETWORKS) -m fault $(PYTEST_ARGS)
+
+.PHONY: test-faults-of-networks
+test-faults-of-networks: setup ## networks that poison, are late or send a broken file, through the real tiers
+	$(FAULTS) $(FAULTS_OF_NETWORKS) $(PYTEST_ARGS)
 
 .PHONY: test-faults-under-load
 test-faults-under-load: setup ## a round while 20 other processes for each core compute; alone, because it slows down all others
@@ -155,9 +161,7 @@ openapi: setup ## rewrite docs/openapi.json, the committed description of the RE
 	$(BIN)/collegium openapi --out docs/openapi.json
 
 .PHONY: tables
-tables: setup ## write docs/roles.md (who may do what), docs/bounds.md (what has which bound), docs/inner-messages.md (who may send what)
-	$(BIN)/python -m orchestrator.domain.permissions > docs/roles.md
-	$(BIN)/python -m orchestrator.bounds > docs/bounds.md
+tables: setup ## write docs/inner-messages.md (who may send what)
 	$(BIN)/python -m tier_local.messages > docs/inner-messages.md
 
 .PHONY: artifacts

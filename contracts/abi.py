@@ -14,7 +14,16 @@ from typing import Any, Literal, Self
 from contracts.errors import ContractViolation
 
 ContractName = Literal[
-    "Anchors", "BlockhashRandomness", "Lens", "Registry", "Rounds", "Settlement", "Tasks", "TestToken"
+    "Anchors",
+    "BlockhashRandomness",
+    "Council",
+    "Lens",
+    "Registry",
+    "Rounds",
+    "Settlement",
+    "Tasks",
+    "TestToken",
+    "Treasury",
 ]
 
 _ADDRESS_HEX_DIGITS = 40

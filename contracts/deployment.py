@@ -4,6 +4,7 @@ from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from contracts.abi import ContractName
 from contracts.errors import ContractViolation
 from contracts.hostile_text import first_fault
 from contracts.messages import Address, Domain
@@ -21,18 +22,37 @@ class Deployment(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     chain_id: Annotated[int, Field(ge=1)]
+    council: Address
     registry: Address
     tasks: Address
     rounds: Address
     lens: Address
     anchors: Address
-    token: Address
+    treasury: Address | None = None
+    """None in a consortium without money."""
     block: Annotated[int, Field(ge=0)]
     """The first block that can hold an event of these contracts."""
+    least_phase_s: Annotated[int, Field(ge=1)] = 1
+    """The shortest phase that the contracts take: so terms are checked before anybody signs them."""
+
+    @property
+    def addresses(self) -> dict[ContractName, str]:
+        """Where each contract lies; the treasury only where there is one."""
+        addresses: dict[ContractName, str] = {
+            "Council": self.council,
+            "Registry": self.registry,
+            "Tasks": self.tasks,
+            "Rounds": self.rounds,
+            "Lens": self.lens,
+            "Anchors": self.anchors,
+        }
+        if self.treasury is not None:
+            addresses["Treasury"] = self.treasury
+        return addresses
 
     @property
     def registry_domain(self) -> Domain:
-        """The EIP-712 domain of rotations, exits, migrations and returns."""
+        """The EIP-712 domain of rotations and enrolments."""
         return Domain(chain_id=self.chain_id, verifying_contract=self.registry)
 
     @property

@@ -81,6 +81,6 @@ class BrokenArithmetic(RuntimeError):
 
 
 class WrongParent(ContractViolation):
-    """A proposal starts from another adapter than the round does."""
+    """A proposal is the round's parent itself."""
 
     code = "wrong_parent"

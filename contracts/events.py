@@ -2,45 +2,65 @@
 
 Fields stand in the order of the event's parameters, which is how they are filled; a test holds their names to
 Solidity's. Addresses are checksummed, digests and contexts 0x text, amounts base units of the token, times
-unix seconds, scores micronats. Events that OpenZeppelin's parts emit (ownership, say) are not among them.
+unix seconds, scores micronats. Events that OpenZeppelin's parts emit are not among them.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, get_args
+from typing import get_args
 
 from eth_abi.abi import decode
-from eth_abi.exceptions import DecodingError
-from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
 from contracts import abi
+from contracts.codec import UNREADABLE, abi_type, signature_of, typed
 from contracts.deployment import Deployment
 from contracts.errors import ContractViolation
+from contracts.hostile_text import shown
 from contracts.phase import Phase
 from contracts.settlement import Fault, Standing
-from contracts.task_config import TaskConfig
+from contracts.terms import Terms
+
+# Of the council.
+
+
+@dataclass(frozen=True)
+class OrderExecuted:
+    """Stands before the events of the call that it makes."""
+
+    digest: str
+    target: str
+    call: str
+    salt: str
+    expiry_unix_s: int
+    signers: tuple[str, ...]
+    signatures: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class CouncilChanged:
+    """The whole council from now on; also at its creation."""
+
+    members: tuple[str, ...]
+    threshold: int
+
 
 # Of the registry.
 
 
 @dataclass(frozen=True)
 class NodeAdmitted:
-    """Also when a dismissed node is admitted again, with its stake and absences as they are."""
+    """Also when a dismissed node is admitted again."""
 
     node: str
     signer: str
     group: int
+    admitted_unix_s: int
 
 
 @dataclass(frozen=True)
-class NodeLeft:
-    node: str
-
-
-@dataclass(frozen=True)
-class NodeReturned:
+class NodeDismissed:
     node: str
 
 
@@ -48,76 +68,14 @@ class NodeReturned:
 class SignerRotated:
     node: str
     signer: str
+    nonce: int
+    expiry_unix_s: int
+    signature: str
 
 
 @dataclass(frozen=True)
-class StakeDeposited:
-    """``stake`` is what the node holds afterwards, here and below."""
-
-    node: str
-    amount: int
-    stake: int
-
-
-@dataclass(frozen=True)
-class ExitRequested:
-    node: str
-    amount: int
-    matures_unix_s: int
-    stake: int
-
-
-@dataclass(frozen=True)
-class Withdrawn:
-    node: str
-    amount: int
-
-
-@dataclass(frozen=True)
-class SuccessorNamed:
-    """The zero address: none."""
-
-    successor: str
-
-
-@dataclass(frozen=True)
-class Migrated:
-    node: str
-    successor: str
-    amount: int
-
-
-@dataclass(frozen=True)
-class FaultRecorded:
-    """``amount`` was set aside, out of the stake and then out of what is leaving."""
-
-    task: int
-    round: int
-    node: str
-    fault: Fault
-    slash: int
-    amount: int
-    executable_unix_s: int
-    stake: int
-
-
-@dataclass(frozen=True)
-class SlashWaived:
-    """The amount is part of the stake again."""
-
-    slash: int
-    node: str
-    stake: int
-
-
-@dataclass(frozen=True)
-class SlashExecuted:
-    """The amount went to the task's pool."""
-
-    slash: int
-    node: str
-    task: int
-    amount: int
+class HelperNamed:
+    helper: str
 
 
 # Of the tasks.
@@ -127,7 +85,8 @@ class SlashExecuted:
 class TaskCreated:
     task: int
     spec_digest: str
-    config: TaskConfig
+    terms: Terms
+    created_unix_s: int
 
 
 @dataclass(frozen=True)
@@ -135,32 +94,18 @@ class Approved:
     task: int
     node: str
     policy_digest: str
+    nonce: int
+    expiry_unix_s: int
+    signature: str
 
 
 @dataclass(frozen=True)
 class Revoked:
     task: int
     node: str
-
-
-@dataclass(frozen=True)
-class TaskFunded:
-    """``pool`` is what the task's pool holds afterwards, here and below."""
-
-    task: int
-    funder: str
-    amount: int
-    pool: int
-
-
-@dataclass(frozen=True)
-class TaskToppedUp:
-    """The pool grew by a slash or a gift, which nobody gets back as its own."""
-
-    task: int
-    giver: str
-    amount: int
-    pool: int
+    nonce: int
+    expiry_unix_s: int
+    signature: str
 
 
 @dataclass(frozen=True)
@@ -176,34 +121,10 @@ class TaskCancelled:
 
 @dataclass(frozen=True)
 class TaskEnded:
-    """No round will be opened any more; ``pool`` can be refunded."""
+    """No round will be opened any more."""
 
     task: int
-    pool: int
-
-
-@dataclass(frozen=True)
-class Rewarded:
-    """A round was closed: ``nodes`` ascend, with amounts above 0; ``returned`` went back to the pool."""
-
-    task: int
-    round: int
-    nodes: tuple[str, ...]
-    amounts: tuple[int, ...]
-    returned: int
-
-
-@dataclass(frozen=True)
-class Claimed:
-    node: str
-    amount: int
-
-
-@dataclass(frozen=True)
-class Refunded:
-    task: int
-    funder: str
-    amount: int
+    ended_unix_s: int
 
 
 # Of the rounds.
@@ -211,28 +132,23 @@ class Refunded:
 
 @dataclass(frozen=True)
 class RoundRequested:
-    """The stakes are already capped; ``eligible`` ascends."""
-
     task: int
     round: int
     parent_digest: str
     seed_block: int
-    reward: int
-    eligible: tuple[str, ...]
-    stakes: tuple[int, ...]
+    deadline_unix_s: int
+    seats: tuple[str, ...]
 
 
 @dataclass(frozen=True)
 class Drawn:
-    """In the order of the draw; the groups are those that count in this round."""
+    """In the order of the draw."""
 
     task: int
     round: int
     seed: str
     proposers: tuple[str, ...]
     voters: tuple[str, ...]
-    proposer_groups: tuple[int, ...]
-    voter_groups: tuple[int, ...]
 
 
 @dataclass(frozen=True)
@@ -251,6 +167,15 @@ class Proposed:
     task: int
     round: int
     node: str
+    seal: str
+    signature: str
+
+
+@dataclass(frozen=True)
+class Opened:
+    task: int
+    round: int
+    node: str
     adapter_digest: str
     report_digest: str
 
@@ -261,6 +186,7 @@ class Committed:
     round: int
     node: str
     commitment: str
+    signature: str
 
 
 @dataclass(frozen=True)
@@ -274,14 +200,13 @@ class Revealed:
 
 @dataclass(frozen=True)
 class Tallied:
-    """Arrays follow the round's proposals, ascending by node; a median is 0 where there is none."""
+    """Arrays follow the opened proposals, ascending by node."""
 
     task: int
     round: int
     nodes: tuple[str, ...]
     standings: tuple[Standing, ...]
-    medians_micronats: tuple[int, ...]
-    proven_invalid: tuple[bool, ...]
+    effects_micronats: tuple[int, ...]
 
 
 @dataclass(frozen=True)
@@ -291,6 +216,18 @@ class Attested:
     node: str
     aggregate_digest: str
     score_micronats: int
+    signature: str
+
+
+@dataclass(frozen=True)
+class Settled:
+    """At every close; only nodes with points or a fault, ascending."""
+
+    task: int
+    round: int
+    nodes: tuple[str, ...]
+    points: tuple[int, ...]
+    faults: tuple[Fault, ...]
 
 
 @dataclass(frozen=True)
@@ -301,6 +238,15 @@ class RoundClosed:
     round: int
     phase: Phase
     parent_digest: str
+    closed_unix_s: int
+
+
+@dataclass(frozen=True)
+class RoundVoided:
+    """Its points are taken back; its model and its faults stay."""
+
+    task: int
+    round: int
 
 
 @dataclass(frozen=True)
@@ -312,51 +258,100 @@ class RelaySkipped:
     reason: str
 
 
-RegistryEvent = (
-    NodeAdmitted
-    | NodeLeft
-    | NodeReturned
-    | SignerRotated
-    | StakeDeposited
-    | ExitRequested
-    | Withdrawn
-    | SuccessorNamed
-    | Migrated
-    | FaultRecorded
-    | SlashWaived
-    | SlashExecuted
-)
-TasksEvent = (
-    TaskCreated
-    | Approved
-    | Revoked
-    | TaskFunded
-    | TaskToppedUp
-    | TaskPauseChanged
-    | TaskCancelled
-    | TaskEnded
-    | Rewarded
-    | Claimed
-    | Refunded
-)
+# Of the treasury.
+
+
+@dataclass(frozen=True)
+class Funded:
+    task: int
+    funder: str
+    amount: int
+
+
+@dataclass(frozen=True)
+class Deposited:
+    task: int
+    node: str
+    amount: int
+
+
+@dataclass(frozen=True)
+class Withdrawn:
+    task: int
+    node: str
+    amount: int
+
+
+@dataclass(frozen=True)
+class Fined:
+    """``amount`` left the collateral; the council may waive it before the appeal ends."""
+
+    task: int
+    round: int
+    node: str
+    fault: Fault
+    amount: int
+    appeal_until_unix_s: int
+
+
+@dataclass(frozen=True)
+class RoundBooked:
+    """Stands after the round's fines."""
+
+    task: int
+    round: int
+
+
+@dataclass(frozen=True)
+class Waived:
+    task: int
+    round: int
+    node: str
+    amount: int
+
+
+@dataclass(frozen=True)
+class Claimed:
+    task: int
+    group: int
+    owner: str
+    amount: int
+
+
+@dataclass(frozen=True)
+class Refunded:
+    task: int
+    funder: str
+    amount: int
+
+
+CouncilEvent = OrderExecuted | CouncilChanged
+RegistryEvent = NodeAdmitted | NodeDismissed | SignerRotated | HelperNamed
+TasksEvent = TaskCreated | Approved | Revoked | TaskPauseChanged | TaskCancelled | TaskEnded
 RoundsEvent = (
     RoundRequested
     | Drawn
     | PhaseChanged
     | Proposed
+    | Opened
     | Committed
     | Revealed
     | Tallied
     | Attested
+    | Settled
     | RoundClosed
+    | RoundVoided
     | RelaySkipped
 )
-Event = RegistryEvent | TasksEvent | RoundsEvent
+TreasuryEvent = Funded | Deposited | Withdrawn | Fined | RoundBooked | Waived | Claimed | Refunded
+Event = CouncilEvent | RegistryEvent | TasksEvent | RoundsEvent | TreasuryEvent
 
 EVENTS: Mapping[abi.ContractName, tuple[type[Event], ...]] = {
+    "Council": get_args(CouncilEvent),
     "Registry": get_args(RegistryEvent),
     "Tasks": get_args(TasksEvent),
     "Rounds": get_args(RoundsEvent),
+    "Treasury": get_args(TreasuryEvent),
 }
 """The events of each contract."""
 
@@ -371,14 +366,10 @@ class EventDecoder:
     """Decodes the logs of one deployment's contracts."""
 
     def __init__(self, deployment: Deployment) -> None:
-        addresses: dict[abi.ContractName, str] = {
-            "Registry": deployment.registry,
-            "Tasks": deployment.tasks,
-            "Rounds": deployment.rounds,
-        }
         self._shapes = {
             (address.lower(), topic): shape
-            for contract, address in addresses.items()
+            for contract, address in deployment.addresses.items()
+            if contract in EVENTS
             for topic, shape in _shapes_of(contract).items()
         }
 
@@ -410,39 +401,25 @@ class EventDecoder:
 
 
 @dataclass(frozen=True)
-class _Parameter:
-    """One parameter of an event: its ABI type, and how its value becomes a field's."""
-
-    type: str
-    is_indexed: bool
-    convert: Callable[[Any], Any]
-
-
-@dataclass(frozen=True)
 class _Shape:
-    """One event: its dataclass and its parameters, in the order of the fields."""
+    """One event: its dataclass, and of each parameter the ABI type and whether it is indexed."""
 
     event: type[Event]
-    parameters: tuple[_Parameter, ...]
+    parameters: tuple[tuple[str, bool], ...]
 
     def decode(self, topics: Sequence[bytes], data: bytes) -> Event:
-        indexed = [parameter for parameter in self.parameters if parameter.is_indexed]
-        plain = [parameter for parameter in self.parameters if not parameter.is_indexed]
+        indexed = [kind for kind, is_indexed in self.parameters if is_indexed]
+        plain = [kind for kind, is_indexed in self.parameters if not is_indexed]
+        if len(topics) != len(indexed):
+            raise InvalidLog(f"{self.event.__name__} has {len(indexed)} topics, the log {len(topics)}")
         try:
-            if len(topics) != len(indexed):
-                raise InvalidLog(f"{self.event.__name__} has {len(indexed)} topics, the log {len(topics)}")
-            of_topics = iter(
-                decode([parameter.type], bytes(topic))[0]
-                for parameter, topic in zip(indexed, topics, strict=True)
-            )
-            of_data = iter(decode([parameter.type for parameter in plain], bytes(data)))
-            values = [
-                parameter.convert(next(of_topics if parameter.is_indexed else of_data))
-                for parameter in self.parameters
-            ]
-        except (DecodingError, OverflowError, ValueError) as error:
-            raise InvalidLog(f"a log is no {self.event.__name__}: {error}") from error
-        return self.event(*values)
+            of_topics = (decode([kind], bytes(topic))[0] for kind, topic in zip(indexed, topics, strict=True))
+            of_data = iter(decode(plain, bytes(data)))
+            values = tuple(next(of_topics if is_indexed else of_data) for _, is_indexed in self.parameters)
+            event: Event = typed(self.event, values)
+        except UNREADABLE as error:
+            raise InvalidLog(f"a log is no {self.event.__name__}: {shown(str(error))}") from error
+        return event
 
 
 @cache
@@ -451,45 +428,7 @@ def _shapes_of(contract: abi.ContractName) -> Mapping[bytes, _Shape]:
     entries = {entry["name"]: entry for entry in abi.load(contract).abi if entry["type"] == "event"}
     shapes: dict[bytes, _Shape] = {}
     for event in EVENTS[contract]:
-        inputs = entries[event.__name__]["inputs"]
-        parameters = tuple(
-            _Parameter(abi_type(each), each["indexed"], _converter(each["internalType"])) for each in inputs
-        )
-        signature = f"{event.__name__}({','.join(parameter.type for parameter in parameters)})"
-        shapes[keccak(text=signature)] = _Shape(event, parameters)
+        entry = entries[event.__name__]
+        parameters = tuple((abi_type(each), each["indexed"]) for each in entry["inputs"])
+        shapes[keccak(text=signature_of(entry))] = _Shape(event, parameters)
     return shapes
-
-
-def abi_type(parameter: Mapping[str, Any]) -> str:
-    """A parameter's type as eth-abi and signatures write it: structs as tuples."""
-    kind: str = parameter["type"]
-    if not kind.startswith("tuple"):
-        return kind
-    return f"({','.join(abi_type(part) for part in parameter['components'])}){kind.removeprefix('tuple')}"
-
-
-_ENUMS: Mapping[str, type[Phase] | type[Standing] | type[Fault]] = {
-    "enum Phase": Phase,
-    "enum Standing": Standing,
-    "enum Fault": Fault,
-}
-
-
-def _converter(internal_type: str) -> Callable[[Any], Any]:
-    if internal_type.endswith("[]"):
-        of_one = _converter(internal_type.removesuffix("[]"))
-        return lambda values: tuple(of_one(value) for value in values)
-    if internal_type in _ENUMS:
-        return _ENUMS[internal_type]
-    if internal_type == "address":
-        return to_checksum_address
-    if internal_type.startswith("bytes"):
-        return lambda value: "0x" + bytes(value).hex()
-    if internal_type == "struct TaskConfig":
-        return _task_config
-    return lambda value: value
-
-
-def _task_config(fields: Sequence[Any]) -> TaskConfig:
-    spec_digest, genesis_digest, *rest = fields
-    return TaskConfig("0x" + spec_digest.hex(), "0x" + genesis_digest.hex(), *rest)

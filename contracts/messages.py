@@ -7,7 +7,6 @@ Amounts of time are unix seconds, scores are millionths of a nat (micronats) per
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Literal, Self
 
-from eth_abi.abi import encode
 from eth_utils.address import is_address, to_checksum_address
 from eth_utils.crypto import keccak
 from pydantic import (
@@ -20,18 +19,29 @@ from pydantic import (
     WithJsonSchema,
 )
 
-from contracts.digests import Digest
+from contracts.codec import encoded
+from contracts.digests import Digest, digest_text
 from contracts.errors import InvalidMessage
 from contracts.hostile_text import first_fault
-from contracts.signatures import domain_separator, recover_signer, sign, struct_hash, type_hash, typed_digest
+from contracts.signatures import (
+    Member,
+    domain_members,
+    domain_separator,
+    recover_signer,
+    sign,
+    struct_hash,
+    typed_digest,
+)
 
 SCORE_LIMIT_MICRONATS = 8_000_000
 """Scores are clipped to ±8 nats."""
-INVALID_SCORE = -(2**31)
-"""Sentinel: I hold bytes that match the digest, and they break the manifest."""
-UNAVAILABLE_SCORE = INVALID_SCORE + 1
+BROKEN_SCORE = -(2**31)
+"""Sentinel: I hold bytes that match the digest, and they break the manifest or give no finite loss."""
+UNAVAILABLE_SCORE = BROKEN_SCORE + 1
 """Sentinel: I could not get bytes that match the digest."""
 MAX_PROPOSERS = 16
+ZERO_ADDRESS = "0x" + "00" * 20
+_NAME, _VERSION = "Collegium", "2"
 
 
 def _checksum_address(text: str) -> str:
@@ -41,7 +51,7 @@ def _checksum_address(text: str) -> str:
 
 
 def _score_in_range(score: int) -> int:
-    if score not in (INVALID_SCORE, UNAVAILABLE_SCORE) and abs(score) > SCORE_LIMIT_MICRONATS:
+    if score not in (BROKEN_SCORE, UNAVAILABLE_SCORE) and abs(score) > SCORE_LIMIT_MICRONATS:
         raise ValueError(f"a score lies within ±{SCORE_LIMIT_MICRONATS} micronats or is a sentinel")
     return score
 
@@ -66,15 +76,20 @@ Signature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){65,1024}
 
 @dataclass(frozen=True)
 class Domain:
-    """The EIP-712 domain: name ``Collegium``, version ``1``, a chain, the contract that takes the message."""
+    """The EIP-712 domain: name ``Collegium``, version ``2``, a chain, the contract that takes the message."""
 
     chain_id: int
     verifying_contract: str
 
     @property
+    def members(self) -> list[Member]:
+        """The domain as a struct."""
+        return domain_members(_NAME, _VERSION, self.chain_id, self.verifying_contract)
+
+    @property
     def separator(self) -> bytes:
         """The domain's hash."""
-        return domain_separator("Collegium", "1", self.chain_id, self.verifying_contract)
+        return domain_separator(_NAME, _VERSION, self.chain_id, self.verifying_contract)
 
 
 class _Message(BaseModel):
@@ -106,12 +121,6 @@ class _SignedMessage(_Message):
         members = [(kind, solidity_name, getattr(self, name)) for name, kind, solidity_name in self.FIELDS]
         return typed_digest(domain.separator, struct_hash(type(self).__name__, members))
 
-    @classmethod
-    def digest_of(cls, domain: Domain, words: bytes) -> bytes:
-        """As ``digest``, for a message that is ABI-encoded, 32 bytes for each field; none of them is text."""
-        members = tuple((kind, solidity_name) for _, kind, solidity_name in cls.FIELDS)
-        return typed_digest(domain.separator, keccak(type_hash(cls.__name__, members) + words))
-
     def sign(self, domain: Domain, private_key: str | bytes) -> str:
         """The 65-byte signature of this message, as 0x text."""
         return sign(self.digest(domain), private_key)
@@ -128,19 +137,19 @@ class _SignedMessage(_Message):
 
 
 class Approval(_SignedMessage):
-    """A node approves a task: its spec and its own policy (tasks contract)."""
+    """A node approves a task: all its terms, the spec among them, and its own policy (tasks contract)."""
 
     FIELDS = (
         ("node", "address", "node"),
         ("task", "uint64", "task"),
-        ("spec_digest", "bytes32", "specDigest"),
+        ("terms_digest", "bytes32", "termsDigest"),
         ("policy_digest", "bytes32", "policyDigest"),
         ("nonce", "uint256", "nonce"),
         ("expiry_unix_s", "uint64", "expiry"),
     )
 
     task: TaskNumber
-    spec_digest: Digest
+    terms_digest: Digest
     policy_digest: Digest
     nonce: Nonce
     expiry_unix_s: UnixSeconds
@@ -176,68 +185,42 @@ class Rotation(_SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class Exit(_SignedMessage):
-    """Sends an amount of a node's stake on its way out; signed by the node's own account (registry)."""
-
-    FIELDS = (
-        ("node", "address", "node"),
-        ("amount", "uint256", "amount"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
-
-    amount: Annotated[int, Field(ge=1, lt=1 << 256)]
-    nonce: Nonce
-    expiry_unix_s: UnixSeconds
-
-
-class Migration(_SignedMessage):
-    """Moves what has matured to the successor registry; signed by the node's own account (registry)."""
-
-    FIELDS = (
-        ("node", "address", "node"),
-        ("successor", "address", "successor"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
-
-    successor: Address
-    nonce: Nonce
-    expiry_unix_s: UnixSeconds
-
-
-class Return(_SignedMessage):
-    """A node is back after too many absences; signed by its signing key (registry)."""
-
-    FIELDS = (
-        ("node", "address", "node"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
-
-    nonce: Nonce
-    expiry_unix_s: UnixSeconds
-
-
 class Proposal(_SignedMessage):
-    """A proposer's adapter for a round, by digest."""
+    """A proposer's adapter for a round, sealed so that no rival can copy it."""
 
     FIELDS = (
         ("node", "address", "node"),
         ("task", "uint64", "task"),
         ("round", "uint32", "round"),
         ("context", "bytes16", "context"),
-        ("parent_digest", "bytes32", "parentDigest"),
-        ("adapter_digest", "bytes32", "adapterDigest"),
-        ("report_digest", "bytes32", "reportDigest"),
+        ("seal", "bytes32", "seal"),
     )
 
     task: TaskNumber
     round: RoundNumber
     context: Context
-    parent_digest: Digest
+    seal: Digest
+
+
+class Opening(_Message):
+    """The digests behind a seal; the seal proves them, so nobody signs this."""
+
+    node: Address
+    task: TaskNumber
+    round: RoundNumber
+    context: Context
     adapter_digest: Digest
     report_digest: Digest
+
+    def seal(self, parent_digest: str) -> str:
+        """keccak256(abi.encode(node, parentDigest, adapterDigest, reportDigest))."""
+        values = [self.node, parent_digest, self.adapter_digest, self.report_digest]
+        return digest_text(keccak(encoded(["address", "bytes32", "bytes32", "bytes32"], values)))
+
+    def proposal(self, parent_digest: str) -> Proposal:
+        """The proposal that this opens, in a round with that parent."""
+        seal = self.seal(parent_digest)
+        return Proposal(node=self.node, task=self.task, round=self.round, context=self.context, seal=seal)
 
 
 class Commit(_SignedMessage):
@@ -273,19 +256,10 @@ class Reveal(_Message):
 
         EIP-712 hashes an array as the keccak256 of its elements, each encoded to 32 bytes.
         """
-        scores = b"".join(encode(["int32"], [score]) for score in self.scores_micronats)
-        encoded = encode(
-            ["uint64", "uint32", "bytes16", "address", "bytes32", "bytes32"],
-            [
-                self.task,
-                self.round,
-                bytes.fromhex(self.context[2:]),
-                self.node,
-                keccak(scores),
-                bytes.fromhex(self.salt[2:]),
-            ],
-        )
-        return "0x" + keccak(encoded).hex()
+        scores = keccak(encoded(["int32"] * len(self.scores_micronats), self.scores_micronats))
+        types = ["uint64", "uint32", "bytes16", "address", "bytes32", "bytes32"]
+        values = [self.task, self.round, self.context, self.node, scores, self.salt]
+        return digest_text(keccak(encoded(types, values)))
 
     def commit(self) -> Commit:
         """The commit that this reveal opens."""

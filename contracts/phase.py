@@ -9,12 +9,13 @@ class Phase(IntEnum):
     NONE = 0
     REQUESTED = 1
     TRAINING = 2
-    COMMITTING = 3
-    REVEALING = 4
-    ATTESTING = 5
-    FINAL = 6
-    REJECTED = 7
-    ABORTED = 8
+    OPENING = 3
+    COMMITTING = 4
+    REVEALING = 5
+    ATTESTING = 6
+    FINAL = 7
+    REJECTED = 8
+    ABORTED = 9
 
     @property
     def label(self) -> str:

@@ -1,43 +1,33 @@
-"""Draw, contexts, tally, outcome, rewards and faults: the reference that the Solidity is tested against.
+"""Seats, draw, contexts, tally, points, faults and payout: the reference that the Solidity is tested against.
 
-Pure functions over integers and text; nothing reads a chain. Every division rounds down, every order is
-ascending by node address unless it says "draw order". Stakes and rewards are base units of the token,
-scores and medians are micronats. Node addresses are compared as numbers, so their case does not matter to
-an order; within one call the same node must be spelled the same way.
+Pure functions over integers and text; nothing reads a chain. Every division rounds towards zero. Every order
+is ascending by node address unless it says "draw order". Scores and effects are micronats, points are units
+(a million a round). Within one call the same node must be spelled the same way.
 
-The rules themselves, with their reasons, are in the outer protocol's description (docs/protocol.md).
+The rules, with their reasons, are in docs/protocol.md.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 
-from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
 from contracts.aggregation.spec import AggregationRule, weights_of
-from contracts.messages import INVALID_SCORE, UNAVAILABLE_SCORE
+from contracts.codec import encoded
+from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.phase import Phase
 
+ROUND_POINTS = 1_000_000
+"""Units at stake in a final round; what nobody earns is not credited."""
+PROPOSERS_POINTS = 600_000
+UNITS_PER_POINT = 1_000
+"""People are shown points; the chain and the API count units."""
 BASIS_POINTS = 10_000
+ABORTS_UNTIL_PAUSE = 4
+"""So many aborted rounds in a row pause a task."""
 NO_CONTEXT = "0x" + "00" * 16
 """The context of a round whose draw has not happened."""
-_CONTEXT_BYTES = 16
-
-
-class Role(IntEnum):
-    """What a node is drawn for."""
-
-    PROPOSER = 0
-    VOTER = 1
-
-
-class Outcome(IntEnum):
-    """How a round closes, numbered as its phase is in Solidity."""
-
-    FINAL = 6
-    REJECTED = 7
-    ABORTED = 8
 
 
 class Standing(IntEnum):
@@ -45,163 +35,90 @@ class Standing(IntEnum):
 
     NONE = 0
     UNSCORED = 1
-    """Too few voters gave it a number: it has no median."""
     REFUSED = 2
     ACCEPTED = 3
+    BROKEN = 4
+    FORFEITED = 5
+    """Its proposer was to vote too, and did not reveal."""
 
 
 class Fault(IntEnum):
     """What a drawn node owed a round and did not give, from light to grave, numbered as in Solidity."""
 
     NONE = 0
-    ABSENT = 1
+    SILENT = 1
     UNREVEALED = 2
-    INVALID = 3
+    BROKEN = 3
 
 
-class Attendance(IntEnum):
-    """Whether a drawn node sent what it was asked for, numbered as in Solidity."""
-
-    NOT_ASKED = 0
-    ATTENDED = 1
-    ABSENT = 2
-
-
-@dataclass(frozen=True)
-class Rules:
-    """The part of a task's configuration that settles its rounds."""
-
-    rounds: int
-    proposers: int
-    voters: int
-    min_proposals: int
-    min_reveals: int
-    min_scorers: int
-    attestation_quorum_bps: int
-    proposer_share_bps: int
-    absent_bps: int
-    unrevealed_bps: int
-    invalid_bps: int
-    acceptance_threshold_micronats: int
-    closeness_range_micronats: int
-    stake_cap: int
-
-
-@dataclass(frozen=True)
-class Member:
-    """A node as it was frozen when the round was requested; ``stake`` is already capped."""
-
-    node: str
-    group: int
-    stake: int
-
-
-@dataclass(frozen=True)
-class ProposedAdapter:
-    """One proposal of a round: who made it, that node's group, the adapter's digest."""
-
-    node: str
-    group: int
-    digest: str
-
-
-@dataclass(frozen=True)
-class AttestedAggregate:
-    """One voter's word on the aggregate."""
-
-    node: str
-    digest: str
-    score_micronats: int
+FINE_BPS: Mapping[Fault, int] = {Fault.NONE: 0, Fault.SILENT: 100, Fault.UNREVEALED: 500, Fault.BROKEN: 2_000}
+"""Of the full collateral, where there is one."""
 
 
 @dataclass(frozen=True)
 class ProposalTally:
-    """What the votes say of one proposal; ``median_micronats`` is 0 where too few voters scored it."""
+    """What the votes say of one proposal."""
 
     node: str
     standing: Standing
-    median_micronats: int
-    proven_invalid: bool
-    """Whether two thirds of the stake that may judge it hold bytes that break the manifest."""
+    effect_micronats: int
 
     @property
     def accepted(self) -> bool:
         """Whether it goes into the aggregate."""
         return self.standing is Standing.ACCEPTED
 
-    @property
-    def has_median(self) -> bool:
-        """Whether enough voters gave it a number."""
-        return self.standing >= Standing.REFUSED
-
 
 @dataclass(frozen=True)
-class AttestationResult:
-    """The digest that the quorum attested, if any, and the weighted median of its attesters' scores."""
-
-    digest: str | None
-    median_micronats: int
-
-    @property
-    def carries(self) -> bool:
-        """Whether the round becomes final: a quorum, and no worse than the parent."""
-        return self.digest is not None and self.median_micronats >= 0
-
-
-@dataclass(frozen=True)
-class Conduct:
-    """How a drawn node behaved in a closed round; ``slash`` is taken of its stake, as far as that reaches."""
+class Result:
+    """What a closed round gave a node; Solidity's ``ResultView``."""
 
     node: str
-    attendance: Attendance
+    points: int
     fault: Fault
-    slash: int
 
 
-@dataclass(frozen=True)
-class Rewards:
-    """Amounts by node, ascending and above 0, and what goes back to the task's pool."""
-
-    amounts: tuple[tuple[str, int], ...]
-    returned: int
-
-
-Scores = Mapping[str, Sequence[int]]
+Reveals = Mapping[str, Sequence[int]]
 """Voter → revealed scores, in the proposals' order. A voter that did not reveal is not in it."""
+_Given = Mapping[str, Mapping[str, int]]
+"""Proposer → voter → score, of the scores that count."""
 
 
-def ascending(nodes: Sequence[str]) -> tuple[str, ...]:
+def ascending(nodes: Iterable[str]) -> tuple[str, ...]:
     """Nodes in the order of their addresses."""
-    return tuple(sorted(nodes, key=_address_number))
+    return tuple(sorted(nodes, key=lambda node: int(node, 16)))
+
+
+def is_majority(answered: int, asked: int) -> bool:
+    """Whether more than half answered."""
+    return 2 * answered > asked
 
 
 # Request and draw
 
 
-def frozen_stake(stake: int, rules: Rules) -> int:
-    """The weight that a node's stake has in a round."""
-    return min(stake, rules.stake_cap)
+def seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...]:
+    """One node per group, of the eligible nodes with their groups: sisters take the seat in turn."""
+    sisters: dict[int, list[str]] = {}
+    for node in ascending(groups):
+        sisters.setdefault(groups[node], []).append(node)
+    return ascending(nodes[round_number % len(nodes)] for nodes in sisters.values())
 
 
-def round_reward(pool: int, requested_before: int, rules: Rules) -> int:
-    """What a round takes out of the task's pool when it is requested: pool left over rounds left."""
-    return pool // (rules.rounds - requested_before)
+def draw(
+    seed: str, seated: Iterable[str], balances: Mapping[str, int], proposers: int, voters: int
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Proposers and voters in draw order; ``balances`` are by node, its group's points at the request.
 
-
-def draw(seed: str, role: Role, eligible: Sequence[str], count: int) -> tuple[str, ...]:
-    """The first ``count`` of a Fisher-Yates shuffle of the eligible nodes (all, if there are fewer).
-
-    Step i swaps place i with ``i + keccak256(abi.encode(seed, role, i)) mod (n − i)``. Roles are drawn
-    independently of each other from the list ascending by address.
+    The seats are shuffled once. The first propose, those below zero last of all. The others vote first.
     """
-    places = list(ascending(eligible))
-    size = len(places)
-    taken = min(count, size)
-    for i in range(taken):
-        word = keccak(encode(["bytes32", "uint256", "uint256"], [_bytes(seed), int(role), i]))
-        j = i + int.from_bytes(word, "big") % (size - i)
-        places[i], places[j] = places[j], places[i]
-    return tuple(places[:taken])
+    order = list(ascending(seated))
+    for i in range(len(order)):
+        j = i + int.from_bytes(keccak(encoded(["bytes32", "uint256"], [seed, i]))) % (len(order) - i)
+        order[i], order[j] = order[j], order[i]
+    chosen = sorted(order, key=lambda node: balances.get(node, 0) < 0)[:proposers]
+    others = [node for node in order if node not in chosen]
+    return tuple(chosen), (*others, *chosen)[:voters]
 
 
 # Contexts: 128 bits that bind a signature to everything the last phase fixed
@@ -218,32 +135,18 @@ def training_context(
     proposers: Sequence[str],
     voters: Sequence[str],
 ) -> str:
-    """The context once the draw is made; proposers and voters in draw order."""
+    """The context of Training and Opening; proposers and voters in draw order."""
     return _context(
         ["uint256", "address", "uint64", "uint32", "bytes32", "bytes32", "address[]", "address[]"],
-        [
-            chain_id,
-            rounds_contract,
-            task,
-            round_number,
-            _bytes(parent_digest),
-            _bytes(seed),
-            list(proposers),
-            list(voters),
-        ],
+        [chain_id, rounds_contract, task, round_number, parent_digest, seed, proposers, voters],
     )
 
 
-def committing_context(training: str, proposals: Sequence[ProposedAdapter]) -> str:
-    """The context once the proposals are fixed; it holds through Committing and Revealing."""
-    ordered = _in_node_order(proposals)
+def committing_context(training: str, opened: Mapping[str, str]) -> str:
+    """The context of Committing and Revealing; ``opened`` has the adapters' digests by node."""
+    nodes = ascending(opened)
     return _context(
-        ["bytes16", "address[]", "bytes32[]"],
-        [
-            _bytes(training),
-            [proposal.node for proposal in ordered],
-            [_bytes(proposal.digest) for proposal in ordered],
-        ],
+        ["bytes16", "address[]", "bytes32[]"], [training, nodes, [opened[node] for node in nodes]]
     )
 
 
@@ -251,301 +154,185 @@ def attesting_context(committing: str, tallies: Sequence[ProposalTally]) -> str:
     """The context once the votes are counted."""
     return _context(
         ["bytes16", "uint8[]", "int32[]"],
-        [
-            _bytes(committing),
-            [int(tally.standing) for tally in tallies],
-            [tally.median_micronats for tally in tallies],
-        ],
+        [committing, [each.standing for each in tallies], [each.effect_micronats for each in tallies]],
     )
+
+
+def _context(types: list[str], values: list[object]) -> str:
+    return "0x" + keccak(encoded(types, values))[:16].hex()
 
 
 # Tally
 
 
-def weighted_median(scores: Sequence[tuple[int, int, int]]) -> int:
-    """The first score whose cumulated weight, doubled, reaches the total.
+def effect(scores: Iterable[int]) -> int:
+    """The median; of an even number, whatever lies nearest to 0 from one middle score to the other.
 
-    Takes (score, node as a number, weight); sorted by score, then node. There must be at least one.
+    0 for fewer than two scores. BROKEN counts as the lowest score.
     """
-    ordered = sorted(scores)
-    total = sum(weight for _, _, weight in ordered)
-    cumulated = 0
-    for score, _, weight in ordered:
-        cumulated += weight
-        if 2 * cumulated >= total:
-            return score
-    raise ValueError("a weighted median needs at least one score")
+    ordered = sorted(max(score, -SCORE_LIMIT_MICRONATS) for score in scores)
+    if len(ordered) < 2:
+        return 0
+    lower, upper = ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2]
+    return max(lower, min(upper, 0))
 
 
 def tally(
-    proposals: Sequence[ProposedAdapter], voters: Sequence[Member], scores: Scores, rules: Rules
+    opened: Collection[str], voters: Collection[str], reveals: Reveals, tolerance_micronats: int
 ) -> tuple[ProposalTally, ...]:
-    """What the revealed scores say of each proposal, ascending by node.
+    """What the scores say of each opened proposal; ``voters`` are all that were drawn."""
+    given = _given(opened, voters, reveals)
+    tallies = []
+    for node in ascending(opened):
+        scores = list(given.get(node, {}).values())
+        judges = len(voters) - (node in voters)
+        standing = _standing(scores, judges, tolerance_micronats) if node in given else Standing.FORFEITED
+        tallies.append(ProposalTally(node, standing, effect(scores)))
+    return tuple(tallies)
 
-    ``voters`` are all that were drawn, whether they revealed or not.
+
+def _given(opened: Collection[str], voters: Collection[str], reveals: Reveals) -> _Given:
+    return {
+        node: {
+            voter: scores[place]
+            for voter, scores in reveals.items()
+            if voter != node and scores[place] != UNAVAILABLE_SCORE
+        }
+        for place, node in enumerate(ascending(opened))
+        if node in reveals or node not in voters
+    }
+
+
+def _standing(scores: Sequence[int], judges: int, tolerance_micronats: int) -> Standing:
+    if len(scores) > 1 and set(scores) == {BROKEN_SCORE}:
+        return Standing.BROKEN
+    if not is_majority(len(scores), judges):
+        return Standing.UNSCORED
+    # Of two seats each has one judge: its word decides, but it is no effect and earns no points.
+    decisive = scores[0] if judges == 1 else effect(scores)
+    return Standing.ACCEPTED if decisive >= -tolerance_micronats else Standing.REFUSED
+
+
+def phase_after_tally(tallies: Iterable[ProposalTally]) -> Phase:
+    """Attesting if something is accepted; else Rejected, unless one is unscored or all are forfeited."""
+    standings = {each.standing for each in tallies}
+    if Standing.ACCEPTED in standings:
+        return Phase.ATTESTING
+    is_undecided = Standing.UNSCORED in standings or standings <= {Standing.FORFEITED}
+    return Phase.ABORTED if is_undecided else Phase.REJECTED
+
+
+def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule) -> tuple[int, ...]:
+    """What each accepted proposal weighs in the aggregate, from the effects of all of them, in their order.
+
+    Equal, or in proportion to the positive effect where the rule says so; none positive: equal.
     """
-    ordered = _in_node_order(proposals)
-    return tuple(_tally_one(index, proposal, voters, scores, rules) for index, proposal in enumerate(ordered))
-
-
-def _tally_one(
-    index: int, proposal: ProposedAdapter, voters: Sequence[Member], scores: Scores, rules: Rules
-) -> ProposalTally:
-    judges = [voter for voter in voters if _may_judge(voter, proposal)]
-    judging_stake = sum(voter.stake for voter in judges)
-    invalid_stake = unavailable_stake = 0
-    counted: list[tuple[int, int, int]] = []
-    for voter in judges:
-        if voter.node not in scores:
-            continue
-        score = scores[voter.node][index]
-        if score == INVALID_SCORE:
-            invalid_stake += voter.stake
-        elif score == UNAVAILABLE_SCORE:
-            unavailable_stake += voter.stake
-        else:
-            counted.append((score, _address_number(voter.node), voter.stake))
-    standing, median = Standing.UNSCORED, 0
-    if len(counted) >= rules.min_scorers:
-        median = weighted_median(counted)
-        blocked = 3 * (invalid_stake + unavailable_stake) >= judging_stake
-        good = median > rules.acceptance_threshold_micronats and not blocked
-        standing = Standing.ACCEPTED if good else Standing.REFUSED
-    return ProposalTally(
-        node=proposal.node,
-        standing=standing,
-        median_micronats=median,
-        proven_invalid=invalid_stake > 0 and 3 * invalid_stake >= 2 * judging_stake,
-    )
-
-
-def aggregation_weights(medians_micronats: Sequence[int], rule: AggregationRule) -> tuple[int, ...]:
-    """What each accepted proposal weighs in the aggregate, from the medians of all of them, in their order.
-
-    Equal, or in proportion to the positive median where the rule says so; none positive: equal.
-    """
-    positive = tuple(max(0, median) for median in medians_micronats)
+    positive = tuple(max(0, each) for each in effects_micronats)
     if weights_of(rule) == "equal" or not any(positive):
-        return tuple(1 for _ in medians_micronats)
+        return tuple(1 for _ in effects_micronats)
     return positive
 
 
-def attestation_result(
-    attestations: Sequence[AttestedAggregate], voters: Sequence[Member], rules: Rules
-) -> AttestationResult:
-    """The digest with more than the quorum's share of ALL drawn voters' stake, and its median score."""
-    stakes = {voter.node: voter.stake for voter in voters}
-    total = sum(stakes.values())
-    by_digest: dict[str, list[tuple[int, int, int]]] = {}
-    for attestation in attestations:
-        weight = stakes[attestation.node]
-        by_digest.setdefault(attestation.digest, []).append(
-            (attestation.score_micronats, _address_number(attestation.node), weight)
-        )
-    for digest, attested in by_digest.items():
-        weight = sum(weight for _, _, weight in attested)
-        if weight * BASIS_POINTS > rules.attestation_quorum_bps * total:
-            return AttestationResult(digest=digest, median_micronats=weighted_median(attested))
-    return AttestationResult(digest=None, median_micronats=0)
+def outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
+    """How Attesting ends, and the aggregate if it is final; an attestation is a digest and a score."""
+    for digest in {digest for digest, _ in attestations}:
+        scores = [score for attested, score in attestations if attested == digest]
+        if is_majority(len(scores), voters):
+            return (Phase.FINAL, digest) if effect(scores) >= 0 else (Phase.REJECTED, None)
+    return Phase.ABORTED, None
 
 
-def outcome(
-    *,
-    drawn: bool,
-    proposals: int,
-    commits: int,
-    reveals: int,
-    tallies: Sequence[ProposalTally],
-    attestation: AttestationResult,
-    rules: Rules,
-) -> Outcome:
-    """How a round with these messages closes; counts of a phase that was not reached are 0."""
-    if not drawn or proposals < rules.min_proposals:
-        return Outcome.ABORTED
-    if commits < rules.min_reveals or reveals < rules.min_reveals:
-        return Outcome.ABORTED
-    if any(tally.accepted for tally in tallies) and attestation.carries:
-        return Outcome.FINAL
-    return Outcome.REJECTED
+# Points and faults
 
 
-# Rewards
-
-
-def rewards(
-    reward: int,
-    closed_as: Outcome,
-    proposals: Sequence[ProposedAdapter],
-    voters: Sequence[Member],
-    scores: Scores,
-    tallies: Sequence[ProposalTally],
-    rules: Rules,
-    *,
-    attested: Collection[str] = (),
-) -> Rewards:
-    """What a closed round pays of its ``reward``; a node that is proposer and voter earns both.
-
-    ``attested`` are the voters that attested the aggregate of a Final round: of those who revealed, only they
-    are paid. Rejected and Aborted rounds pay all who revealed.
-    """
-    proposer_share = reward * rules.proposer_share_bps // BASIS_POINTS
-    voter_share = reward - proposer_share
-    revealed = [
-        voter
-        for voter in voters
-        if voter.node in scores and (closed_as is not Outcome.FINAL or voter.node in attested)
-    ]
-    earned: dict[str, int] = {}
-    if closed_as is Outcome.ABORTED:
-        _add(earned, _by_weight(voter_share, {voter.node: voter.stake for voter in revealed}))
-    else:
-        by_stake = voter_share // 2
-        _add(earned, _by_weight(by_stake, {voter.node: voter.stake for voter in revealed}))
-        closeness = {
-            voter.node: voter.stake * _closeness(voter, proposals, scores[voter.node], tallies, rules)
-            for voter in revealed
-        }
-        _add(earned, _by_weight(voter_share - by_stake, closeness))
-    if closed_as is Outcome.FINAL:
-        _add(earned, _proposer_rewards(proposer_share, proposals, tallies))
-    amounts = tuple((node, earned[node]) for node in ascending(list(earned)) if earned[node] > 0)
-    return Rewards(amounts=amounts, returned=reward - sum(amount for _, amount in amounts))
-
-
-# Faults
-
-
-def conducts(
-    *,
-    last_phase: Phase,
-    proposers: Sequence[Member],
-    voters: Sequence[Member],
-    proposed: Collection[str],
-    committed: Collection[str],
-    revealed: Collection[str],
-    tallies: Sequence[ProposalTally],
-    rules: Rules,
-) -> tuple[Conduct, ...]:
-    """How every drawn node behaved in a round that ended in ``last_phase``, each node once.
-
-    Nodes answer for what they were asked for up to that phase; a round that was paused asked nobody
-    (``Phase.REQUESTED``). Of several faults the gravest counts. Order: proposers, then the voters that are
-    not proposers too, each in draw order.
-    """
-    proven_invalid = {tally.node for tally in tallies if tally.proven_invalid}
-    asked_to_propose = {m.node for m in proposers} if last_phase >= Phase.TRAINING else set()
-    asked_to_commit = {m.node for m in voters} if last_phase >= Phase.COMMITTING else set()
-    asked_to_reveal = set(committed) if last_phase >= Phase.REVEALING else set()
-    absent = (asked_to_propose - set(proposed)) | (asked_to_commit - set(committed))
-    result: list[Conduct] = []
-    for member in {member.node: member for member in (*proposers, *voters)}.values():
-        node = member.node
-        if node in absent:
-            attendance = Attendance.ABSENT
-        elif node in asked_to_propose | asked_to_commit:
-            attendance = Attendance.ATTENDED
-        else:
-            attendance = Attendance.NOT_ASKED
-        if node in proven_invalid and last_phase >= Phase.REVEALING:
-            fault = Fault.INVALID
-        elif node in asked_to_reveal and node not in revealed:
-            fault = Fault.UNREVEALED
-        elif node in absent:
-            fault = Fault.ABSENT
-        else:
-            fault = Fault.NONE
-        result.append(Conduct(node, attendance, fault, slash_of(fault, member.stake, rules)))
-    return tuple(result)
-
-
-def slash_of(fault: Fault, stake: int, rules: Rules) -> int:
-    """What a fault costs of the stake that was frozen for the round."""
-    bps = {
-        Fault.NONE: 0,
-        Fault.ABSENT: rules.absent_bps,
-        Fault.UNREVEALED: rules.unrevealed_bps,
-        Fault.INVALID: rules.invalid_bps,
-    }[fault]
-    return stake * bps // BASIS_POINTS
-
-
-def _proposer_rewards(
-    share: int, proposals: Sequence[ProposedAdapter], tallies: Sequence[ProposalTally]
-) -> dict[str, int]:
-    """Half equally, half by positive median, per distinct adapter; copies of one adapter share its part.
-
-    An adapter's median is the least of its accepted copies'. Without a positive median all is equal.
-    """
-    copies: dict[str, list[tuple[str, int]]] = {}
-    for proposal, result in zip(_in_node_order(proposals), tallies, strict=True):
-        if result.accepted:
-            copies.setdefault(proposal.digest, []).append((proposal.node, result.median_micronats))
-    positive = {digest: max(0, min(median for _, median in made)) for digest, made in copies.items()}
-    total = sum(positive.values())
-    equal_part = share // 2 if total else share
-    earned: dict[str, int] = {}
-    for digest, made in copies.items():
-        part = equal_part // len(copies)
-        if total:
-            part += (share - equal_part) * positive[digest] // total
-        for node, _ in made:
-            earned[node] = part // len(made)
+def points(opened: Collection[str], voters: Collection[str], reveals: Reveals) -> dict[str, int]:
+    """What a final round credits, by node, and takes where it is negative."""
+    given = _given(opened, voters, reveals)
+    earned = {node: _for_proposing(given, node, is_voter=node in voters) for node in given}
+    share = (ROUND_POINTS - PROPOSERS_POINTS) // len(voters)
+    for node in voters:
+        earned[node] = earned.get(node, 0) + share * _ranking(given, node)
     return earned
 
 
-def _closeness(
-    voter: Member,
-    proposals: Sequence[ProposedAdapter],
-    scores: Sequence[int],
-    tallies: Sequence[ProposalTally],
-    rules: Rules,
-) -> int:
-    """How near a voter came to the medians: the mean of ``max(0, range − |score − median|)``.
+def _effect_if_praised(scores: Mapping[str, int], by: str) -> int:
+    """The effect if this voter had given the highest score, whatever it said, UNAVAILABLE included."""
+    return effect({**scores, by: SCORE_LIMIT_MICRONATS}.values())
 
-    Counts the proposals that it may judge and that reached a median; 0 when there is none. An INVALID
-    earns the whole range where two thirds agree, else nothing; an UNAVAILABLE nothing.
+
+def _for_proposing(given: _Given, node: str, *, is_voter: bool) -> int:
+    own = effect(given[node].values())
+    if own == 0:
+        return 0
+    rivals = sum(
+        max(0, _effect_if_praised(scores, node) if is_voter else effect(scores.values()))
+        for rival, scores in given.items()
+        if rival != node
+    )
+    return _sign(own) * (PROPOSERS_POINTS * abs(own) // (abs(own) + rivals))
+
+
+def _ranking(given: _Given, voter: str) -> int:
+    """1 if it scored what the others found best above what they found worst, −1 for the reverse, else 0."""
+    judged = [scores for scores in given.values() if voter in scores]
+    if not judged:
+        return 0
+    effects = [_effect_if_praised(scores, voter) for scores in judged]
+    best, worst = judged[effects.index(max(effects))], judged[effects.index(min(effects))]
+    return _sign(best[voter] - worst[voter])
+
+
+def _sign(number: int) -> int:
+    return (number > 0) - (number < 0)
+
+
+def faults(
+    *,
+    last_phase: Phase,
+    proposers: Collection[str],
+    voters: Collection[str],
+    sealed: Collection[str],
+    opened: Collection[str],
+    committed: Collection[str],
+    revealed: Collection[str],
+    tallies: Iterable[ProposalTally],
+) -> dict[str, Fault]:
+    """The gravest fault of each node that has one, in a round that closed at the end of ``last_phase``.
+
+    Where half or more of those asked were silent, it was the hub or the chain, and nobody owes. A round that
+    a pause or an expiry aborts has no faults, and this is not asked.
     """
-    widest = rules.closeness_range_micronats
-    near: list[int] = []
-    for proposal, score, result in zip(_in_node_order(proposals), scores, tallies, strict=True):
-        if not result.has_median or not _may_judge(voter, proposal):
-            continue
-        if score == INVALID_SCORE:
-            near.append(widest if result.proven_invalid else 0)
-        elif score == UNAVAILABLE_SCORE:
-            near.append(0)
-        else:
-            near.append(max(0, widest - abs(score - result.median_micronats)))
-    return sum(near) // len(near) if near else 0
+    found: dict[str, Fault] = {}
+    for phase, asked, answered, fault in (
+        (Phase.TRAINING, proposers, sealed, Fault.SILENT),
+        (Phase.OPENING, sealed, opened, Fault.SILENT),
+        (Phase.COMMITTING, voters, committed, Fault.SILENT),
+        (Phase.REVEALING, committed, revealed, Fault.UNREVEALED),
+    ):
+        if phase <= last_phase and is_majority(len(answered), len(asked)):
+            found |= {node: fault for node in asked if node not in answered}
+    return found | {each.node: Fault.BROKEN for each in tallies if each.standing is Standing.BROKEN}
 
 
-def _by_weight(amount: int, weights: Mapping[str, int]) -> dict[str, int]:
-    total = sum(weights.values())
-    if total == 0:
-        return {}
-    return {node: amount * weight // total for node, weight in weights.items()}
+def results(earned: Mapping[str, int], owed: Mapping[str, Fault]) -> tuple[Result, ...]:
+    """Points and faults as the chain states them: only of nodes that have either."""
+    nodes = ascending({*owed, *(node for node, units in earned.items() if units)})
+    return tuple(Result(node, earned.get(node, 0), owed.get(node, Fault.NONE)) for node in nodes)
 
 
-def _add(earned: dict[str, int], more: Mapping[str, int]) -> None:
-    for node, amount in more.items():
-        earned[node] = earned.get(node, 0) + amount
+# Money, in base units of the treasury's token
 
 
-def _may_judge(voter: Member, proposal: ProposedAdapter) -> bool:
-    return voter.node != proposal.node and voter.group != proposal.group
+def fine(fault: Fault, collateral: int, held: int) -> int:
+    """What a fault costs a node that has ``held`` left of the full ``collateral``."""
+    return min(held, collateral * FINE_BPS[fault] // BASIS_POINTS)
 
 
-def _in_node_order(proposals: Sequence[ProposedAdapter]) -> list[ProposedAdapter]:
-    return sorted(proposals, key=lambda proposal: _address_number(proposal.node))
+def payout(funded: int, rounds: int, balance: int) -> int:
+    """What a group's points of a task are worth."""
+    return funded * max(0, balance) // (rounds * ROUND_POINTS)
 
 
-def _address_number(node: str) -> int:
-    return int(node, 16)
-
-
-def _bytes(text: str) -> bytes:
-    return bytes.fromhex(text[2:])
-
-
-def _context(types: list[str], values: list[object]) -> str:
-    return "0x" + keccak(encode(types, values))[:_CONTEXT_BYTES].hex()
+def refund(funded: int, rounds: int, earned: int, part: int) -> int:
+    """What a funder of ``part`` gets back; ``earned`` is the sum of the balances above 0."""
+    return (funded - payout(funded, rounds, earned)) * part // funded if funded else 0

@@ -29,15 +29,17 @@ Member = tuple[str, str, object]
 @cache
 def domain_separator(name: str, version: str, chain_id: int, verifying_contract: str) -> bytes:
     """The hash of an EIP-712 domain."""
-    return struct_hash(
-        "EIP712Domain",
-        [
-            ("string", "name", name),
-            ("string", "version", version),
-            ("uint256", "chainId", chain_id),
-            ("address", "verifyingContract", verifying_contract),
-        ],
-    )
+    return struct_hash("EIP712Domain", domain_members(name, version, chain_id, verifying_contract))
+
+
+def domain_members(name: str, version: str, chain_id: int, verifying_contract: str) -> list[Member]:
+    """An EIP-712 domain as a struct."""
+    return [
+        ("string", "name", name),
+        ("string", "version", version),
+        ("uint256", "chainId", chain_id),
+        ("address", "verifyingContract", verifying_contract),
+    ]
 
 
 def struct_hash(struct: str, members: Sequence[Member]) -> bytes:
@@ -98,6 +100,14 @@ def recover_signer(digest: bytes, signature: str) -> str:
             raise
         raise InvalidMessage(f"the signature cannot be read: {error}") from error
     return str(recovered.to_checksum_address())
+
+
+def is_canonical(signature: str) -> bool:
+    """Whether a key's signature has the one form that contracts take; anybody can make its other forms."""
+    data = bytes.fromhex(signature.removeprefix("0x"))
+    return (
+        len(data) == _SIGNATURE_BYTES and data[-1] >= _V_OFFSET and int.from_bytes(data[32:64]) <= _ORDER // 2
+    )
 
 
 def _key(private_key: str | bytes) -> PrivateKey:

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 from anyio.to_thread import current_default_thread_limiter
@@ -14,41 +13,19 @@ from starlette.types import Lifespan
 
 from contracts.deployment import Deployment
 from orchestrator import dashboard
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.api import description, problems
-from orchestrator.api.access import Caller, TokenFirst
-from orchestrator.api.audit import AuditMiddleware
-from orchestrator.api.correlation import CorrelationMiddleware
-from orchestrator.api.deadlines import DeadlineMiddleware
-from orchestrator.api.downloads import Downloads
-from orchestrator.api.heads import HeadLimitMiddleware
-from orchestrator.api.metrics import Metrics
-from orchestrator.api.observation import ObservationMiddleware
-from orchestrator.api.response_cache import ResponseCache
-from orchestrator.api.routers import artifacts as artifact_router
-from orchestrator.api.routers import (
-    audit,
-    declarations,
-    enrolment,
-    events,
-    health,
-    intents,
-    metrics,
-    models,
-    nodes,
-    rewards,
-    rounds,
-    sessions,
-    sign_in,
-    slashes,
-    tasks,
-    tokens,
-    webhooks,
-)
-from orchestrator.api.security_headers import SecurityHeadersMiddleware
-from orchestrator.api.uploads import Uploads
+from orchestrator.absences import routes as absences
+from orchestrator.access.throttle import Throttle
+from orchestrator.access.turns import THREADS
+from orchestrator.artifacts import routes as artifact_router
+from orchestrator.artifacts.downloads import Downloads
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.artifacts.uploads import Uploads
+from orchestrator.audit import routes as audit
+from orchestrator.audit.middleware import AuditMiddleware
+from orchestrator.audit.service import AuditService
+from orchestrator.chain.rules import ContractSigners
+from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.composition import (
-    SystemClock,
     WebhookOutlet,
     build_services,
     open_artifacts,
@@ -56,32 +33,55 @@ from orchestrator.composition import (
     open_outlet,
     open_signers,
 )
-from orchestrator.dashboard import SingleSignOn
-from orchestrator.database import Records, open_records
-from orchestrator.domain.artifacts import ArtifactStore
-from orchestrator.domain.ports import Clock, ContractSigners
-from orchestrator.logs import configure_logs
+from orchestrator.council import routes as council
+from orchestrator.council import task_routes as task_orders
+from orchestrator.database import Records
+from orchestrator.enrolment import routes as enrolment
+from orchestrator.events import routes as events
+from orchestrator.events.feed import EventFeed
+from orchestrator.identity import session_routes as sessions
+from orchestrator.identity import sign_in_routes as sign_in
+from orchestrator.identity import token_routes as tokens
+from orchestrator.members import declaration_routes as declarations
+from orchestrator.members import routes as nodes
+from orchestrator.messages import routes as messages
+from orchestrator.models import evaluation_routes as evaluations
+from orchestrator.models import routes as models
+from orchestrator.monitoring import health, metrics
+from orchestrator.monitoring.logs import configure_logs
+from orchestrator.monitoring.metrics import HubCollector, Metrics
+from orchestrator.monitoring.observation import ObservationMiddleware
+from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
-from orchestrator.services.audit import AuditedRecords, AuditService
-from orchestrator.services.gas_allowance import GasAllowance
-from orchestrator.services.node_sign_in import NodeSignInService
-from orchestrator.services.refusals import RefusalLog
-from orchestrator.services.signatures import SignatureService
-from orchestrator.services.throttle import Throttle
-from orchestrator.services.tokens import TokenService
-from orchestrator.services.turns import THREADS, Places
+from orchestrator.outbox import routes as intents
+from orchestrator.rounds import result_routes as results
+from orchestrator.rounds import routes as rounds
 from orchestrator.settings import load_settings
-from orchestrator.telemetry import start_tracing, trace_requests
+from orchestrator.tasks import routes as tasks
+from orchestrator.web import description, problems
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.deadlines import DeadlineMiddleware
+from orchestrator.web.headers import HeadersMiddleware
+from orchestrator.web.heads import HeadLimitMiddleware
+from orchestrator.web.response_cache import ResponseCache
+from orchestrator.webhooks import routes as webhooks
 
+_own_router = APIRouter(route_class=TokenFirst)
 _ROUTERS = (
+    health.router,
+    health.open_router,
     artifact_router.router,
+    council.router,
     nodes.router,
     tasks.router,
+    task_orders.router,
     rounds.router,
+    messages.router,
+    absences.router,
+    evaluations.router,
     models.router,
     intents.router,
-    rewards.router,
-    slashes.router,
+    results.router,
     tokens.router,
     sign_in.router,
     audit.router,
@@ -109,62 +109,26 @@ def create_app(
 
     Without an ``outlet`` there are no webhooks; without ``contract_signers`` only keys sign.
     """
+    outlet = outlet or WebhookOutlet()
+    services = build_services(records, artifacts, deployment, clock, outlet, options, contract_signers)
+    audit_log, throttle = services[AuditService], services[Throttle]
     # The API's description is served behind a token; the interactive pages would load foreign scripts.
-    audited = AuditedRecords(records, clock)
-    audit_log = AuditService(records, clock, RefusalLog(records, clock))
-    app = FastAPI(
-        title="Collegium",
-        version="1",
-        openapi_url=None,
-        docs_url=None,
-        redoc_url=None,
-        lifespan=_running(audit_log),
-    )
-    throttle, places = Throttle(options.limits), Places()
-    signatures = SignatureService(contract_signers, throttle)
-    # What strangers cause without being let in is not audited as a deed: attempts have rows of their own.
-    node_sign_in = NodeSignInService(
-        records, clock, TokenService(audited, clock), deployment, options.public_url, signatures
-    )
-    app.state.services = build_services(
-        audited,
-        artifacts,
-        deployment,
-        clock,
-        audit_log,
-        outlet or WebhookOutlet(),
-        node_sign_in,
-        throttle,
-        places,
-        signatures,
-        GasAllowance(options.node_gas_daily),
-        options.artifact_daily_bytes,
-    )
+    app = FastAPI(openapi_url=None, lifespan=_running(audit_log))
+    app.state.services = services
     app.state.uploads, app.state.downloads = Uploads(), Downloads()
-    app.state.metrics = Metrics(app.state.services)
+    app.state.metrics = Metrics(HubCollector(records, artifacts, services[EventFeed], clock))
     problems.install(app)
-    description.install(app)
-    for router in (health.router, *_ROUTERS, _description(app)):
+    app.openapi = cache(describe_app)  # type: ignore[method-assign]
+    for router in (*_ROUTERS, _own_router, *dashboard.ROUTERS):
         # Not ``include_router``: it would describe every route a second time, in the first requests.
         app.router.routes.extend(router.routes)
-    dashboard.register(
-        app,
-        audited,
-        clock,
-        throttle,
-        places,
-        app.state.services.feed,
-        _single_sign_on(options),
-        options.is_https,
-    )
     app.add_middleware(ResponseCache, records=records, clock=clock, throttle=throttle)
     app.add_middleware(DeadlineMiddleware, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(AuditMiddleware, audit=audit_log, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(HeadLimitMiddleware)
     app.add_middleware(ObservationMiddleware, metrics=app.state.metrics)
-    # Added last, so that they are outermost: errors of the others carry the id and the headers too.
-    app.add_middleware(CorrelationMiddleware)
-    app.add_middleware(SecurityHeadersMiddleware, is_https=options.is_https)
+    # Added last, so that it is outermost: errors of the others carry the id and the headers too.
+    app.add_middleware(HeadersMiddleware, is_https=options.is_https)
     return app
 
 
@@ -201,39 +165,14 @@ def _running(audit_log: AuditService) -> Lifespan[FastAPI]:
 
 def describe_app() -> dict[str, Any]:
     """The description of the API (OpenAPI), as every such application gives it."""
-    nowhere = "0x" + "00" * 20
-    deployment = Deployment(
-        chain_id=1,
-        registry=nowhere,
-        tasks=nowhere,
-        rounds=nowhere,
-        lens=nowhere,
-        token=nowhere,
-        anchors=nowhere,
-        block=0,
-    )
-    records = open_records("sqlite://")
-    try:
-        app = create_app(records, FolderArtifactStore(Path(), 1), deployment, SystemClock())
-        return app.openapi()
-    finally:
-        records.close()
+    return description.describe([route for router in _ROUTERS for route in router.routes])
 
 
-def _single_sign_on(options: AppOptions) -> SingleSignOn | None:
-    provider = options.identity_provider
-    return None if provider is None else SingleSignOn(provider, options.roles, options.public_url)
+@cache
+def _description_bytes() -> bytes:
+    return bytes(JSONResponse(describe_app()).body)
 
 
-def _description(app: FastAPI) -> APIRouter:
-    router = APIRouter(route_class=TokenFirst)
-
-    @cache
-    def description_of_app() -> bytes:
-        return bytes(JSONResponse(app.openapi()).body)
-
-    @router.get("/v1/openapi.json", operation_id="describe", include_in_schema=False)
-    def describe(_: Caller) -> Response:
-        return Response(description_of_app(), media_type="application/json")
-
-    return router
+@_own_router.get("/v1/openapi.json", operation_id="describe", include_in_schema=False)
+def _describe(_: Caller) -> Response:
+    return Response(_description_bytes(), media_type="application/json")

@@ -6,6 +6,7 @@ from contracts.collecting import spare_imports
 from orchestrator.commands import (
     artifacts,
     audit,
+    council,
     dashboard,
     enrolment,
     node,
@@ -14,9 +15,9 @@ from orchestrator.commands import (
     rounds,
     server,
     sessions,
-    slash,
     task,
     tokens,
+    treasury,
     webhooks,
 )
 from orchestrator.commands.plugins import RootGroup
@@ -41,12 +42,13 @@ app.add_typer(tokens.tokens, name="tokens")
 app.add_typer(artifacts.artifacts, name="artifacts")
 app.add_typer(audit.audit, name="audit")
 app.add_typer(projection.projection, name="projection")
+app.add_typer(council.council, name="council")
+app.add_typer(treasury.treasury, name="treasury")
 app.add_typer(enrolment.enrolment, name="enrolment")
 app.add_typer(node.node, name="node")
 app.add_typer(task.task, name="task")
 app.add_typer(rounds.rounds, name="rounds")
 app.add_typer(sessions.sessions, name="sessions")
-app.add_typer(slash.slash, name="slash")
 app.add_typer(webhooks.webhooks, name="webhooks")
 
 

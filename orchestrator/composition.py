@@ -1,51 +1,39 @@
 """Builds services out of settings: the one place that knows which adapter stands behind which port."""
 
-import time
 from dataclasses import dataclass, field
 
 from contracts.deployment import Deployment
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.adapters.chain import open_contract_signers
-from orchestrator.adapters.notifications import HttpReceivers
+from orchestrator.access.throttle import Throttle
+from orchestrator.access.turns import Places
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.artifacts.service import ArtifactService
+from orchestrator.audit.refusals import RefusalLog
+from orchestrator.audit.service import AuditedRecords, AuditService
+from orchestrator.chain.rules import ContractSigners
+from orchestrator.chain.signatures import SignatureService
+from orchestrator.chain.signers import Web3ContractSigners
+from orchestrator.common.clock import Clock
+from orchestrator.council.service import OrderService
 from orchestrator.database import DatabaseRecords, Records, open_records
-from orchestrator.domain.artifacts import ArtifactStore
-from orchestrator.domain.ports import Clock, ContractSigners, WebhookReceivers
-from orchestrator.services.absences import AbsenceService
-from orchestrator.services.artifacts import ArtifactService
-from orchestrator.services.audit import AuditService
-from orchestrator.services.bundle import Services
-from orchestrator.services.council import CouncilService
-from orchestrator.services.declarations import DeclarationService
-from orchestrator.services.enrolment import EnrolmentService
-from orchestrator.services.evaluations import EvaluationService
-from orchestrator.services.feed import EventFeed
-from orchestrator.services.figures import FigureService
-from orchestrator.services.gas_allowance import GasAllowance
-from orchestrator.services.idempotency import IdempotencyService
-from orchestrator.services.listings import ListingService
-from orchestrator.services.messages import MessageService
-from orchestrator.services.models import ModelService
-from orchestrator.services.node_sign_in import NodeSignInService
-from orchestrator.services.nodes import NodeService
-from orchestrator.services.queries import QueryService
-from orchestrator.services.reports import ReportService
-from orchestrator.services.retention import RetentionService
-from orchestrator.services.sessions import SessionService
-from orchestrator.services.signatures import SignatureService
-from orchestrator.services.tasks import TaskService
-from orchestrator.services.throttle import Throttle
-from orchestrator.services.tokens import TokenService
-from orchestrator.services.turns import Places
-from orchestrator.services.webhooks import WebhookDeliveries, WebhookKey, WebhookService
+from orchestrator.enrolment.service import EnrolmentService
+from orchestrator.events.feed import EventFeed
+from orchestrator.idempotency.service import IdempotencyService
+from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.identity.sessions import SessionService
+from orchestrator.identity.tokens import TokenService
+from orchestrator.members.declarations import DeclarationService
+from orchestrator.messages.service import MessageService
+from orchestrator.models.evaluations import EvaluationService
+from orchestrator.models.service import ModelService
+from orchestrator.options import AppOptions
+from orchestrator.outbox.gas_allowance import GasAllowance
 from orchestrator.settings import Settings
-
-
-class SystemClock:
-    """This machine's clock."""
-
-    def now_unix_s(self) -> int:
-        """Seconds since 1970, UTC."""
-        return int(time.time())
+from orchestrator.web.services import Services
+from orchestrator.webhooks.deliveries import WebhookDeliveries
+from orchestrator.webhooks.http import HttpReceivers
+from orchestrator.webhooks.ports import WebhookReceivers
+from orchestrator.webhooks.service import WebhookKey, WebhookService
 
 
 @dataclass(frozen=True)
@@ -57,45 +45,41 @@ class WebhookOutlet:
 
 
 def build_services(
-    records: Records,
+    unaudited: Records,
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,
-    audit: AuditService,
     outlet: WebhookOutlet,
-    node_sign_in: NodeSignInService,
-    throttle: Throttle,
-    places: Places,
-    signatures: SignatureService,
-    allowance: GasAllowance,
-    artifact_daily_bytes: int,
+    options: AppOptions,
+    contract_signers: ContractSigners | None,
 ) -> Services:
     """The services over given adapters."""
-    queries = QueryService(records, clock)
+    records = AuditedRecords(unaudited, clock)
+    tokens, throttle = TokenService(records, clock), Throttle(options.limits)
+    signatures = SignatureService(contract_signers, throttle)
+    orders = OrderService(records, artifacts, deployment, clock, signatures)
+    allowance = GasAllowance(options.node_gas_daily)
     return Services(
-        tokens=TokenService(records, clock),
-        node_sign_in=node_sign_in,
-        throttle=throttle,
-        places=places,
-        queries=queries,
-        listings=ListingService(records, clock),
-        models=ModelService(records, artifacts),
-        reports=ReportService(records, artifacts),
-        feed=EventFeed(queries),
-        artifacts=ArtifactService(records, artifacts, clock, artifact_daily_bytes),
-        nodes=NodeService(records, clock, allowance),
-        council=CouncilService(records, clock),
-        tasks=TaskService(records, artifacts, clock),
-        messages=MessageService(records, artifacts, deployment, clock, signatures, allowance),
-        audit=audit,
-        declarations=DeclarationService(records, clock),
-        absences=AbsenceService(records),
-        sessions=SessionService(records, clock),
-        enrolment=EnrolmentService(records, deployment, clock, signatures),
-        evaluations=EvaluationService(records, clock),
-        idempotency=IdempotencyService(records, clock),
-        figures=FigureService(records, artifacts, queries, clock),
-        webhooks=WebhookService(records, outlet.receivers, outlet.key, clock),
+        records,
+        clock,
+        tokens,
+        options,
+        throttle,
+        orders,
+        Places(),
+        # What strangers cause without being let in is no deed: attempts have audit rows of their own.
+        NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
+        AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
+        ModelService(records, artifacts),
+        EventFeed(records),
+        ArtifactService(records, artifacts, clock, options.artifact_daily_bytes),
+        MessageService(records, artifacts, deployment, clock, signatures, allowance),
+        DeclarationService(records, clock),
+        SessionService(records, clock),
+        EnrolmentService(records, deployment, clock, signatures, orders),
+        EvaluationService(records, clock),
+        IdempotencyService(records, clock),
+        WebhookService(records, outlet.receivers, outlet.key, clock),
     )
 
 
@@ -108,7 +92,7 @@ def open_signers(settings: Settings, deployment: Deployment) -> ContractSigners 
     """What asks contracts for their signatures; None without the chain's address."""
     if settings.rpc_url is None:
         return None
-    return open_contract_signers(settings.chain_rpc_urls(), deployment)
+    return Web3ContractSigners(settings.chain_rpc_urls(), deployment)
 
 
 def open_artifacts(settings: Settings) -> ArtifactStore:
@@ -119,14 +103,6 @@ def open_artifacts(settings: Settings) -> ArtifactStore:
         quota_bytes=settings.artifact_quota_bytes or None,
         reserve_bytes=settings.artifact_reserve_bytes,
     )
-
-
-def open_retention(settings: Settings, records: Records, clock: Clock) -> RetentionService | None:
-    """What removes artifacts that nothing names; None where everything is kept."""
-    if settings.artifact_retention_days == 0:
-        return None
-    kept_s = settings.artifact_retention_days * 24 * 3600
-    return RetentionService(records, open_artifacts(settings), clock, kept_s)
 
 
 def open_outlet(settings: Settings) -> WebhookOutlet:

@@ -63,24 +63,22 @@ def _is_weak(file: Path) -> bool:
 
 
 def _files(settings: Settings) -> list[str]:
-    named = {
-        "COLLEGIUM_RELAYER_KEY_FILE": settings.relayer_key_file,
-        "COLLEGIUM_COUNCIL_KEY_FILE": settings.council_key_file,
-        "COLLEGIUM_OIDC_CLIENT_SECRET_FILE": settings.oidc_client_secret_file,
-        "COLLEGIUM_WEBHOOK_KEY_FILE": settings.webhook_key_file,
-    }
-    found = [
-        f"{name}: {file} can be read by others; run chmod 600 on it"
-        for name, file in named.items()
-        if file is not None and _others_read(file)
+    named = [
+        ("COLLEGIUM_RELAYER_KEY_FILE", settings.relayer_key_file),
+        ("COLLEGIUM_OIDC_CLIENT_SECRET_FILE", settings.oidc_client_secret_file),
+        ("COLLEGIUM_WEBHOOK_KEY_FILE", settings.webhook_key_file),
     ]
     if settings.token_folder.is_dir():
-        found += [
-            f"COLLEGIUM_TOKEN_FOLDER: {file} can be read by others; run chmod 600 on it"
+        named += [
+            ("COLLEGIUM_TOKEN_FOLDER", file)
             for file in sorted(settings.token_folder.iterdir())
-            if file.is_file() and _others_read(file)
+            if file.is_file()
         ]
-    return found
+    return [
+        f"{name}: {file} can be read by others; run chmod 600 on it"
+        for name, file in named
+        if file is not None and _others_read(file)
+    ]
 
 
 def _others_read(file: Path) -> bool:

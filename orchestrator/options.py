@@ -3,14 +3,14 @@
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from orchestrator.domain.single_sign_on import RoleMap
-from orchestrator.services.throttle import Limits
+from orchestrator.access.throttle import Limits
+from orchestrator.identity.single_sign_on import RoleMap
 
 if TYPE_CHECKING:
-    from orchestrator.adapters.oidc import OidcProvider
+    from orchestrator.identity.oidc import OidcProvider
 
 NODE_GAS_DAILY = 500_000
-"""Some ten returns, rotations or exits."""
+"""Some ten rotations or revocations."""
 
 ARTIFACT_DAILY_BYTES = 1 << 36
 

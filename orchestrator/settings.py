@@ -11,14 +11,14 @@ from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from contracts.deployment import Deployment
-from orchestrator.domain.outbox import OutboxRules
-from orchestrator.domain.single_sign_on import RoleMap
+from orchestrator.access.throttle import Limits
+from orchestrator.chain.ports import OutboxRules
+from orchestrator.common.private_files import PrivateFileError, read_private
+from orchestrator.identity.single_sign_on import RoleMap
 from orchestrator.options import ARTIFACT_DAILY_BYTES, NODE_GAS_DAILY, AppOptions
-from orchestrator.services.private_files import PrivateFileError, read_private
-from orchestrator.services.throttle import Limits
 
 if TYPE_CHECKING:
-    from orchestrator.adapters.oidc import OidcProvider
+    from orchestrator.identity.oidc import OidcProvider
 
 _LEAST_KEY_BYTES = 32
 _WEI_PER_GWEI = 10**9
@@ -67,9 +67,7 @@ class Settings(BaseSettings):
     deployment_file: Path = Path("deployment.json")
     """Where the contracts live, as ``collegium deploy-contracts`` writes it."""
     relayer_key_file: Path | None = None
-    """The account that pays for relaying messages and advancing rounds."""
-    council_key_file: Path | None = None
-    """The account that admits nodes, creates and funds tasks, and owns new contracts."""
+    """The hub's only account. It pays gas, may request rounds, and holds no tokens."""
     token_folder: Path = Path("tokens")
     """Where ``collegium tokens bootstrap`` writes the first tokens."""
     flower_app_folder: Path | None = None
@@ -153,7 +151,7 @@ class Settings(BaseSettings):
         if self.oidc_issuer is None:
             return None
         # Authlib is loaded where people sign in by it, and nowhere else.
-        from orchestrator.adapters.oidc import OidcClient, OidcProvider
+        from orchestrator.identity.oidc import OidcProvider
 
         secret_file = _given(self.oidc_client_secret_file, "COLLEGIUM_OIDC_CLIENT_SECRET_FILE")
         try:
@@ -161,14 +159,12 @@ class Settings(BaseSettings):
         except PrivateFileError as error:
             raise SettingsError(f"COLLEGIUM_OIDC_CLIENT_SECRET_FILE: {error}") from error
         return OidcProvider(
-            OidcClient(
-                issuer=self.oidc_issuer,
-                client_id=self.oidc_client_id,
-                client_secret=secret,
-                role_claim=self.oidc_role_claim,
-                scopes=tuple(self.oidc_scopes.split()),
-                allows_http=self.development,
-            )
+            issuer=self.oidc_issuer,
+            client_id=self.oidc_client_id,
+            client_secret=secret,
+            role_claim=self.oidc_role_claim,
+            scopes=tuple(self.oidc_scopes.split()),
+            allows_http=self.development,
         )
 
     def deployment(self) -> Deployment:
@@ -188,7 +184,8 @@ class Settings(BaseSettings):
 
     def outbox_rules(self) -> OutboxRules:
         """How the outbox treats its transactions."""
-        return OutboxRules(self.confirmations, self.stuck_after_s, self.most_fee_gwei * _WEI_PER_GWEI)
+        most_fee_wei = self.most_fee_gwei * _WEI_PER_GWEI
+        return OutboxRules(self.confirmations, self.stuck_after_s, most_fee_wei, self.most_batch_gas)
 
     def chain_rpc_url(self) -> str:
         """``rpc_url``. Raises SettingsError without it."""
@@ -202,10 +199,6 @@ class Settings(BaseSettings):
     def relayer_key(self) -> Path:
         """``relayer_key_file``. Raises SettingsError without it."""
         return _given(self.relayer_key_file, "COLLEGIUM_RELAYER_KEY_FILE")
-
-    def council_key(self) -> Path:
-        """``council_key_file``. Raises SettingsError without it."""
-        return _given(self.council_key_file, "COLLEGIUM_COUNCIL_KEY_FILE")
 
     def webhook_key(self) -> bytes | None:
         """What is in ``webhook_key_file``; None without it. Raises SettingsError."""

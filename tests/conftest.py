@@ -33,6 +33,9 @@ ON_BOTH_KINDS = (
 )
 """These ``test_orchestrator_…`` modules test the records; what lies above them runs on one kind."""
 
+# Tests run side by side on few cores, where threads of torch and BLAS spin while they wait for each other.
+os.environ.setdefault("OMP_NUM_THREADS", "1")
+os.environ.setdefault("OMP_WAIT_POLICY", "passive")
 
 # What is imported and collected stays to the end. Looking through it again and again was a quarter of the
 # time that collecting took.
@@ -81,7 +84,8 @@ def _is_repetition(item: pytest.Item, cases: Collection[str]) -> bool:
         kind = kinds.params["opened"]
         (other,) = set(KINDS) - {kind}
         is_on_both = item.nodeid.replace(kind, other) in cases
-        return is_on_both and _is_other_kind(kind, item.nodeid.replace(kind, ""))
+        may_go = is_on_both and item.get_closest_marker("quick") is None
+        return may_go and _is_other_kind(kind, item.nodeid.replace(kind, ""))
     if module in ON_BOTH_KINDS or kinds is None:
         return False
     if "module_databases" in kinds.params:

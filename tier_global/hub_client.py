@@ -21,10 +21,8 @@ from contracts.messages import (
     Attestation,
     Commit,
     Enrolment,
-    Exit,
-    Migration,
+    Opening,
     Proposal,
-    Return,
     Reveal,
     Revocation,
     Rotation,
@@ -33,7 +31,7 @@ from contracts.messages import (
 from contracts.phase import Phase
 from tier_global.errors import HubRefused, HubUnavailable
 
-NodeMessage = Approval | Revocation | Return | Rotation | Exit | Migration
+NodeMessage = Approval | Revocation | Rotation
 """What a node says outside rounds."""
 _TIMEOUT_S = 20.0
 _TRY_AGAIN = (408, 425, 429)
@@ -75,8 +73,11 @@ class Hub(Protocol):
     def store_artifact(self, data: bytes) -> str:
         """Store an artifact; returns its digest."""
 
-    def propose(self, proposal: Proposal, signature: str) -> None:
-        """Hand in a signed proposal."""
+    def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
+        """Hand in a signed proposal; the hub keeps the opening, and sends it in its phase."""
+
+    def open(self, opening: Opening) -> None:
+        """Hand in the digests behind a seal."""
 
     def commit(self, commit: Commit, signature: str) -> None:
         """Hand in a signed commitment."""
@@ -148,17 +149,26 @@ class HttpHub:
         self._request("PUT", f"/v1/artifacts/{digest}", content=data)
         return digest
 
-    def propose(self, proposal: Proposal, signature: str) -> None:
-        self._hand_in("proposals", proposal, signature)
+    def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
+        self._hand_in(
+            "proposals",
+            proposal,
+            signature=signature,
+            adapter_digest=opening.adapter_digest,
+            report_digest=opening.report_digest,
+        )
+
+    def open(self, opening: Opening) -> None:
+        self._hand_in("openings", opening)
 
     def commit(self, commit: Commit, signature: str) -> None:
-        self._hand_in("commits", commit, signature)
+        self._hand_in("commits", commit, signature=signature)
 
     def reveal(self, reveal: Reveal) -> None:
-        self._hand_in("reveals", reveal, None)
+        self._hand_in("reveals", reveal)
 
     def attest(self, attestation: Attestation, signature: str) -> None:
-        self._hand_in("attestations", attestation, signature)
+        self._hand_in("attestations", attestation, signature=signature)
 
     def note_absences(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
         path = f"/v1/tasks/{task}/rounds/{round_number}/absences/{phase.label}"
@@ -178,20 +188,10 @@ class HttpHub:
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
         return _parsed(EnrolmentAnswer, self._request("POST", "/v1/enrolments", json=body)).id
 
-    def withdraw(self, node: str) -> None:
-        """Ask to have what has matured of a node's stake paid to its own account."""
-        self._request("POST", f"/v1/nodes/{node}/withdrawals")
-
-    def claim(self, node: str) -> None:
-        """Ask to have a node's rewards paid to its own account."""
-        self._request("POST", f"/v1/nodes/{node}/claims")
-
     def _hand_in(
-        self, kind: str, message: Proposal | Commit | Reveal | Attestation, signature: str | None
+        self, kind: str, message: Proposal | Opening | Commit | Reveal | Attestation, **beside: str
     ) -> None:
-        body: dict[str, object] = {"message": message.model_dump(mode="json")}
-        if signature is not None:
-            body["signature"] = signature
+        body = {"message": message.model_dump(mode="json"), **beside}
         self._request("POST", f"/v1/tasks/{message.task}/rounds/{message.round}/{kind}", json=body)
 
     def _request(

@@ -107,7 +107,7 @@ def _add_job_arguments(command: argparse.ArgumentParser) -> None:
     command.add_argument("--spec", type=Path, required=True)
     command.add_argument("--network", type=Path, required=True)
     command.add_argument("--parent", type=Path, required=True)
-    command.add_argument("--round", type=int, default=1, help="the task's round, for its learning rate")
+    command.add_argument("--round", type=int, default=1, help="rounds played + 1, for the learning rate")
     command.add_argument("--deadline-unix-s", type=float, default=None)
     command.add_argument(
         "--policy-digest", metavar="DIGEST", help="the network's policy as it approved the task on chain"

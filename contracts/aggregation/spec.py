@@ -17,7 +17,7 @@ MAX_CONTRIBUTIONS = 16
 MILLION = 1_000_000
 
 Weights = Literal["equal", "improvement"]
-"""How much each contribution counts: all the same, or in proportion to its positive median score."""
+"""How much each contribution counts: all the same, or in proportion to its positive effect."""
 
 Space = Literal["factors", "updates"]
 """What a mean is of and a distance is between: the tensors as they are, or LoRA's updates B · A."""

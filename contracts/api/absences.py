@@ -8,7 +8,7 @@ from contracts.absence import AbsenceReason
 from contracts.api.base import Answer
 from contracts.phase import Phase
 
-WorkingPhase = Literal["training", "committing", "revealing", "attesting"]
+WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 
 
 class AbsenceAnswer(Answer):

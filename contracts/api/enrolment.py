@@ -2,9 +2,9 @@
 
 from typing import Literal
 
-from contracts.api.base import AddressText, Answer, Name
-from contracts.api.ledger import IntentAnswer
+from contracts.api.base import Answer, Name
 from contracts.digests import Digest
+from contracts.messages import Enrolment
 
 EnrolmentStatus = Literal["pending", "approved", "refused"]
 
@@ -19,23 +19,12 @@ class InviteAnswer(Answer):
     secret: str
 
 
-class StatementAnswer(Answer):
-    """What a network says of its keys: the fields of the signed message ``Enrolment``."""
-
-    node: AddressText
-    signer: AddressText
-    network: Name
-    flower_key: str
-    certificate: Digest
-    invite: Digest
-
-
 class EnrolmentAnswer(Answer):
     """An enrolment: the statement as it was signed, and what became of it."""
 
     id: int
     group: int
-    statement: StatementAnswer
+    statement: Enrolment
     signature: str
     status: EnrolmentStatus
     received_unix_s: int
@@ -44,7 +33,7 @@ class EnrolmentAnswer(Answer):
 
 
 class EnrolmentApproval(Answer):
-    """The approved enrolment, and the admission on its way to the chain."""
+    """The approved enrolment, and the order that the council is to sign; null if the node is admitted."""
 
     enrolment: EnrolmentAnswer
-    intent: IntentAnswer
+    order: Digest | None

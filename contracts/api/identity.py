@@ -2,6 +2,8 @@
 
 from typing import Literal
 
+from pydantic import Field
+
 from contracts.api.base import Answer
 
 Role = Literal["admin", "operator", "auditor", "conductor"]
@@ -24,7 +26,7 @@ class TokenAnswer(Answer):
 class TokenSecretAnswer(TokenAnswer):
     """A token with its secret, which is never shown again."""
 
-    secret: str
+    secret: str = Field(repr=False)
 
 
 class ChallengeAnswer(Answer):

@@ -1,11 +1,11 @@
-"""The ledger: the hub's transactions, rewards and slashes."""
+"""The ledger: the hub's transactions, points and faults."""
 
 from enum import StrEnum
 from typing import Literal
 
 from contracts.api.base import Amount, Answer
 
-FaultName = Literal["absent", "unrevealed", "invalid"]
+FaultName = Literal["silent", "unrevealed", "broken"]
 
 
 class IntentStatus(StrEnum):
@@ -42,35 +42,31 @@ class IntentAnswer(Answer):
     correlation_id: str | None
 
 
-class RewardLineAnswer(Answer):
-    """What a node earned in a round."""
+class PointsAnswer(Answer):
+    """What a node earned or lost for its group in a round; points of a voided round do not count."""
 
     task: int
     round: int
     node: str
+    group: int
+    points: int
+    is_voided: bool
+
+
+class FineAnswer(Answer):
+    """What a fault took of a collateral; the council may waive it before ``appeal_until_unix_s``."""
+
     amount: Amount
+    appeal_until_unix_s: int
+    is_waived: bool
 
 
-class SlashStatus(StrEnum):
-    """Pending until the council waives it within the appeal window, or anyone executes it afterwards."""
-
-    PENDING = "pending"
-    WAIVED = "waived"
-    EXECUTED = "executed"
-
-
-class SlashAnswer(Answer):
-    """A fault of a node in a round, and the amount set aside for it.
-
-    The council may waive it until ``executable_unix_s``; from then on anyone may have it executed.
-    """
+class FaultAnswer(Answer):
+    """A fault of a node in a round; ``fine`` is null without money, and until the round is booked."""
 
     final: bool
-    slash: int
-    node: str
     task: int
     round: int
+    node: str
     fault: FaultName
-    amount: Amount
-    executable_unix_s: int
-    status: SlashStatus
+    fine: FineAnswer | None

@@ -85,7 +85,7 @@ class ContributionAnswer(Answer):
     node: str
     node_name: str | None
     adapter_digest: str
-    median_improvement_micronats: int | None
+    effect_micronats: int | None
 
 
 class ModelCardAnswer(Answer):

@@ -2,19 +2,12 @@
 
 from typing import Any
 
-from contracts.api.base import AddressText, Amount, Answer
+from contracts.api.base import AddressText, Answer
 from contracts.digests import Digest
 
 
-class UnbondingAnswer(Answer):
-    """An amount on its way out of a stake; it can be withdrawn from ``matures_unix_s`` on."""
-
-    matures_unix_s: int
-    amount: Amount
-
-
 class NodeAnswer(Answer):
-    """A node. ``eligible_stake`` is 0 while it cannot be drawn: dismissed, or absent too often."""
+    """A node; those of one group share a seat, and their points."""
 
     final: bool
     node: AddressText
@@ -22,14 +15,7 @@ class NodeAnswer(Answer):
     signer: AddressText
     group: int
     admitted: bool
-    stake: Amount
-    eligible_stake: Amount
-    unbonding: tuple[UnbondingAnswer, ...]
-    open_rounds: int
-    pending_slashes: int
-    absences: int
-    earned: Amount
-    claimable: Amount
+    admitted_unix_s: int
 
 
 class SignatureCheckAnswer(Answer):

@@ -4,12 +4,12 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema
 
-from contracts.api.base import AddressText, Amount, Answer
-from contracts.api.ledger import SlashAnswer
+from contracts.api.base import AddressText, Answer
+from contracts.api.ledger import FaultAnswer, PointsAnswer
 from contracts.digests import Digest
 from contracts.phase import Phase
 
-StandingName = Literal["unscored", "refused", "accepted"]
+StandingName = Literal["unscored", "refused", "accepted", "broken", "forfeited"]
 _PHASES = {phase.label: phase for phase in Phase}
 
 PhaseByLabel = Annotated[
@@ -21,14 +21,13 @@ PhaseByLabel = Annotated[
 
 
 class ProposalAnswer(Answer):
-    """A proposal; ``standing`` is null before the tally, the median also where too few scored it."""
+    """An opened proposal; standing and effect are null before the tally."""
 
     node: AddressText
     adapter_digest: Digest
     report_digest: Digest
     standing: StandingName | None
-    median_improvement_micronats: int | None
-    proven_invalid: bool
+    effect_micronats: int | None
 
     @property
     def accepted(self) -> bool:
@@ -53,20 +52,6 @@ class AttestationAnswer(Answer):
     score_micronats: int
 
 
-class RewardAnswer(Answer):
-    """A reward in a round."""
-
-    node: AddressText
-    amount: Amount
-
-
-class StakeAnswer(Answer):
-    """A stake as the round froze it."""
-
-    node: AddressText
-    stake: Amount
-
-
 class PhaseAnswer(Answer):
     """When a phase began."""
 
@@ -77,6 +62,7 @@ class PhaseAnswer(Answer):
 class RoundAnswer(Answer):
     """A round. ``deadline_unix_s`` is 0 where the phase has none.
 
+    ``sealed`` are all who proposed, ``proposals`` what was opened of that.
     ``gas`` is by kind of transaction that the hub sent, ``seconds`` by phase.
     """
 
@@ -88,15 +74,16 @@ class RoundAnswer(Answer):
     aggregate_digest: Digest | None
     context: Annotated[str, Field(pattern=r"^0x[0-9a-f]{32}$")]
     deadline_unix_s: Annotated[int, Field(ge=0, lt=1 << 64)]
-    reward: Amount
-    stakes: tuple[StakeAnswer, ...]
+    is_voided: bool
+    seats: tuple[AddressText, ...]
     proposers: tuple[AddressText, ...]
     voters: tuple[AddressText, ...]
+    sealed: tuple[AddressText, ...]
     proposals: tuple[ProposalAnswer, ...]
     votes: tuple[VoteAnswer, ...]
     attestations: tuple[AttestationAnswer, ...]
-    rewards: tuple[RewardAnswer, ...]
-    slashes: tuple[SlashAnswer, ...]
+    points: tuple[PointsAnswer, ...]
+    faults: tuple[FaultAnswer, ...]
     phases: tuple[PhaseAnswer, ...]
     gas: dict[str, int]
     seconds: dict[str, int]
@@ -107,7 +94,10 @@ class RoundAnswer(Answer):
         committed = {vote.node for vote in self.votes if vote.committed}
         match self.phase:
             case Phase.TRAINING:
-                asked, came = self.proposers, {proposal.node for proposal in self.proposals}
+                asked, came = self.proposers, set(self.sealed)
+            case Phase.OPENING:
+                asked = tuple(node for node in self.proposers if node in self.sealed)
+                came = {proposal.node for proposal in self.proposals}
             case Phase.COMMITTING:
                 asked, came = self.voters, committed
             case Phase.REVEALING:

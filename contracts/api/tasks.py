@@ -1,68 +1,47 @@
-"""Tasks, their terms, and who approved them."""
+"""Tasks, their points and money, and who approved them."""
 
 from typing import Literal
 
-from contracts.api.base import Amount, Answer, Integer, Whole
-from contracts.api.ledger import IntentStatus
+from contracts.api.base import Amount, Answer
 from contracts.digests import Digest
+from contracts.terms import Terms
 
-TaskStatus = Literal["ordered", "refused", "active", "paused", "ending", "cancelled", "finished"]
+TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
 """Ending: cancelled, and its last round is still open."""
 
 
-class TaskTerms(Answer):
-    """The chain's TaskConfig."""
+class TreasuryAnswer(Answer):
+    """A task's money: ``collateral`` is what is held by node, ``claimed`` what was paid by group."""
 
-    spec_digest: Digest
-    genesis_digest: Digest
-    rounds: Whole
-    proposers: Whole
-    voters: Whole
-    min_proposals: Whole
-    min_reveals: Whole
-    min_scorers: Whole
-    attestation_quorum_bps: Whole
-    proposer_share_bps: Whole
-    absent_bps: Whole
-    unrevealed_bps: Whole
-    invalid_bps: Whole
-    acceptance_threshold_micronats: Integer
-    closeness_range_micronats: Whole
-    training_s: Whole
-    committing_s: Whole
-    revealing_s: Whole
-    attesting_s: Whole
-    stake_cap: Amount
-
-
-class TaskOrderAnswer(Answer):
-    """Where an order stands; ``task`` is null until the task is on chain."""
-
-    spec_digest: str
-    task: int | None
-    status: IntentStatus
-    error: str | None
+    funded: Amount
+    refunded: Amount
+    rounds_booked: int
+    collateral: dict[str, Amount]
+    claimed: dict[int, Amount]
 
 
 class TaskAnswer(Answer):
-    """A task; ``task`` is null until it is on chain; ``error`` says why creating or funding it failed."""
+    """A task. ``points`` are the balances by group; ``treasury`` is null without money.
+
+    Played rounds are the final and the rejected ones: the task ends when they are ``terms.rounds``.
+    """
 
     final: bool
-    task: int | None
+    task: int
     name: str | None
     status: TaskStatus
     spec_digest: Digest
-    config: TaskTerms
-    pool: Amount
-    open_reward: Amount
-    contributed: Amount
-    refunded: Amount
+    terms: Terms
     parent_digest: Digest
+    created_unix_s: int
+    ended_unix_s: int | None
     rounds_requested: int
     rounds_closed: int
+    rounds_played: int
     open_round: int | None
     approved: tuple[str, ...]
-    error: str | None
+    points: dict[int, int]
+    treasury: TreasuryAnswer | None
 
 
 class ApprovalAnswer(Answer):
@@ -71,7 +50,7 @@ class ApprovalAnswer(Answer):
     node: str
     name: str | None
     task: int
-    spec_digest: str
+    terms_digest: str
     policy_digest: str
     block_number: int
     transaction_hash: str

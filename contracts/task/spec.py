@@ -3,7 +3,7 @@
 A spec is JSON under RFC 8785 (JSON Canonicalization Scheme); its digest is the SHA-256 of those bytes
 and goes on chain. It is of what was written and of nothing else: a field that a later version adds is in
 no digest of a spec that does not name it. Money, deadlines and quorums are not here: they are the chain's
-(``TaskConfig``).
+(``Terms``).
 """
 
 from pathlib import PurePosixPath

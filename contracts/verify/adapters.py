@@ -12,7 +12,6 @@ from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapter, InvalidTaskSpec, NotFinite
 from contracts.manifest import Buffer, Tensors
 from contracts.parent import Parent, next_parent, read_parent
-from contracts.settlement import ProposalTally, aggregation_weights
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.verify.artifact_source import ArtifactSource
 from contracts.verify.cache import Cache
@@ -91,11 +90,6 @@ class ArtifactChecks:
             Disagreement: stored bytes have another digest.
         """
         self._optional("the report", digest, _MOST_REPORT_BYTES, round_number, node)
-
-    def weights(self, accepted: Sequence[ProposalTally]) -> dict[str, int]:
-        """What each accepted proposal weighs in the aggregate, by node."""
-        weights = aggregation_weights([tally.median_micronats for tally in accepted], self.spec.aggregation)
-        return {tally.node: weight for tally, weight in zip(accepted, weights, strict=True)}
 
     def aggregate_digest(self, round_number: int, parent_digest: str, accepted: Sequence[Accepted]) -> str:
         """The digest of what the task's rule and outer optimiser make of the accepted adapters.

@@ -12,7 +12,7 @@ from contracts.audit_check import AnchoredEpoch
 from contracts.deployment import Deployment
 from contracts.verify.errors import ChainUnavailable
 from contracts.verify.rpc import JsonRpc, data_bytes, fields, items, quantity
-from contracts.verify.views import view_call
+from contracts.views import calldata
 
 _LOG_RANGE_BLOCKS = 2_000
 _MOST_ROWS_OF_AN_EPOCH = 1 << 20
@@ -22,7 +22,7 @@ _ANCHORED = "0x" + keccak(text="Anchored(address,uint64,bytes32,uint64,uint64)")
 def read_anchors(
     rpc_url: str, deployment: Deployment, senders: Sequence[str] = (), *, timeout_s: float = 60.0
 ) -> tuple[AnchoredEpoch, ...]:
-    """The epochs that ``senders`` anchored, else those of the registry's owner, the council.
+    """The epochs that ``senders`` anchored, else those of the registry's helper, the hub's relayer.
 
     Raises:
         ChainUnavailable: the endpoint failed, is another chain, gave an unusable answer, or what lies at the
@@ -35,7 +35,7 @@ def read_anchors(
     code = data_bytes(rpc.ask("eth_getCode", deployment.anchors, "latest"), "code")
     if "0x" + code.hex() != abi.load("Anchors").runtime.bytecode:
         raise ChainUnavailable(f"what lies at {deployment.anchors} is not the Anchors contract")
-    trusted: list[str] = [*map(to_checksum_address, senders)] or [_council(rpc, deployment)]
+    trusted: list[str] = [*map(to_checksum_address, senders)] or [_helper(rpc, deployment)]
     head = quantity(rpc.ask("eth_blockNumber"), "block number")
     found: list[AnchoredEpoch] = []
     for start in range(deployment.block, head + 1, _LOG_RANGE_BLOCKS):
@@ -49,10 +49,9 @@ def read_anchors(
     return tuple(found)
 
 
-def _council(rpc: JsonRpc, deployment: Deployment) -> str:
-    call = view_call("Registry", deployment.registry, "owner")
-    answer = rpc.ask("eth_call", {"to": call.address, "data": "0x" + call.data.hex()}, "latest")
-    return call.read(str, data_bytes(answer, "answer"))
+def _helper(rpc: JsonRpc, deployment: Deployment) -> str:
+    call = {"to": deployment.registry, "data": "0x" + calldata("Registry", "helper").hex()}
+    return to_checksum_address(data_bytes(rpc.ask("eth_call", call, "latest"), "helper", length=32)[12:])
 
 
 def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:

@@ -6,36 +6,25 @@ that the endpoint states, but for the height itself, which is bounded.
 """
 
 import re
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from typing import Any, TypeVar
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
-from eth_utils.address import to_checksum_address
-
-from contracts.abi import ContractName
 from contracts.deployment import Deployment
 from contracts.digests import is_digest
 from contracts.events import (
-    Drawn,
+    EVENTS,
+    CouncilChanged,
     Event,
     EventDecoder,
-    ExitRequested,
-    FaultRecorded,
+    Funded,
     InvalidLog,
-    Migrated,
     NodeAdmitted,
-    PhaseChanged,
     RoundRequested,
     SignerRotated,
-    SlashExecuted,
-    SlashWaived,
-    TaskFunded,
-    Withdrawn,
+    TaskCreated,
 )
-from contracts.unbonding import UnbondingEntry
-from contracts.verify import facts
-from contracts.verify.deployed import linked_library
 from contracts.verify.errors import ChainUnavailable, TaskUnknown
+from contracts.verify.facts import Block, Call, LoggedEvent, TaskFacts, concerns
 from contracts.verify.rpc import (
     AnswerTooLarge,
     JsonRpc,
@@ -46,9 +35,8 @@ from contracts.verify.rpc import (
     items,
     quantity,
 )
-from contracts.verify.transactions import read_transaction
-from contracts.verify.verdict import ClosedRound
-from contracts.verify.views import ViewCall, view_call
+from contracts.verify.verdict import Checkpoint
+from contracts.views import InvalidView, NodeView, RoundView, TaskView, calldata, decoded
 
 _LOG_RANGE_BLOCKS = 2_000
 """Blocks asked for in one log query; public endpoints refuse wider ones."""
@@ -59,29 +47,7 @@ _LAST_UNIX_S = 1 << 36
 _MOST_TASKS = (1 << 64) - 1
 _MOST_LOG_DATA_BYTES = 64 << 10
 _MOST_TOPICS = 4
-_TIMED = (
-    *(RoundRequested, Drawn, PhaseChanged, ExitRequested, Withdrawn, Migrated),
-    *(FaultRecorded, SlashWaived, SlashExecuted),
-)
-"""The events whose time is compared with something."""
 _ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
-_T = TypeVar("_T")
-
-
-@dataclass(frozen=True)
-class _Block:
-    hash: str
-    time_unix_s: int
-
-
-_Place = tuple[int, int]
-"""A transaction's block, and its index there."""
-
-
-@dataclass(frozen=True)
-class _Log:
-    transaction: _Place
-    event: Event
 
 
 class ChainSource:
@@ -109,7 +75,6 @@ class ChainSource:
                 f"the endpoint has block {self.block} at most, and the contracts are there from "
                 f"{deployment.block} on: it is still catching up"
             )
-        self._terms: facts.StakeTerms | None = None
         self._head = self._block(self.block)
 
     def go_back_to(self, block: int) -> None:
@@ -126,255 +91,130 @@ class ChainSource:
         """When the block that is read was sealed."""
         return self._head.time_unix_s
 
-    def codes(self) -> tuple[facts.DeployedCode, ...]:
-        """What lies at the deployment's addresses, and at the library's that the rounds contract calls.
+    def codes(self, addresses: Iterable[str]) -> list[bytes]:
+        """The code at each address. Raises ChainUnavailable."""
+        requests = [RpcRequest("eth_getCode", (address, hex(self.block))) for address in addresses]
+        return [data_bytes(answer, "code") for answer in self._rpc.ask_all(requests)]
 
-        Raises:
-            ChainUnavailable: the endpoint failed or gave an unusable answer.
-        """
-        at = self._deployment
-        codes = self._codes(
-            (("Registry", at.registry), ("Tasks", at.tasks), ("Rounds", at.rounds), ("Lens", at.lens))
+    def views(self, kinds: Mapping[Call, Any], address: str | None = None) -> dict[Call, Any]:
+        """Each call's answer as its kind, from the deployment or ``address``. Raises ChainUnavailable."""
+        addresses = self._deployment.addresses
+        calls = (
+            {
+                "to": address or addresses[contract],
+                "data": "0x" + calldata(contract, function, *arguments).hex(),
+            }
+            for contract, function, arguments in kinds
         )
-        rounds_code = next(code.code for code in codes if code.contract == "Rounds")
-        library = linked_library(rounds_code, "Rounds", "Settlement")
-        if library is not None:
-            codes += self._codes([("Settlement", to_checksum_address(library))])
-        return codes
+        answers = self._rpc.ask_all([RpcRequest("eth_call", (call, hex(self.block))) for call in calls])
+        try:
+            return {
+                call: decoded(kind, call.contract, call.function, data_bytes(answer, f"answer of {call}"))
+                for (call, kind), answer in zip(kinds.items(), answers, strict=True)
+            }
+        except InvalidView as error:
+            raise ChainUnavailable(str(error)) from error
 
-    def wiring(self) -> facts.Wiring:
-        """How the contracts are wired, once their code is known to be theirs.
-
-        Raises:
-            ChainUnavailable: the endpoint failed or gave an unusable answer.
-        """
-        at = self._deployment
-        wires: list[tuple[ContractName, str, str, str]] = [
-            ("Rounds", at.rounds, "registry", at.registry),
-            ("Rounds", at.rounds, "tasks", at.tasks),
-            ("Tasks", at.tasks, "rounds", at.rounds),
-            ("Tasks", at.tasks, "token", at.token),
-            ("Registry", at.registry, "rounds", at.rounds),
-            ("Registry", at.registry, "token", at.token),
-            ("Lens", at.lens, "rounds", at.rounds),
-        ]
-        found = self._view_all(
-            str, [view_call(contract, address, getter) for contract, address, getter, _ in wires]
-        )
-        return facts.Wiring(
-            randomness=self._view(str, view_call("Rounds", at.rounds, "randomness")),
-            terms=self._stake_terms(),
-            wires=tuple(
-                facts.Wire(contract, getter, expected, said)
-                for (contract, _, getter, expected), said in zip(wires, found, strict=True)
-            ),
-        )
-
-    def randomness_code(self, wiring: facts.Wiring) -> facts.DeployedCode:
-        """What lies where the seeds come from.
-
-        Raises:
-            ChainUnavailable: the endpoint failed or gave an unusable answer.
-        """
-        (code,) = self._codes([("BlockhashRandomness", wiring.randomness)])
-        return code
-
-    def task(self, task: int) -> facts.TaskFacts:
+    def task(self, task: int) -> TaskFacts:
         """All facts of a task.
 
         Raises:
             TaskUnknown: there is no such task.
             ChainUnavailable: the endpoint failed or gave an unusable answer.
         """
-        at = self._deployment
         view = self._task_view(task)
-        events = self._events(task)
-        requested = sorted(
-            {
-                logged.event.round
-                for logged in events
-                if isinstance(logged.event, RoundRequested) and logged.event.task == task
-            }
-        )
-        funders = _distinct(
-            logged.event.funder
-            for logged in events
-            if isinstance(logged.event, TaskFunded) and logged.event.task == task
-        )
-        slashes = sum(isinstance(logged.event, FaultRecorded) for logged in events)
-        result = facts.TaskFacts(
+        logged = self._events()
+        own = [each for each in logged if concerns(each.event, task) or isinstance(each.event, TaskCreated)]
+        events = [each.event for each in own]
+        numbers = sorted({event.round for event in events if isinstance(event, RoundRequested)})
+        rounds = self.views({Call("Lens", "roundOf", (task, number)): RoundView for number in numbers})
+        seeds = {min(each.block + 1, self.block) for each in own if isinstance(each.event, RoundRequested)}
+        result = TaskFacts(
             task=task,
             block=self.block,
-            block_time_unix_s=self.block_time_unix_s,
-            deployment=at,
-            token_decimals=self._view(int, view_call("TestToken", at.token, "decimals")),
-            terms=self._stake_terms(),
+            deployment=self._deployment,
             view=view,
-            events=events,
-            rounds=self._rounds(task, requested),
-            nodes=self._nodes(
-                _distinct(logged.event.node for logged in events if isinstance(logged.event, NodeAdmitted))
-            ),
-            slashes=self._slashes(slashes),
-            slash_count=self._view(int, view_call("Registry", at.registry, "slashCount")),
-            refundable=dict(
-                zip(
-                    funders,
-                    self._view_all(
-                        int,
-                        [view_call("Tasks", at.tasks, "refundableOf", task, funder) for funder in funders],
-                    ),
-                    strict=True,
-                )
-            ),
-            holdings=self._holdings(),
-            wallets=self._wallets(
-                logged.event.signer
-                for logged in events
-                if isinstance(logged.event, NodeAdmitted | SignerRotated)
-            ),
+            events=logged,
+            rounds=dict(zip(numbers, rounds.values(), strict=True)),
+            answers=self._answers(task, events),
+            wallets=self._wallets(events),
+            blocks=self._blocks({self.block, *seeds, *(each.block for each in own)}),
         )
-        # A reorganisation while reading would have mixed two histories.
-        if self._block(self.block) != self._head:
+        # It was read last. A reorganisation while reading would have mixed two histories.
+        if result.blocks[self.block] != self._head:
             raise ChainUnavailable(f"block {self.block} was replaced while it was read: try again")
         return result
 
-    def is_last_closed(self, task: int, last: ClosedRound | None) -> bool:
+    def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
         """Whether that round's block is still there and no round has closed since; errors as of ``task``."""
         count = self._task_view(task).rounds_closed
         if last is None:
             return count == 0
-        block = self._blocks([last.block]).get(last.block)
-        return count == last.round and block is not None and block.hash == last.block_hash
+        return count == last.round and self._block(last.block).hash == last.block_hash
 
     # Views
 
-    def _task_view(self, task: int) -> facts.TaskView:
+    def _task_view(self, task: int) -> TaskView:
         if task > _MOST_TASKS:
             raise TaskUnknown(f"no chain has a task {task}")
-        at = self._deployment
+        view: TaskView
         try:
-            return self._view(facts.TaskView, view_call("Lens", at.lens, "taskOf", task))
+            (view,) = self.views({Call("Lens", "taskOf", (task,)): TaskView}).values()
         except RpcRefused as error:
-            if task > self._view(int, view_call("Tasks", at.tasks, "taskCount")):
+            (count,) = self.views({Call("Tasks", "taskCount"): int}).values()
+            if task > count:
                 raise TaskUnknown(f"the chain has no task {task}") from error
             raise
+        return view
 
-    def _view(self, kind: type[_T], call: ViewCall) -> _T:
-        result: _T
-        (result,) = self._view_all(kind, [call])
-        return result
-
-    def _view_all(self, kind: Any, calls: Sequence[ViewCall]) -> list[Any]:
-        requests = [
-            RpcRequest("eth_call", ({"to": call.address, "data": "0x" + call.data.hex()}, hex(self.block)))
-            for call in calls
-        ]
-        answers = self._rpc.ask_all(requests)
-        return [
-            call.read(kind, data_bytes(answer, f"answer of {call.contract}.{call.function}"))
-            for call, answer in zip(calls, answers, strict=True)
-        ]
-
-    def _codes(self, addresses: Sequence[tuple[ContractName, str]]) -> tuple[facts.DeployedCode, ...]:
-        requests = [RpcRequest("eth_getCode", (address, hex(self.block))) for _, address in addresses]
-        answers = self._rpc.ask_all(requests)
-        return tuple(
-            facts.DeployedCode(contract, address, data_bytes(answer, f"code of {contract}"))
-            for (contract, address), answer in zip(addresses, answers, strict=True)
-        )
-
-    def _stake_terms(self) -> facts.StakeTerms:
-        if self._terms is None:
-            getters = ("unbondingSeconds", "appealSeconds", "mostAbsences")
-            registry = self._deployment.registry
-            calls = [view_call("Registry", registry, getter) for getter in getters]
-            self._terms = facts.StakeTerms(*self._view_all(int, calls))
-        return self._terms
-
-    def _rounds(self, task: int, numbers: Sequence[int]) -> tuple[facts.RoundFacts, ...]:
-        lens = self._deployment.lens
-        calls = [view_call("Lens", lens, "roundOf", task, number) for number in numbers]
-        views: list[facts.RoundView] = self._view_all(facts.RoundView, calls)
-        seed_blocks = self._blocks(view.seed_block for view in views if 0 < view.seed_block <= self.block)
-        return tuple(
-            facts.RoundFacts(
-                number=number,
-                view=view,
-                seed_block_hash=seed_blocks[view.seed_block].hash if view.seed_block in seed_blocks else None,
-            )
-            for number, view in zip(numbers, views, strict=True)
-        )
-
-    def _nodes(self, nodes: Sequence[str]) -> dict[str, facts.NodeFacts]:
-        at = self._deployment
-        views = self._view_all(
-            facts.NodeView, [view_call("Registry", at.registry, "nodeOf", node) for node in nodes]
-        )
-        unbonding = self._view_all(
-            tuple[UnbondingEntry, ...],
-            [view_call("Registry", at.registry, "unbondingOf", node) for node in nodes],
-        )
-        claimable = self._view_all(int, [view_call("Tasks", at.tasks, "claimableOf", node) for node in nodes])
-        return {
-            node: facts.NodeFacts(*parts)
-            for node, *parts in zip(nodes, views, unbonding, claimable, strict=True)
+    def _answers(self, task: int, events: Sequence[Event]) -> dict[Call, Any]:
+        admitted = [event for event in events if isinstance(event, NodeAdmitted)]
+        kinds: dict[Call, Any] = {
+            Call("Council", "members"): tuple[str, ...],
+            Call("Council", "threshold"): int,
+            Call("Registry", "helper"): str,
+            Call("Rounds", "earnedOf", (task,)): int,
+            **{Call("Registry", "nodeOf", (each.node,)): NodeView for each in admitted},
+            **{Call("Rounds", "pointsOf", (task, each.group)): int for each in admitted},
         }
-
-    def _slashes(self, count: int) -> tuple[facts.SlashView, ...]:
-        registry = self._deployment.registry
-        calls = [view_call("Registry", registry, "slashOf", number) for number in range(count)]
-        try:
-            return tuple(self._view_all(facts.SlashView, calls))
-        except RpcRefused:
-            # There are fewer than events: the count will say so.
-            return ()
-
-    def _holdings(self) -> tuple[facts.Holdings, ...]:
-        at = self._deployment
-        contracts: list[tuple[ContractName, str]] = [("Registry", at.registry), ("Tasks", at.tasks)]
-        return tuple(
-            facts.Holdings(
-                contract=contract,
-                owed=self._view(int, view_call(contract, address, "totalOwed")),
-                held=self._view(int, view_call("TestToken", at.token, "balanceOf", address)),
-            )
-            for contract, address in contracts
+        treasury = self._deployment.treasury
+        if not any(isinstance(e, TaskCreated) and (e.task, e.terms.gate) == (task, treasury) for e in events):
+            return self.views(kinds)
+        amounts = (
+            *(Call("Treasury", getter) for getter in ("collateral", "totalOwed")),
+            *(Call("Treasury", getter, (task,)) for getter in ("fundedOf", "roundsBooked")),
+            *(Call("Treasury", "claimableOf", (task, each.group)) for each in admitted),
+            *(Call("Treasury", "collateralOf", (task, each.node)) for each in admitted),
+            *(Call("Treasury", "refundableOf", (task, e.funder)) for e in events if isinstance(e, Funded)),
         )
+        (token,) = self.views({Call("Treasury", "token"): str}).values()
+        held = self.views({Call("TestToken", "balanceOf", (treasury,)): int}, token)
+        return self.views(kinds | dict.fromkeys(amounts, int)) | held
 
-    def _wallets(self, signers: Iterable[str]) -> frozenset[str]:
-        distinct = _distinct(signers)
-        answers = self._rpc.ask_all(
-            [RpcRequest("eth_getCode", (signer, hex(self.block))) for signer in distinct]
-        )
-        codes = [data_bytes(answer, "code of a signing key") for answer in answers]
-        return frozenset(signer for signer, code in zip(distinct, codes, strict=True) if code)
+    def _wallets(self, events: Iterable[Event]) -> frozenset[str]:
+        accounts: set[str] = set()
+        for event in events:
+            if isinstance(event, NodeAdmitted | SignerRotated):
+                accounts |= {event.node, event.signer}
+            elif isinstance(event, CouncilChanged):
+                accounts |= {*event.members}
+        return frozenset(each for each, code in zip(accounts, self.codes(accounts), strict=True) if code)
 
-    # Blocks, logs and transactions
+    # Blocks and logs
 
-    def _block(self, number: int) -> _Block:
-        block = self._blocks([number]).get(number)
-        if block is None:
-            raise ChainUnavailable(f"the endpoint does not serve block {number}, the newest to be read")
-        return block
+    def _block(self, number: int) -> Block:
+        return self._blocks({number})[number]
 
-    def _blocks(self, numbers: Iterable[int]) -> dict[int, _Block]:
-        """The blocks that the endpoint still serves."""
-        distinct = sorted(set(numbers))
-        answers = self._rpc.ask_all(
-            [RpcRequest("eth_getBlockByNumber", (hex(number), False)) for number in distinct]
-        )
-        return {
-            number: _block(answer, number)
-            for number, answer in zip(distinct, answers, strict=True)
-            if answer is not None
-        }
+    def _blocks(self, numbers: set[int]) -> dict[int, Block]:
+        ordered = sorted(numbers)
+        answers = self._rpc.ask_all([RpcRequest("eth_getBlockByNumber", (hex(n), False)) for n in ordered])
+        return dict(zip(ordered, map(_block, answers, ordered), strict=True))
 
-    def _events(self, task: int) -> tuple[facts.LoggedEvent, ...]:
-        """All events of the three contracts, in the chain's order; with what brought the task's messages."""
+    def _events(self) -> tuple[LoggedEvent, ...]:
+        """All events of the contracts, in the chain's order."""
         at = self._deployment
         decoder = EventDecoder(at)
-        found: dict[tuple[int, int], _Log | None] = {}
+        found: dict[tuple[int, int], LoggedEvent | None] = {}
         for start in range(at.block, self.block + 1, _LOG_RANGE_BLOCKS):
             end = min(start + _LOG_RANGE_BLOCKS - 1, self.block)
             for answer in self._logs(decoder.telling_topics, start, end):
@@ -386,51 +226,15 @@ class ChainSource:
                         f"the endpoint gave a log at {position} that was not asked for, or gave it twice"
                     )
                 found[position] = _decoded(decoder, log, block)
-        logs = [(position, log) for position, log in sorted(found.items()) if log is not None]
-        times = self._blocks(position[0] for position, log in logs if isinstance(log.event, _TIMED))
-        transactions = self._transactions(
-            log.transaction
-            for _, log in logs
-            if isinstance(log.event, facts.SignedEvent) and log.event.task == task
-        )
-        return tuple(
-            facts.LoggedEvent(
-                event=log.event,
-                block=block,
-                index=index,
-                time_unix_s=times[block].time_unix_s if block in times else None,
-                transaction=transactions.get(log.transaction),
-                block_hash=times[block].hash if block in times else None,
-            )
-            for (block, index), log in logs
-        )
-
-    def _transactions(self, places: Iterable[_Place]) -> dict[_Place, facts.Transaction]:
-        # Not by their hashes: of old transactions geth forgets these, and has the blocks all the same.
-        distinct = list(dict.fromkeys(places))
-        answers = self._rpc.ask_all(
-            [
-                RpcRequest("eth_getTransactionByBlockNumberAndIndex", (hex(block), hex(index)))
-                for block, index in distinct
-            ]
-        )
-        if None in answers:
-            block, index = distinct[answers.index(None)]
-            raise ChainUnavailable(
-                f"the endpoint no longer serves transaction {index} of block {block} and its signatures"
-            )
-        chain_id = self._deployment.chain_id
-        return {
-            each: read_transaction(answer, chain_id) for each, answer in zip(distinct, answers, strict=True)
-        }
+        return tuple(log for _, log in sorted(found.items()) if log is not None)
 
     def _logs(self, topics: Sequence[str], first: int, last: int) -> list[Any]:
-        """The three contracts' logs of some blocks, asked for by halves where they are too many at once."""
+        """The contracts' logs of some blocks, asked for by halves where they are too many at once."""
         at = self._deployment
         query = {
             "fromBlock": hex(first),
             "toBlock": hex(last),
-            "address": [at.registry, at.tasks, at.rounds],
+            "address": [address for contract, address in at.addresses.items() if contract in EVENTS],
             "topics": [topics],
         }
         try:
@@ -442,7 +246,7 @@ class ChainSource:
         return [*self._logs(topics, first, middle), *self._logs(topics, middle + 1, last)]
 
 
-def _decoded(decoder: EventDecoder, log: dict[str, Any], block: int) -> _Log | None:
+def _decoded(decoder: EventDecoder, log: dict[str, Any], block: int) -> LoggedEvent | None:
     address = log.get("address")
     topics = [data_bytes(topic, "topic", length=32) for topic in items(log.get("topics"), "topics of a log")]
     data = data_bytes(log.get("data"), "data of a log")
@@ -454,11 +258,12 @@ def _decoded(decoder: EventDecoder, log: dict[str, Any], block: int) -> _Log | N
         event = decoder.decode(address, topics, data)
     except InvalidLog as error:
         raise ChainUnavailable(f"the endpoint gave an unusable log: {error}") from error
-    index = quantity(log.get("transactionIndex"), "transaction of a log")
-    return _Log((block, index), event) if event is not None else None
+    return LoggedEvent(event, block) if event is not None else None
 
 
-def _block(answer: object, number: int) -> _Block:
+def _block(answer: object, number: int) -> Block:
+    if answer is None:
+        raise ChainUnavailable(f"the endpoint does not serve block {number}")
     block = fields(answer, "block")
     if quantity(block.get("number"), "number of a block") != number:
         raise ChainUnavailable(f"the endpoint gave another block than {number}, which was asked for")
@@ -468,8 +273,4 @@ def _block(answer: object, number: int) -> _Block:
     time_unix_s = quantity(block.get("timestamp"), "time of a block")
     if time_unix_s > _LAST_UNIX_S:
         raise ChainUnavailable(f"the endpoint states a time for block {number} that no chain has")
-    return _Block(hash=block_hash, time_unix_s=time_unix_s)
-
-
-def _distinct(texts: Iterable[str]) -> list[str]:
-    return list(dict.fromkeys(texts))
+    return Block(hash=block_hash, time_unix_s=time_unix_s)

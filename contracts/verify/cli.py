@@ -52,7 +52,9 @@ def verify(
     ],
     signers: Annotated[
         Path | None,
-        typer.Option(help="A file with the keys that you know: in each line a node's account and its key."),
+        typer.Option(
+            help="A file of keys that you know: 'council THRESHOLD MEMBER…', or lines of 'NODE KEY'."
+        ),
     ] = None,
     token_file: Annotated[
         Path | None, typer.Option(help="A file with the token that the orchestrator asks for.")

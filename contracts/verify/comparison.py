@@ -1,10 +1,15 @@
 """Counts facts that agree and stops at the first that does not."""
 
+from dataclasses import is_dataclass
+from enum import Enum
+
+from pydantic import BaseModel
+
 from contracts.hostile_text import printable
 from contracts.verify.verdict import Suspect, WrongFact, fact_name
 
-_MOST_CHARACTERS = 2_400
-"""Enough for the digests of sixteen proposals."""
+_MOST_CHARACTERS = 12_000
+"""Enough for the addresses of 256 seats."""
 
 
 class Disagreement(Exception):
@@ -22,7 +27,7 @@ class Comparison:
         self._lists_facts = lists_facts
         self.facts: list[str] = []
         self.facts_compared = 0
-        self.facts_unchecked = 0
+        self.orders = 0
         self.signatures = 0
         self.notes: list[str] = []
 
@@ -49,9 +54,26 @@ class Comparison:
         if self._lists_facts:
             self.facts.append(f"{fact_name(fact, round_number, node)} is {_text(found)}")
 
-    def unchecked(self, reason: str, *, facts: int = 1) -> None:
-        """Count facts that could not be compared, and say why."""
-        self.facts_unchecked += facts
+    def same_fields(
+        self, fact: str, expected: object, found: object, round_number: int | None = None
+    ) -> None:
+        """As ``same``; a struct is compared field by field, so that the wrong one is named."""
+        if _is_struct(expected) and type(found) is type(expected):
+            for name, part in vars(expected).items():
+                self.same_fields(f"{fact}.{name}", part, getattr(found, name), round_number)
+        elif isinstance(expected, tuple) and isinstance(found, tuple) and any(map(_is_struct, expected)):
+            self.same_fields(f"the length of {fact}", len(expected), len(found), round_number)
+            for place, part in enumerate(expected):
+                self.same_fields(f"{fact}[{place}]", part, found[place], round_number)
+        else:
+            self.same(fact, expected=expected, found=found, round_number=round_number)
+
+    def require(self, sentence: str, holds: bool, round_number: int | None = None) -> None:
+        """As ``same``, for a condition without which the contracts refuse a call."""
+        self.same(f"whether {sentence}", expected=True, found=holds, round_number=round_number)
+
+    def unchecked(self, reason: str) -> None:
+        """Count a fact that could not be compared, and say why."""
         self.notes.append(reason)
 
 
@@ -77,8 +99,14 @@ def disagreement(
     )
 
 
+def _is_struct(value: object) -> bool:
+    return is_dataclass(value) or isinstance(value, BaseModel)
+
+
 def _text(value: object) -> str:
     if value is None:
         return "absent"
-    text = str(list(value)) if isinstance(value, tuple) else str(value)
+    if isinstance(value, Enum):
+        return value.name
+    text = f"[{', '.join(map(_text, value))}]" if isinstance(value, tuple) else str(value)
     return printable(text if len(text) <= _MOST_CHARACTERS else text[:_MOST_CHARACTERS] + " …")

@@ -7,93 +7,80 @@ constructor's values must be the ones that this deployment has. The token is any
 not known here.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
-from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
 from contracts import abi
 from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
+from contracts.messages import Domain
+from contracts.verify.chain_source import ChainSource
 from contracts.verify.comparison import Comparison, disagreement
-from contracts.verify.facts import DeployedCode, Wiring
+from contracts.verify.facts import Call
 from contracts.verify.verdict import Suspect
 
 _ADDRESS_BYTES = 20
 _WORD_BYTES = 32
-_DOMAIN_TYPE = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
-_DOMAIN_NAME, _DOMAIN_VERSION = "Collegium", "1"
+_GETTERS: Mapping[abi.ContractName, tuple[str, ...]] = {
+    "Council": (),
+    "Rounds": ("council", "registry", "tasks", "randomness"),
+    "Registry": ("council",),
+    "Tasks": ("council", "registry", "rounds", "leastPhaseSeconds"),
+    "Lens": ("rounds",),
+    "Treasury": ("council", "rounds", "token", "collateral"),
+}
+"""What each constructor fixes. A getter with the name of a deployment's contract has to give its address."""
+_TAKE_SIGNATURES = ("Council", "Registry", "Tasks", "Rounds")
 
 
-def check_codes(codes: Iterable[DeployedCode], compare: Comparison) -> None:
-    """Compare code with the committed artifacts.
-
-    Raises:
-        Disagreement: the first contract whose code is not the committed one.
-    """
-    for deployed in codes:
-        committed = _committed(abi.load(deployed.contract).runtime)
-        _, rest = _taken_apart(deployed)
-        compare.same(
-            f"the code of {deployed.contract}",
-            expected=sha256_digest(committed),
-            found=sha256_digest(rest),
-            suspect=Suspect.DEPLOYMENT,
-        )
-
-
-def check_wiring(
-    codes: Iterable[DeployedCode], deployment: Deployment, wiring: Wiring, compare: Comparison
-) -> None:
-    """Compare what the contracts say of each other, and what their constructors fixed, with the deployment.
+def check_contracts(chain: ChainSource, at: Deployment, compare: Comparison) -> None:
+    """Compare the code of all contracts, then what they say of each other and what their constructors fixed.
 
     Raises:
-        Disagreement: the first wrong wire, or the first contract with other values.
+        Disagreement: the first that is wrong.
+        ChainUnavailable: the endpoint failed or gave an unusable answer.
     """
-    for wire in wiring.wires:
-        compare.same(
-            f"{wire.contract}.{wire.getter}()",
-            expected=wire.expected,
-            found=wire.found,
-            suspect=Suspect.DEPLOYMENT,
-        )
-    for deployed in codes:
-        fixed, _ = _taken_apart(deployed)
-        compare.same(
-            f"the values that {deployed.contract}'s constructor fixed",
-            expected=_texts(_fixed_values(deployed, deployment, wiring)),
-            found=_texts(fixed),
-            suspect=Suspect.DEPLOYMENT,
-        )
+    addresses = {name: address for name, address in at.addresses.items() if name in _GETTERS}
+    codes = dict(zip(addresses, chain.codes(addresses.values()), strict=True))
+    fixed = {name: _check_code(name, code, compare) for name, code in codes.items()}
+    (reference,) = abi.load("Rounds").runtime.link_references
+    library = "0x" + codes["Rounds"][reference.offsets_bytes[0] :][:_ADDRESS_BYTES].hex()
+    said = chain.views(
+        {Call(name, getter): object for name in _GETTERS if name in addresses for getter in _GETTERS[name]}
+    )
+    for call, found in said.items():
+        if expected := getattr(at, call.function, None):
+            compare.same(str(call), expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
+    of_library, of_seeds = chain.codes([library, said[Call("Rounds", "randomness")]])
+    fixed["Settlement"] = _check_code("Settlement", of_library, compare)
+    _check_code("BlockhashRandomness", of_seeds, compare)
+    # A library knows its address, by which it tells a delegated call from a direct one.
+    without_getter = {"Settlement": [library], "Treasury": [at.tasks]}
+    for name, words in fixed.items():
+        values = [said[call] for call in said if call.contract == name] + without_getter.get(name, [])
+        if name in _TAKE_SIGNATURES:
+            values += _domain_values(Domain(at.chain_id, addresses[name]))
+        fact = f"the values that {name}'s constructor fixed"
+        compare.same(fact, expected=_texts(values), found=_texts(words), suspect=Suspect.DEPLOYMENT)
 
 
-def linked_library(code: bytes, contract: abi.ContractName, library: abi.ContractName) -> str | None:
-    """The address of ``library`` that ``contract``'s code calls, as far as the code is long enough."""
-    for reference in abi.load(contract).runtime.link_references:
-        if reference.library == library:
-            start = reference.offsets_bytes[0]
-            address = code[start : start + _ADDRESS_BYTES]
-            return "0x" + address.hex() if len(address) == _ADDRESS_BYTES else None
-    return None
-
-
-def _taken_apart(deployed: DeployedCode) -> tuple[list[bytes], bytes]:
-    """The values that a constructor fixed, and the code with zeros in all places that are open."""
-    fact = f"the code of {deployed.contract}"
-    runtime = abi.load(deployed.contract).runtime
-    length_bytes = len(_committed(runtime))
-    if len(deployed.code) != length_bytes:
-        raise disagreement(
-            fact,
-            expected=f"{length_bytes} bytes",
-            found=f"{len(deployed.code)} bytes at {deployed.address}",
-            suspect=Suspect.DEPLOYMENT,
-        )
-    rest = bytearray(deployed.code)
+def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) -> list[bytes]:
+    """Compare code with the committed one; returns the values that its constructor fixed."""
+    fact = f"the code of {contract}"
+    runtime = abi.load(contract).runtime
+    committed = _committed(runtime)
+    if len(code) != len(committed):
+        expected, found = f"{len(committed)} bytes", f"{len(code)} bytes"
+        raise disagreement(fact, expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
+    rest = bytearray(code)
     for reference in runtime.link_references:
         _take(rest, reference.offsets_bytes, _ADDRESS_BYTES, fact)
     fixed = [_take(rest, offsets_bytes, _WORD_BYTES, fact) for offsets_bytes in runtime.immutables_bytes]
-    return fixed, bytes(rest)
+    compare.same(
+        fact, expected=sha256_digest(committed), found=sha256_digest(bytes(rest)), suspect=Suspect.DEPLOYMENT
+    )
+    return fixed
 
 
 def _take(code: bytearray, offsets_bytes: tuple[int, ...], length_bytes: int, fact: str) -> bytes:
@@ -121,52 +108,14 @@ def _committed(runtime: abi.RuntimeCode) -> bytes:
     return bytes.fromhex(digits)
 
 
-def _texts(words: Iterable[bytes]) -> tuple[str, ...]:
-    """Words as text, ascending: which of them is which is the compiler's secret."""
-    return tuple("0x" + word.hex() for word in sorted(words))
+def _texts(values: Iterable[bytes | str | int]) -> tuple[str, ...]:
+    """Words, addresses and numbers as text, ascending: which of them is which is the compiler's secret."""
+    numbers = (int.from_bytes(each) if isinstance(each, bytes) else int(str(each), 0) for each in values)
+    return tuple(map(hex, sorted(numbers)))
 
 
-def _fixed_values(deployed: DeployedCode, deployment: Deployment, wiring: Wiring) -> Iterator[bytes]:
-    """The words that the constructor of this contract has to have written into its code."""
-    terms = wiring.terms
-    match deployed.contract:
-        case "Registry":
-            yield from _domain_values(deployment, deployed.address)
-            yield from (_address(deployment.token), _address(deployment.rounds))
-            yield from map(_number, (terms.unbonding_s, terms.appeal_s, terms.most_absences))
-        case "Tasks":
-            yield from _domain_values(deployment, deployed.address)
-            yield from (_address(deployment.token), _address(deployment.rounds))
-        case "Rounds":
-            yield from _domain_values(deployment, deployed.address)
-            yield from map(_address, (deployment.registry, deployment.tasks, wiring.randomness))
-        case "Lens":
-            yield _address(deployment.rounds)
-        case "Settlement":
-            # A library knows its address, by which it tells a delegated call from a direct one.
-            yield _address(deployed.address)
-
-
-def _domain_values(deployment: Deployment, address: str) -> Iterator[bytes]:
+def _domain_values(domain: Domain) -> Iterator[bytes | str | int]:
     """What OpenZeppelin's EIP712 keeps: the domain's parts, hashed and as text, and its separator."""
-    name, version = keccak(text=_DOMAIN_NAME), keccak(text=_DOMAIN_VERSION)
-    yield from (name, version, _short_string(_DOMAIN_NAME), _short_string(_DOMAIN_VERSION))
-    yield from (_number(deployment.chain_id), _address(address))
-    yield keccak(
-        encode(
-            ["bytes32", "bytes32", "bytes32", "uint256", "address"],
-            [keccak(text=_DOMAIN_TYPE), name, version, deployment.chain_id, address],
-        )
-    )
-
-
-def _short_string(text: str) -> bytes:
-    return text.encode().ljust(_WORD_BYTES - 1, b"\0") + bytes([len(text)])
-
-
-def _number(value: int) -> bytes:
-    return value.to_bytes(_WORD_BYTES, "big")
-
-
-def _address(text: str) -> bytes:
-    return bytes.fromhex(text[2:]).rjust(_WORD_BYTES, b"\0")
+    yield from (domain.chain_id, domain.verifying_contract, domain.separator)
+    for text in (str(value).encode() for kind, _, value in domain.members if kind == "string"):
+        yield from (keccak(text), text.ljust(_WORD_BYTES - 1, b"\0") + bytes([len(text)]))

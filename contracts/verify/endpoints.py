@@ -1,7 +1,6 @@
 """Several RPC endpoints that have to say the same: whoever lies has to have all of them lie alike.
 
-Each is asked for everything, at the newest block that all of them have. What one no longer serves (None) is
-no difference.
+Each is asked for everything, at the newest block that all of them have.
 """
 
 import re
@@ -15,10 +14,10 @@ from contracts.deployment import Deployment
 from contracts.events import Event
 from contracts.verify.chain_source import ChainSource
 from contracts.verify.comparison import Comparison, Disagreement, disagreement
-from contracts.verify.deployed import check_codes, check_wiring
+from contracts.verify.deployed import check_contracts
 from contracts.verify.errors import CannotVerify, ChainUnavailable
 from contracts.verify.facts import TaskFacts
-from contracts.verify.verdict import ClosedRound, Suspect
+from contracts.verify.verdict import Checkpoint, Suspect
 
 _MOST_LAG_S = 300
 """One that hides the newest blocks would otherwise have all of them show an older model."""
@@ -61,7 +60,7 @@ class Endpoints:
                     chain.go_back_to(self.block)
         self.block_time_unix_s = self._chains[0][1].block_time_unix_s
 
-    def is_last_closed(self, task: int, last: ClosedRound | None) -> bool:
+    def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
         """Whether all say that ``last`` is still the task's last closed round: two questions to each.
 
         Raises:
@@ -85,7 +84,7 @@ class Endpoints:
             with _naming(host):
                 # Before anything else is read: other contracts could answer anything.
                 try:
-                    self._check_contracts(chain, compare)
+                    check_contracts(chain, self._deployment, compare)
                 except Disagreement as found:
                     if not readings:
                         raise
@@ -97,13 +96,6 @@ class Endpoints:
         for host, facts in others:
             _require_same(first, first_host, facts, host)
         return first
-
-    def _check_contracts(self, chain: ChainSource, compare: Comparison) -> None:
-        codes = chain.codes()
-        check_codes(codes, compare)
-        wiring = chain.wiring()
-        check_wiring(codes, self._deployment, wiring, compare)
-        check_codes([chain.randomness_code(wiring)], compare)
 
 
 def _host(url: str) -> str:
@@ -123,7 +115,7 @@ def _naming(host: str) -> Iterator[None]:
 def _require_same(one: TaskFacts, host: str, other: TaskFacts, other_host: str) -> None:
     """Raises Disagreement: the first place in which two readings differ, and what each says there."""
     for first, second in zip_longest(_parts(one), _parts(other), fillvalue=("the end", "")):
-        if first != second and None not in (first[1], second[1]):
+        if first != second:
             raise disagreement(
                 f"what {other_host} says",
                 expected=f"{first[0]} {first[1]}, as {host} says",

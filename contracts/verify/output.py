@@ -2,7 +2,6 @@
 
 import json
 from datetime import UTC, datetime, timedelta
-from decimal import Decimal
 
 import typer
 from rich import box
@@ -10,6 +9,8 @@ from rich.console import Console
 from rich.table import Table
 
 from contracts.hostile_text import printable
+from contracts.phase import Phase
+from contracts.settlement import UNITS_PER_POINT, Fault
 from contracts.verify.verdict import Verdict
 
 
@@ -39,18 +40,19 @@ def _print_envelope(envelope: dict[str, object]) -> None:
 def _table(verdict: Verdict) -> Table:
     # Narrow enough for a terminal of 80 columns.
     table = Table(box=box.SIMPLE)
-    for title in ("round", "phase", "accepted", "votes", "faults", "paid"):
+    for title in ("round", "phase", "accepted", "votes", "faults", "points"):
         table.add_column(title, no_wrap=True)
-    for checked in verdict.rounds:
+    for number, view in enumerate(verdict.rounds, start=1):
+        points = sum(each.points for each in view.results) / UNITS_PER_POINT
         table.add_row(
-            str(checked.round),
-            "paused" if checked.was_paused else checked.phase,
-            f"{checked.accepted} of {checked.proposals}",
-            f"{checked.reveals}+{checked.attested}",
-            str(checked.faults),
-            f"{Decimal(checked.paid).scaleb(-verdict.token_decimals):,.2f}",
+            str(number),
+            view.phase.label,
+            f"{sum(each.accepted for each in view.proposals)} of {len(view.proposals)}",
+            f"{sum(each.revealed for each in view.votes)}+{sum(each.attested for each in view.attestations)}",
+            str(sum(each.fault is not Fault.NONE for each in view.results)),
+            "voided" if view.is_voided else f"{points:,.1f}",
         )
-    table.caption = "votes: scores revealed + attestations; paid: tokens"
+    table.caption = "votes: scores revealed + attestations"
     return table
 
 
@@ -67,17 +69,22 @@ def heading(task: int, block: int, block_time_unix_s: int) -> str:
 
 
 def _say_result(verdict: Verdict, console: Console) -> None:
-    models = {each.round: each.aggregate_digest for each in verdict.rounds if each.aggregate_digest}
+    numbered = enumerate(verdict.rounds, start=1)
+    models = {number: view.aggregate_digest for number, view in numbered if view.phase is Phase.FINAL}
     if models:
         say(console, "the model after each final round, by its file's SHA-256:", "default")
     for number, digest in models.items():
         say(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
     for note in verdict.notes:
         say(console, f"not checked: {note}", "yellow")
-    whose = "your signers file" if verdict.signers_known else "the endpoint's registry (see --signers)"
-    say(console, f"signatures: {verdict.signatures}, by the keys in {whose}", "default")
+    say(console, f"signed: {verdict.orders} orders, {verdict.signatures} messages", "default")
+    pinned = " and ".join(verdict.pinned) or "nothing, so all keys are the endpoint's word (see --signers)"
+    say(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
     unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
-    if verdict.wrong is None:
+    if verdict.wrong is None and verdict.unconfirmed_rounds:
+        doubt = f"no attestation of round {', '.join(map(str, verdict.unconfirmed_rounds))} is hidden"
+        say(console, f"ok ONLY IF {doubt}: {verdict.facts_compared} facts agree{unchecked}", "yellow")
+    elif verdict.wrong is None:
         say(console, f"ok: {verdict.facts_compared} facts agree{unchecked}", "green")
     else:
         say(console, f"WRONG: {verdict.wrong.sentence}", "bold red")

@@ -1,128 +1,130 @@
-"""Holds each message of a task against the key that has to have signed it.
+"""Holds each order and each message against the keys that have to have signed it.
 
-Events have no signatures, but the calldata that brought the message has. Nothing that is said about a
-transaction is believed: a signature proves itself, wherever in the calldata it lies (a call of its own, a
-relayer's batch, another contract's call). A node that sent a message itself has signed the transaction
-instead.
+Every signature is in its event. One that a known key made is proven. That of a contract wallet is not: only
+the chain can ask a wallet, and the endpoint can call any account one.
 """
 
-from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import asdict
-from typing import Any
+from collections import Counter
+from functools import partial
 
-from eth_abi.abi import encode
-from eth_utils.crypto import keccak
-
+from contracts.abi import ContractName
 from contracts.errors import InvalidMessage
-from contracts.events import Approved, Attested, Committed, NodeAdmitted, Proposed, SignerRotated
-from contracts.messages import Approval, Attestation, Commit, Domain, Proposal
+from contracts.events import (
+    Approved,
+    Attested,
+    Committed,
+    CouncilChanged,
+    OrderExecuted,
+    Proposed,
+    Revoked,
+    SignerRotated,
+)
+from contracts.messages import Approval, Attestation, Commit, Domain, Proposal, Revocation, Rotation
 from contracts.signatures import recover_signer
 from contracts.verify.comparison import Comparison
-from contracts.verify.facts import SignedEvent, TaskFacts, Transaction
+from contracts.verify.facts import SignedEvent, TaskFacts
 from contracts.verify.signers import Signers
-from contracts.verify.verdict import Suspect
+from contracts.verify.verdict import Suspect, fact_name
 
-_Message = type[Approval] | type[Proposal] | type[Commit] | type[Attestation]
-_CALLS: dict[type[SignedEvent], tuple[_Message, str]] = {
-    Approved: (Approval, "approve"),
-    Proposed: (Proposal, "propose"),
-    Committed: (Commit, "commit"),
-    Attested: (Attestation, "attest"),
+_Message = type[Rotation | Approval | Revocation | Proposal | Commit | Attestation]
+_MESSAGES: dict[type[SignedEvent], tuple[_Message, ContractName]] = {
+    SignerRotated: (Rotation, "Registry"),
+    Approved: (Approval, "Tasks"),
+    Revoked: (Revocation, "Tasks"),
+    Proposed: (Proposal, "Rounds"),
+    Committed: (Commit, "Rounds"),
+    Attested: (Attestation, "Rounds"),
 }
-"""The message behind each event, and the function that takes it with its signature."""
-_SELECTOR_BYTES, _WORD_BYTES, _SIGNATURE_BYTES = 4, 32, 65
+"""The message behind each event, and the contract that takes it."""
+_WALLET = "a contract wallet, which only the chain can ask"
 
 
 class SignatureChecks:
-    """Who signed what in one task."""
+    """Who signed what, in the chain's order."""
 
-    def __init__(self, task: TaskFacts, known: Signers | None, compare: Comparison) -> None:
-        """``known`` are the keys that the validator knows; None: those that the registry named then."""
-        self._task = task
-        self._known = known
+    def __init__(self, facts: TaskFacts, pinned: Signers, compare: Comparison) -> None:
+        self.pinned = pinned
+        self._facts = facts
         self._compare = compare
-        self._sent: dict[SignedEvent, tuple[Transaction | None, str | None]] = {}
-        keys: dict[str, str] = {}
-        for logged in task.events:
-            event = logged.event
-            if isinstance(event, NodeAdmitted | SignerRotated):
-                keys[event.node] = event.signer
-            elif isinstance(event, SignedEvent) and event.task == task.task:
-                self._sent[event] = logged.transaction, keys.get(event.node)
+        self._nonces: Counter[tuple[ContractName, str]] = Counter()
+        self._unproven_keys: set[str] = set()
+        """Nodes whose last rotation is not proven: their key may be the endpoint's."""
 
-    def approvals(self) -> None:
-        """Check who approved the task's spec, on which all else rests.
-
-        Raises:
-            Disagreement: an approval is not signed by its node.
-        """
-        for event in self._sent:
-            if isinstance(event, Approved):
-                self.check(event, spec_digest=self._task.view.config.spec_digest)
-
-    def check(self, event: SignedEvent, **more: str) -> None:
-        """Check who signed the message behind an event; ``more`` are its fields that the event lacks.
-
-        Raises:
-            Disagreement: it is not signed by its node.
-        """
-        message, function = _CALLS[type(event)]
-        at = self._task.deployment
-        domain = at.tasks_domain if message is Approval else at.rounds_domain
-        transaction, registered = self._sent[event]
-        call = _call(message, function, asdict(event) | more)
-        signers = set(_signers(transaction, message, domain, call)) if transaction else set()
-        keys = {registered} if self._known is None else self._known.get(event.node, frozenset())
-        fact = f"the signature of the {message.__name__.lower()}"
-        number = None if isinstance(event, Approved) else event.round
-        is_registered = registered in signers
-        if self._known is None and registered in self._task.wallets and not is_registered:
-            where = f"round {number}: " if number is not None else ""
-            reason = "its signing key is a contract, which only the chain can ask"
-            self._compare.unchecked(f"{where}{fact} of {event.node}: {reason}")
+    def order(self, name: str, event: OrderExecuted, council: CouncilChanged) -> None:
+        """Raises Disagreement: fewer members than the threshold signed the order's digest."""
+        digest = bytes.fromhex(event.digest[2:])
+        signed = {
+            member
+            for member, signature in zip(event.signers, event.signatures, strict=False)
+            if member in council.members and _recovered(digest, signature) in self._keys_of(member)
+        }
+        wallets = self._facts.wallets.intersection(event.signers, council.members) - signed
+        needs_wallets = len(signed) < council.threshold <= len(signed | wallets)
+        fact = f"the valid signatures of {name}"
+        if needs_wallets and self.pinned.council is None:
+            self._compare.unchecked(f"{fact}: {min(wallets)} is {_WALLET}")
             return
-        expected = f"by {' or '.join(sorted(map(str, keys))) or 'a key in the signers file'}"
-        found = f"by {registered}" if is_registered else "missing or of another message"
+        enough = f"at least {council.threshold}"
+        few = f"{len(signed)}; {min(wallets)} is {_WALLET}" if needs_wallets else len(signed)
         self._compare.same(
             fact,
-            expected=expected,
-            found=expected if signers & keys else found,
-            round_number=number,
-            node=event.node,
-            suspect=Suspect.SIGNERS if is_registered else Suspect.ENDPOINT,
+            expected=enough,
+            found=enough if len(signed) >= council.threshold else few,
+            suspect=Suspect.SIGNERS if needs_wallets else Suspect.ENDPOINT,
         )
+        self._compare.orders += 1
+
+    def rotation(self, event: SignerRotated) -> None:
+        """As ``message``, for what a node's own account signs."""
+        self._unproven_keys.discard(event.node)
+        # Pinned keys need no rotation to prove them.
+        if not self.message(event, event.node) and not self.pinned.nodes:
+            self._unproven_keys.add(event.node)
+
+    def message(self, event: SignedEvent, signer: str, **more: str) -> bool:
+        """Whether the message behind an event is proven; ``more`` are its fields that the event lacks.
+
+        What rests on a wallet counts as not checked, or one node could make every verdict wrong.
+
+        Raises:
+            Disagreement: it is out of turn, ``signer`` is a key and did not sign it, or is not pinned.
+        """
+        (kind, contract), at, node = _MESSAGES[type(event)], self._facts.deployment, event.node
+        name, number = kind.__name__.lower(), getattr(event, "round", None)
+        same = partial(self._compare.same, round_number=number, node=node)
+        if isinstance(event, SignerRotated | Approved | Revoked):
+            # Or an old rotation could bring a stolen key back.
+            same(f"the nonce of the {name}", expected=self.use_nonce(event), found=event.nonce)
+        message = kind.model_construct(**vars(event) | more)
+        digest = message.digest(Domain(at.chain_id, at.addresses[contract]))
+        is_signed = _recovered(digest, event.signature) in self._keys_of(signer)
+        fact = f"the signature of the {name}"
+        keys = self.pinned.nodes.get(node, set()) if self.pinned.nodes and kind is not Rotation else {signer}
+        expected = f"by {' or '.join(sorted(keys)) or 'a key in the signers file'}"
+        if not is_signed and signer not in self._facts.wallets:
+            same(fact, expected=expected, found="missing or of another message")
+        if signer not in keys:
+            same(fact, expected=expected, found=f"by {signer}", suspect=Suspect.SIGNERS)
+        if not is_signed or node in self._unproven_keys:
+            how = "was named by" if is_signed else "is"
+            self._compare.unchecked(f"{fact_name(fact, number, node)}: {signer} {how} {_WALLET}")
+            return False
+        same(fact, expected=expected, found=expected)
         self._compare.signatures += 1
+        return True
+
+    def use_nonce(self, event: SignedEvent) -> int:
+        """How many messages of its node the event's contract had taken before it."""
+        key = _MESSAGES[type(event)][1], event.node
+        self._nonces[key] += 1
+        return self._nonces[key] - 1
+
+    def _keys_of(self, account: str) -> set[str]:
+        return {account, *self.pinned.wallets.get(account, ())}
 
 
-def _call(message: _Message, function: str, stated: dict[str, Any]) -> bytes:
-    """How the call that takes the message begins: its selector, and the fields that are ``stated``.
-
-    An approval's nonce and expiry, its last fields, are in the calldata only.
-    """
-    kinds = [kind for _, kind, _ in message.FIELDS]
-    selector = keccak(text=f"{function}(({','.join(kinds)}),bytes)")[:_SELECTOR_BYTES]
-    values = [
-        bytes.fromhex(stated[name][2:]) if kind.startswith("bytes") else stated[name]
-        for name, kind, _ in message.FIELDS
-        if name in stated
-    ]
-    return selector + encode(kinds[: len(values)], values)
-
-
-def _signers(transaction: Transaction, message: _Message, domain: Domain, call: bytes) -> Iterator[str]:
-    """The accounts that signed a message, as far as the transaction shows, where it begins with ``call``."""
-    data = transaction.data
-    is_sent_there = transaction.to == domain.verifying_contract.lower()
-    if transaction.sender is not None and is_sent_there and data.startswith(call):
-        yield transaction.sender
-    end = len(message.FIELDS) * _WORD_BYTES
-    start = data.find(call)
-    while start >= 0:
-        arguments = data[start + _SELECTOR_BYTES :]
-        # Behind the message is the place of its signature, which begins with its length.
-        place = int.from_bytes(arguments[end : end + _WORD_BYTES]) + _WORD_BYTES
-        signature = arguments[place : place + _SIGNATURE_BYTES]
-        with suppress(InvalidMessage):
-            yield recover_signer(message.digest_of(domain, arguments[:end]), "0x" + signature.hex())
-        start = data.find(call, start + 1)
+def _recovered(digest: bytes, signature: str) -> str | None:
+    try:
+        return recover_signer(digest, signature)
+    except InvalidMessage:
+        return None

@@ -16,7 +16,7 @@ from contracts.hostile_text import first_fault
 from contracts.messages import Address, TaskNumber
 from contracts.signatures import personal_digest, recover_signer, sign
 from contracts.verify.errors import BadInput
-from contracts.verify.verdict import ClosedRound
+from contracts.verify.verdict import Checkpoint
 
 _TEXT = """Collegium verdict, version 1
 validator: {validator}
@@ -31,7 +31,7 @@ result: {result}"""
 _MOST_BYTES = 1024
 
 
-class SignedVerdict(ClosedRound):
+class SignedVerdict(Checkpoint):
     """What a validator says of a round that a certain block closed."""
 
     validator: Address

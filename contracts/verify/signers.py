@@ -1,30 +1,70 @@
-"""The keys that a validator knows the nodes by: a text file with one key a line, which it made itself."""
+"""The keys that a validator pins: a text file that it made itself."""
 
-from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from eth_utils.address import is_address, to_checksum_address
 
+from contracts.events import CouncilChanged
+from contracts.settlement import ascending
 from contracts.verify.errors import BadInput
 
-Signers = Mapping[str, frozenset[str]]
-"""Node → the signing keys that it has or had."""
+
+@dataclass
+class Signers:
+    """Whom a validator knows without asking an endpoint; by default, nobody."""
+
+    council: CouncilChanged | None = None
+    """The founding one. A later one would not do: a made-up council could admit nodes and hand over to it."""
+    nodes: dict[str, set[str]] = field(default_factory=dict)
+    """Node → the signing keys that it has or had."""
+    wallets: dict[str, set[str]] = field(default_factory=dict)
+    """Contract wallet → the keys that may each sign for it."""
+
+    @property
+    def pins(self) -> tuple[str, ...]:
+        """Which of the two it pins."""
+        return tuple(name for name, known in (("council", self.council), ("nodes", self.nodes)) if known)
 
 
 def parse_signers(text: str) -> Signers:
-    """The keys in ``text``: each line has a node's account and a signing key, and a comment after ``#``.
+    """Lines of ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET KEY``; comments after ``#``.
 
     Raises:
-        BadInput: a line has anything else, or there is none.
+        BadInput: a line has anything else, or neither a council nor a node is named.
     """
-    signers: dict[str, frozenset[str]] = {}
+    signers = Signers()
     for number, line in enumerate(text.splitlines(), start=1):
-        words = line.partition("#")[0].split()
-        if not words:
-            continue
-        if len(words) != 2 or not all(map(is_address, words)):
-            raise BadInput(f"line {number} of the signers' file is not a node's account and a signing key")
-        node, key = map(to_checksum_address, words)
-        signers[node] = signers.get(node, frozenset()) | {key}
-    if not signers:
-        raise BadInput("the signers' file names nobody")
+        try:
+            match line.partition("#")[0].split():
+                case []:
+                    pass
+                case ["council", threshold, *members]:
+                    if signers.council is not None:
+                        raise ValueError("a second council; name only the founding one")
+                    signers.council = _council(threshold, members)
+                case ["wallet", wallet, key]:
+                    signers.wallets.setdefault(_account(wallet), set()).add(_account(key))
+                case [node, key]:
+                    signers.nodes.setdefault(_account(node), set()).add(_account(key))
+                case _:
+                    raise ValueError("not 'council THRESHOLD MEMBER…', 'NODE KEY' or 'wallet WALLET KEY'")
+        except ValueError as error:
+            raise BadInput(f"line {number} of the signers' file: {error}") from error
+    if signers.council is None and not signers.nodes:
+        raise BadInput("the signers' file names neither a council nor a node")
     return signers
+
+
+def _council(threshold: str, members: list[str]) -> CouncilChanged:
+    distinct = ascending(set(map(_account, members)))
+    if len(distinct) != len(members):
+        raise ValueError("a member is named twice")
+    if not threshold.isdecimal() or not 1 <= int(threshold) <= len(members):
+        raise ValueError("the threshold comes first, and is from 1 to the number of members")
+    return CouncilChanged(distinct, int(threshold))
+
+
+def _account(word: str) -> str:
+    if not is_address(word):
+        raise ValueError("an account is 0x and 40 hex digits")
+    return to_checksum_address(word)

@@ -5,6 +5,7 @@ from enum import StrEnum
 from pydantic import BaseModel, ConfigDict
 
 from contracts.digests import Digest
+from contracts.views import RoundView
 
 MISSING = "missing"
 """What is found of an artifact that the store does not have."""
@@ -22,7 +23,7 @@ class Suspect(StrEnum):
     STORE = "store"
     DEPLOYMENT = "deployment"
     SIGNERS = "signers"
-    """The registry names another key than the validator's file does."""
+    """The chain shows another council, key or wallet than the validator's file has."""
     NODE = "node"
     """What nodes signed cannot be right."""
 
@@ -36,7 +37,7 @@ _ADVICE = {
     Suspect.ENDPOINT: "the RPC endpoint, no partner: its events do not fit the rest. Ask another endpoint.",
     Suspect.STORE: "the artifact store, no partner. Ask another store.",
     Suspect.DEPLOYMENT: "the deployment file, or the RPC endpoint. Ask the council for its file.",
-    Suspect.SIGNERS: "the RPC endpoint, unless the node says that the key is its own; then add it.",
+    Suspect.SIGNERS: "the RPC endpoint, or your signers file. Ask the council or the node, not the hub.",
     Suspect.NODE: "the nodes that signed it. Ask them.",
 }
 
@@ -64,32 +65,13 @@ def fact_name(fact: str, round_number: int | None, node: str | None) -> str:
     return f"{where}{fact}{whose}"
 
 
-class ClosedRound(_Part):
-    """The block that closed a round, and the task's model after it, as the endpoints show them."""
+class Checkpoint(_Part):
+    """A task's model from a certain block on, which closed a round: what a validator signs."""
 
     round: int
     block: int
     block_hash: Digest
     model_digest: Digest
-
-
-class RoundVerdict(_Part):
-    """One round that was checked in full, or as far as it has gone."""
-
-    round: int
-    phase: str
-    parent_digest: str
-    aggregate_digest: str | None
-    eligible: int
-    proposals: int
-    accepted: int
-    reveals: int
-    attested: int
-    paid: int
-    """Base units of the token."""
-    was_paused: bool
-    """Whether the round was aborted because the council paused the task."""
-    faults: int = 0
 
 
 class Verdict(_Part):
@@ -99,19 +81,22 @@ class Verdict(_Part):
     block: int
     """The height that was verified."""
     block_time_unix_s: int
-    signers_known: bool
-    """Whether signatures were held against keys that the validator knows, not the registry's."""
+    pinned: tuple[str, ...]
+    """Of "council" and "nodes", whose keys the validator knew without the endpoint."""
     wrong: WrongFact | None
-    token_decimals: int = 0
+    orders: int = 0
+    """Orders that are signed by enough members."""
     signatures: int = 0
     """Messages that are signed by their node."""
     facts_compared: int
     facts_unchecked: int = 0
     """Facts that could not be checked; ``notes`` say why."""
-    rounds: tuple[RoundVerdict, ...] = ()
-    rounds_closed: int = 0
-    closed: tuple[ClosedRound, ...] = ()
-    """Checked or not; without those whose block is no longer served."""
+    rounds: tuple[RoundView, ...] = ()
+    """Those that agree, from the first on; the last may be open."""
+    unconfirmed_rounds: tuple[int, ...] = ()
+    """Those that may have ended with another model, if every endpoint that was asked hides attestations."""
+    checkpoints: tuple[Checkpoint, ...] = ()
+    """Checked or not."""
     facts: tuple[str, ...] = ()
     """Each fact that agrees, if that was asked for."""
     notes: tuple[str, ...] = ()

@@ -24,7 +24,7 @@ from contracts.verify.endpoints import Endpoints
 from contracts.verify.errors import BadInput, CannotVerify, ChainUnavailable
 from contracts.verify.output import heading, say
 from contracts.verify.signed_verdict import SignedVerdict
-from contracts.verify.verdict import ClosedRound
+from contracts.verify.verdict import Checkpoint
 
 app = typer.Typer(help="Check and count the signed verdicts of validators.", add_completion=False)
 
@@ -75,22 +75,22 @@ def verdicts(
         say(Console(), f"ok: {count} with model {asked.model_digest}", "green")
 
 
-def _closed_up_to(last: int | None, endpoints: Endpoints, task: int) -> dict[int, ClosedRound]:
+def _closed_up_to(last: int | None, endpoints: Endpoints, task: int) -> dict[int, Checkpoint]:
     """Every round from the first to ``last``. Raises CannotVerify: the endpoints do not show them alike."""
     try:
         facts = endpoints.task(task, Comparison())
     except Disagreement as found:
         raise ChainUnavailable(found.wrong.sentence) from found
-    say(Console(), heading(task, facts.block, facts.block_time_unix_s), "bold")
+    say(Console(), heading(task, facts.block, endpoints.block_time_unix_s), "bold")
     last = last or facts.view.rounds_closed or 1
-    closed = {each.round: each for each in facts.closed if 1 <= each.round <= last}
+    closed = {each.round: each for each in facts.checkpoints if 1 <= each.round <= last}
     if len(closed) != last:
         raise ChainUnavailable(f"the endpoint does not show round {last} and all before it as closed")
     return closed
 
 
 def _that_count(
-    folder: Path, trusted: set[str], at: Deployment, task: int, closed: Mapping[int, ClosedRound]
+    folder: Path, trusted: set[str], at: Deployment, task: int, closed: Mapping[int, Checkpoint]
 ) -> Iterator[SignedVerdict]:
     """The trusted verdicts on these rounds. Other files end nothing: anybody may have put them there."""
     for file in sorted(folder.iterdir()):

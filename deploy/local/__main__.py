@@ -14,6 +14,7 @@ from rich.console import Console
 
 from deploy.local.layout import Layout
 from deploy.local.main_job import MainJob, Options, OwnData
+from deploy.local.networks import BREAKING_COMMAND, POISONING_COMMAND
 from deploy.local.own_data import DEMO_MODEL
 from deploy.local.profile import PROFILES, Inner
 from deploy.local.report import show
@@ -48,17 +49,27 @@ def main() -> int:
 
 
 def _run(arguments: argparse.Namespace, layout: Layout, console: Console) -> int:
+    profile = PROFILES[arguments.profile]
+    inner_commands: dict[str, tuple[str, ...]] = {}
+    if arguments.poison:
+        inner_commands[profile.networks[-1]] = POISONING_COMMAND
+    if arguments.money:
+        # There shall be a fine to see. All are drawn, so that the network at fault is among them.
+        inner_commands[profile.networks[-2]] = BREAKING_COMMAND
+        seats = len(profile.networks)
+        profile = profile.with_terms(proposers=seats, voters=seats, notice_s=profile.terms["appeal_s"])
     options = Options(
         seed=arguments.seed,
         inner=Inner(arguments.inner),
-        poisoned=arguments.poison,
+        money=arguments.money,
+        inner_commands=inner_commands,
         baselines=arguments.baselines,
         model_cache=arguments.model_cache.resolve(),
         own=None
         if arguments.data is None
         else OwnData(arguments.data, tuple(arguments.column), arguments.model or DEMO_MODEL),
     )
-    job = MainJob(PROFILES[arguments.profile], layout, options, console)
+    job = MainJob(profile, layout, options, console)
     try:
         report = job.run()
         show(report, console)
@@ -129,6 +140,7 @@ def _arguments() -> argparse.Namespace:
         help="run inner rounds in NVFlare's simulator, or in federations that are deployed for the run",
     )
     parser.add_argument("--poison", action="store_true", help="one network attacks")
+    parser.add_argument("--money", action="store_true", help="with pool, collateral, a fault and payout")
     parser.add_argument("--baselines", action="store_true", help="also train every network alone")
     parser.add_argument("--keep", action="store_true", help="leave everything up at the end")
     arguments = parser.parse_args()

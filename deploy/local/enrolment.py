@@ -4,11 +4,13 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+from contracts.orders import Admit
 from deploy.local.commands import Commands
+from deploy.local.council import agreed
 from deploy.local.hosts import Hosts
 from deploy.local.layout import Layout, write_secret
 from deploy.local.networks import NetworkNode
-from deploy.local.supervisor import LauncherError, Supervisor
+from deploy.local.supervisor import Supervisor
 from deploy.local.system import BIN, HubAddresses
 from orchestrator.client.api import Client
 
@@ -29,7 +31,7 @@ def enrol_networks(
     """Invite every network, have its node bind its keys, approve it, and wait until the chain admits it.
 
     Raises:
-        LauncherError: a network refuses, or a statement is not of the node that it should be of.
+        LauncherError: a network refuses, or is not admitted in time.
         HubError: the hub refuses, or does not answer.
     """
     for group, node in enumerate(nodes, start=1):
@@ -38,14 +40,20 @@ def enrol_networks(
     hand_in = partial(_hand_in, commands, layout, addresses, hosts)
     with ThreadPoolExecutor(_SIDE_BY_SIDE) as executor:
         numbers = list(executor.map(hand_in, nodes))
-    for node, number in zip(nodes, numbers, strict=True):
-        _approve(session, node, number)
+    for number in numbers:
+        session.approve_enrolment(number)
+    # The council knows the accounts from the networks themselves, not from the hub.
+    admissions = [
+        Admit(node=node.address, signer=node.address, group=group)
+        for group, node in enumerate(nodes, start=1)
+    ]
     expected = {node.address for node in nodes}
-    supervisor.wait_for(
-        lambda: {node.node for node in session.nodes()} == expected,
-        "the nodes to be admitted on chain",
-        TIMEOUT_S,
-    )
+    with agreed(layout, *admissions):
+        supervisor.wait_for(
+            lambda: {node.node for node in session.nodes()} == expected,
+            "the council to admit the nodes",
+            TIMEOUT_S,
+        )
 
 
 def _hand_in(
@@ -65,13 +73,3 @@ def _hand_in(
         host=hosts.network(node.name),
     )
     return int(envelope["data"]["enrolment"])
-
-
-def _approve(session: Client, node: NetworkNode, number: int) -> None:
-    """The council's word, after it has compared the account with what the network says of itself."""
-    account = session.enrolment(number).statement.node
-    if account != node.address:
-        raise LauncherError(
-            f"enrolment {number} is of {account}, and the node of {node.name} is {node.address}"
-        )
-    session.approve_enrolment(number)

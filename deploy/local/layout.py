@@ -106,6 +106,23 @@ class Layout:
     def report(self) -> Path:
         return self.folder / "report.json"
 
+    @property
+    def minutes(self) -> Path:
+        """What the council has agreed on, and not yet ordered."""
+        return self.folder / "council" / "minutes.json"
+
+    @property
+    def pinned_council(self) -> Path:
+        """For ``collegium verify --signers``."""
+        return self.folder / "council" / "signers.txt"
+
+    @property
+    def funder_key(self) -> Path:
+        return self.folder / "funder" / "key"
+
+    def council_key(self, member: str) -> Path:
+        return self.folder / "council" / member / "key"
+
     def network(self, name: str) -> Path:
         """The folder of one network: its own files, which the hub never opens."""
         return self.folder / "networks" / name

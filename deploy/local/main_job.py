@@ -11,25 +11,30 @@ from typing import Any
 
 from rich.console import Console
 
-from contracts.accounts import Account
 from contracts.api.rounds import RoundAnswer
 from contracts.deployment import Deployment
+from contracts.messages import ZERO_ADDRESS
+from contracts.orders import CreateTask
+from contracts.phase import Phase
 from contracts.task import TaskSpec
+from contracts.terms import Terms
 from deploy.local import icd10, random_llama, toy_data
 from deploy.local.baselines import train_alone
-from deploy.local.chain_setup import set_up_demo_accounts
 from deploy.local.commands import Commands
+from deploy.local.council import THRESHOLD, agreed, found_council, start_council
 from deploy.local.enrolment import enrol_networks
 from deploy.local.federations import start_federations
 from deploy.local.hospitals import HOSPITALS, write_policies
 from deploy.local.hosts import Hosts
-from deploy.local.layout import Layout, write_json, write_secret
-from deploy.local.networks import NetworkNode, approve_task, prepare_network
+from deploy.local.layout import Layout, write_json
+from deploy.local.money import make_funder, pay_in, wait_for_payout
+from deploy.local.networks import INNER_COMMAND, POISONING_COMMAND, NetworkNode, approve_task, prepare_network
 from deploy.local.own_data import DEMO_MODEL
-from deploy.local.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES, POISONED_NETWORK, Inner, Profile
+from deploy.local.profile import HOSPITALS_PER_NETWORK, LEAST_PHASE_S, Inner, Profile
 from deploy.local.proxy import proxy_command, start_proxy
 from deploy.local.report import (
     AuditReport,
+    MoneyReport,
     RunReport,
     TestSetReport,
     report_of_test_set,
@@ -43,6 +48,7 @@ from deploy.local.system import (
     HubAddresses,
     common_environment,
     give_gas,
+    make_account,
     orchestrator_environment,
     start_chain,
     start_orchestrator,
@@ -80,10 +86,12 @@ class Options:
 
     seed: int
     inner: Inner
-    poisoned: bool
     baselines: bool
     model_cache: Path
     own: OwnData | None = None
+    money: bool = False
+    inner_commands: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """Network → what it runs in place of the inner tier, for those that do not behave."""
 
 
 @dataclass
@@ -140,30 +148,33 @@ class MainJob:
         self._stopwatch.time("prepare", self._prepare)
         if self._options.inner is Inner.DEPLOYED:
             self._console.print(
-                f"starting {len(NETWORK_NAMES)} federations, each of a server and {len(HOSPITALS)} hospitals"
+                f"starting each network's federation, of a server and {len(HOSPITALS)} hospitals"
             )
             self._stopwatch.time("federations", self._start_federations)
-        self._console.print("starting the chain, the orchestrator, Flower and four networks' nodes")
+        self._console.print(
+            "starting the chain, the orchestrator, the council, Flower and the networks' nodes"
+        )
         nodes = self._stopwatch.time("start", lambda: self._start(proxy))
         self.say_where_the_dashboard_is()
         task = self._stopwatch.time("task", lambda: self._create_task(nodes))
         rounds, measured = self._stopwatch.time("rounds", lambda: self._follow_rounds(task))
         self._console.print("measuring the test set, verifying every round, exporting the adapter")
         alone = self._stopwatch.time("baselines", lambda: self._train_alone(nodes, rounds))
+        money = wait_for_payout(self._supervisor, self._hub, task) if self._options.money else None
         fault, audit = self._stopwatch.time("verify", lambda: self._verify(task))
         self._stopwatch.time("export", lambda: self._export(rounds))
         test_set = self._stopwatch.time(
             "test_set",
             lambda: report_of_test_set(
-                measured[1].result()[BASE],
+                measured[min(measured)].result()[BASE],
                 {number: each.result()[TRAINED] for number, each in measured.items()},
                 alone,
             ),
         )
-        self._answers = measured[len(rounds)].result()[TRAINED].answers
+        self._answers = measured[max(measured)].result()[TRAINED].answers
         # Anew: the hub may see a round close before it has counted the gas of its last transactions.
         rounds = list(self._hub.rounds(task))
-        report = self._report(nodes, rounds, test_set, fault, audit, time.monotonic() - start_s)
+        report = self._report(nodes, rounds, test_set, money, fault, audit, time.monotonic() - start_s)
         write_json(self._layout.report, report.to_json())
         return report
 
@@ -189,10 +200,12 @@ class MainJob:
         if self._options.own is not None:
             draft = self._deal(self._options.own)
         elif self._profile.name == "demo":
-            icd10.build(self._options.seed, self._layout.data, NETWORK_NAMES, HOSPITALS_PER_NETWORK)
+            icd10.build(self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK)
             self._add_model(DEMO_MODEL)
         else:
-            toy_data.build(self._options.seed, self._layout.data, NETWORK_NAMES, HOSPITALS_PER_NETWORK)
+            toy_data.build(
+                self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK
+            )
             made = self._layout.folder / "random-llama"
             random_llama.write(made)
             self._add_model("folder:random-llama", "--at", made)
@@ -204,7 +217,7 @@ class MainJob:
             ],
             timeout_s=GENESIS_TIMEOUT_S,
         )
-        for name in NETWORK_NAMES:
+        for name in self._profile.networks:
             write_policies(self._layout, name)
 
     def _deal(self, own: OwnData) -> Path:
@@ -241,16 +254,15 @@ class MainJob:
             self._commands,
             self._layout,
             self._hosts,
-            NETWORK_NAMES,
+            self._profile.networks,
             self._options.model_cache,
         )
 
     def _start(self, proxy: list[str | Path]) -> list[NetworkNode]:
         layout, addresses, commands = self._layout, self.addresses, self._commands
         start_chain(self._supervisor, layout, addresses)
-        accounts = self._make_accounts()
         self._collegium("migrate")
-        self._collegium("deploy-contracts", "--out", str(layout.deployment))
+        self._deploy_contracts()
         nodes = [
             prepare_network(
                 commands,
@@ -260,63 +272,69 @@ class MainJob:
                 name,
                 model_cache=self._options.model_cache,
                 inner=self._options.inner,
-                poisoned=self._options.poisoned and name == POISONED_NETWORK,
+                inner_command=self._options.inner_commands.get(name, INNER_COMMAND),
             )
-            for name in NETWORK_NAMES
+            for name in self._profile.networks
         ]
         self._collegium("tokens", "bootstrap")
         start_orchestrator(self._supervisor, layout, addresses, self._hub)
+        start_council(self._supervisor, layout, addresses)
         enrol_networks(self._supervisor, commands, layout, addresses, self._hosts, self._hub, nodes)
-        set_up_demo_accounts(
-            addresses.rpc_url,
-            Deployment.parse(layout.deployment.read_bytes()),
-            council_key=accounts["council"],
-            nodes=[node.address for node in nodes],
-            stake=self._profile.stake,
-            pool=self._profile.pool,
-        )
         start_superlink(self._supervisor, layout, addresses)
         start_proxy(self._supervisor, addresses, proxy)
         self._collegium("enrolment", "register-flower-keys")
-        start_signers(self._supervisor, layout, NETWORK_NAMES, self._hosts)
-        start_supernodes(self._supervisor, layout, addresses, NETWORK_NAMES, self._hosts)
+        start_signers(self._supervisor, layout, self._profile.networks, self._hosts)
+        start_supernodes(self._supervisor, layout, addresses, self._profile.networks, self._hosts)
         return nodes
 
-    def _make_accounts(self) -> dict[str, str]:
-        """Keys of the council and the relayer, with some of the local chain's own currency for gas."""
-        keys = {}
-        for name in ("council", "relayer"):
-            account = Account.create()
-            keys[name] = "0x" + bytes(account.key).hex()
-            write_secret(self._layout.keys / name, keys[name])
-            give_gas(self.addresses.rpc_url, str(account.address))
-        return keys
+    def _deploy_contracts(self) -> None:
+        give_gas(self.addresses.rpc_url, make_account(self._layout.keys / "relayer"))
+        self._collegium(
+            *("deploy-contracts", "--out", str(self._layout.deployment)),
+            *(f"--member={member}" for member in found_council(self._layout)),
+            *("--threshold", str(THRESHOLD), "--least-phase-s", str(LEAST_PHASE_S)),
+            *(make_funder(self._layout, self.addresses) if self._options.money else ()),
+        )
 
     def _create_task(self, nodes: list[NetworkNode]) -> int:
-        terms = self._layout.task / "terms.json"
-        write_json(terms, dict(self._profile.task_config))
-        created = self._collegium(
-            *("task", "create", "--spec", str(self._layout.spec), "--genesis", str(self._layout.genesis)),
-            *("--config", str(terms), "--pool", str(self._profile.pool)),
-        )
+        layout = self._layout
+        spec = TaskSpec.parse(layout.spec.read_bytes())
+        treasury = Deployment.parse(layout.deployment.read_bytes()).treasury
+        chosen = {**self._profile.terms, "gate": treasury or ZERO_ADDRESS}
+        terms = Terms.parse({**chosen, "spec_digest": spec.digest, "genesis_digest": spec.genesis_digest})
+        write_json(layout.task / "terms.json", chosen)
+        with agreed(layout, CreateTask(terms=terms)):
+            created = self._collegium(
+                *("task", "create", "--spec", str(layout.spec), "--genesis", str(layout.genesis)),
+                *("--terms", str(layout.task / "terms.json"), "--wait"),
+            )
         task = int(created["task"])
-        approve_task(self._commands, self._layout, self.addresses, self._hosts, nodes, task)
+        approve_task(self._commands, layout, self.addresses, self._hosts, nodes, task)
+        if self._options.money:
+            self._supervisor.wait_for(
+                lambda: len(self._hub.task(task).approved) == len(nodes), "the approvals", COMMAND_TIMEOUT_S
+            )
+            pay_in(self._commands, layout, self.addresses, task, nodes)
         return task
 
     def _follow_rounds(
         self, task: int
     ) -> tuple[list[RoundAnswer], dict[int, "Future[Mapping[str, Measured]]"]]:
+        """All rounds, and by number the measurements of those that were played."""
         watcher = RoundWatcher(self._hub, self._layout, self._supervisor, self._console)
+        terms = self._hub.task(task).terms
         closed: list[RoundAnswer] = []
         measured: dict[int, Future[Mapping[str, Measured]]] = {}
-        last = self._profile.task_config["rounds"]
-        for number in range(1, last + 1):
-            resource = watcher.follow(task, number, self._profile.wait_for_round_s)
+        while len(measured) < terms.rounds:
+            if self._hub.task(task).status == "paused":
+                raise LauncherError(f"the task is paused after {len(closed)} rounds; see {self._layout.logs}")
+            resource = watcher.follow(task, len(closed) + 1, terms.longest_round_s)
             closed.append(resource)
-            parent = resource.parent_digest
-            digest = resource.aggregate_digest or parent
-            answers = SHOWN_ANSWERS if self._options.own is not None and number == last else 0
-            measured[number] = self._test_set.measure_round(self._hub, task, number, parent, digest, answers)
+            if resource.phase is not Phase.ABORTED:
+                is_shown = self._options.own is not None and len(measured) + 1 == terms.rounds
+                measured[resource.round] = self._test_set.measure_round(
+                    self._hub, resource, is_first=not measured, answers=SHOWN_ANSWERS if is_shown else 0
+                )
         return closed, measured
 
     def _train_alone(
@@ -332,6 +350,7 @@ class MainJob:
         return [
             *("verify", "--task", str(task), "--rpc-url", self.addresses.rpc_url),
             *("--deployment", str(self._layout.deployment), "--artifacts", str(self._layout.artifacts)),
+            *("--signers", str(self._layout.pinned_council)),
         ]
 
     def _verify(self, task: int) -> tuple[str | None, AuditReport | None]:
@@ -355,7 +374,7 @@ class MainJob:
             [
                 *(BIN / "collegium", "local", "export", "--task", self._layout.spec, "--adapter", adapter),
                 *("--model-cache", self._options.model_cache, "--out", self._layout.result),
-                *("--rounds", str(len(rounds))),
+                *("--rounds", str(self._profile.terms["rounds"])),
                 *self._base_name(spec),
             ],
             timeout_s=COMMAND_TIMEOUT_S,
@@ -372,16 +391,18 @@ class MainJob:
         nodes: list[NetworkNode],
         rounds: list[RoundAnswer],
         test_set: TestSetReport,
+        money: MoneyReport | None,
         fault: str | None,
         audit: AuditReport | None,
         seconds_total: float,
     ) -> RunReport:
         network_of_node = {node.address: node.name for node in nodes}
-        poisoned = next((node for node in nodes if node.poisoned), None)
-        rewards = {node.address: 0 for node in nodes}
+        commands = self._options.inner_commands
+        poisoned = next((node for node in nodes if commands.get(node.name) == POISONING_COMMAND), None)
+        points = {node.address: 0 for node in nodes}
         for resource in rounds:
-            for reward in resource.rewards:
-                rewards[reward.node] += reward.amount
+            for earned in resource.points:
+                points[earned.node] += earned.points
         return RunReport(
             profile=self._profile.name,
             seed=self._options.seed,
@@ -397,7 +418,8 @@ class MainJob:
                 )
                 for resource in rounds
             ),
-            rewards=rewards,
+            points=points,
+            money=money,
             networks=network_of_node,
             verified=fault is None,
             fault=fault,

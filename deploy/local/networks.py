@@ -1,5 +1,6 @@
 """The hospital networks of a local run: their own files, their keys, their nodes."""
 
+import shlex
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -17,7 +18,8 @@ from deploy.local.system import BIN, HubAddresses
 from tier_local.policy import read_policy
 
 INNER_COMMAND = (sys.executable, "-m", "tier_local")
-POISONED_INNER_COMMAND = (sys.executable, "-m", "deploy.local.poison")
+POISONING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "poison")
+BREAKING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "break")
 COMMAND_TIMEOUT_S = 60.0
 
 
@@ -31,7 +33,6 @@ class NetworkNode:
     """The public key that its SuperNode is known by."""
     certificate: Path | None
     """Of its federation's server, where it is deployed."""
-    poisoned: bool
 
 
 def prepare_network(
@@ -43,14 +44,13 @@ def prepare_network(
     *,
     model_cache: Path,
     inner: Inner,
-    poisoned: bool,
+    inner_command: Sequence[str] = INNER_COMMAND,
 ) -> NetworkNode:
     """Write a network's own file over its hospitals, and make its node's keys and settings."""
     network_file = layout.network(name) / "network.json"
     write_json(network_file, _network(layout, name, model_cache, inner))
     flower_key_file = layout.network(name) / "flower"
     flower_key = make_flower_key(flower_key_file)
-    inner_command = POISONED_INNER_COMMAND if poisoned else INNER_COMMAND
     envelope = commands.run_json(
         f"node-init-{name}",
         [
@@ -60,7 +60,7 @@ def prepare_network(
             *("--network", network_file, "--signer-socket", layout.signer_socket(name)),
             *("--superlink-certificates", SuperLinkTls(layout.superlink_tls).root_certificate),
             *("--flower-key", flower_key_file),
-            *("--inner-command", " ".join(inner_command)),
+            *("--inner-command", shlex.join(inner_command)),
         ],
         timeout_s=COMMAND_TIMEOUT_S,
         host=host,
@@ -70,7 +70,6 @@ def prepare_network(
         address=envelope["data"]["address"],
         flower_key=flower_key,
         certificate=server_certificate(layout, name) if inner is Inner.DEPLOYED else None,
-        poisoned=poisoned,
     )
 
 
@@ -87,7 +86,7 @@ def approve_task(
         commands.run(
             f"node-approve-{node.name}",
             [
-                *(BIN / "collegium", "node", "approve"),
+                *(BIN / "collegium", "node", "approve", "--yes"),
                 *("--config", layout.network(node.name) / "node.json", "--task", str(task)),
                 *("--orchestrator-url", hub.orchestrator_url),
             ],

@@ -1,9 +1,10 @@
-"""The attacking network of a poisoned run, as an inner command in the place of ``python -m tier_local``.
+"""Networks that do not behave, as an inner command in the place of ``python -m tier_local``.
 
-When it proposes, it trains like everybody and then sends parent − 5 · (trained − parent): its update
-flipped and scaled by five. As a voter it measures nothing and reports losses by which every proposal
-does eight nats of harm. It signs with its own key and follows the protocol otherwise, as an attacker
-with a place in the consortium would.
+The first argument says how. Both sign with their own key and follow the protocol otherwise.
+
+* ``poison`` trains like everybody and then sends parent − 5 · (trained − parent), but for LoRA's A. As a
+  voter it measures nothing and reports losses by which every proposal does eight nats of harm.
+* ``break`` sends, in the first round only, numbers so large that the model gives no finite loss.
 """
 
 import argparse
@@ -14,6 +15,7 @@ import sys
 from pathlib import Path
 
 import numpy as np
+from numpy.typing import NDArray
 
 from contracts.manifest import FloatArray, adapter_digest
 from contracts.parent import adapter_of
@@ -21,35 +23,39 @@ from contracts.task import TaskSpec
 from deploy.local.layout import write_json
 from tier_local.processes import follow_parent
 
-SCALE = -5.0
+SCALES = {"poison": -5.0, "break": 1e30}
 CLAIMED_HARM_NATS = 8.0
 
 
 def main() -> int:
-    """Run one poisoned inner job; the arguments and exit codes are those of ``tier_local``."""
-    if sys.argv[1:2] == ["network-policy"]:
-        return subprocess.run([sys.executable, "-m", "tier_local", *sys.argv[1:]], check=False).returncode
-    arguments = _arguments()
+    """Run one inner job; the other arguments and the exit codes are those of ``tier_local``."""
+    conduct, *job = sys.argv[1:]
+    honest = [sys.executable, "-m", "tier_local", *job]
+    arguments = _arguments(job) if job[0] in ("train", "evaluate") else None
+    if arguments is None or (conduct == "break" and (arguments.command, arguments.round) != ("train", 1)):
+        os.execv(sys.executable, honest)
     if arguments.command == "evaluate":
         _claim_harm(arguments)
         return 0
     if arguments.exit_with_parent is not None:
         follow_parent(arguments.exit_with_parent)
     # The last of equal options counts: the inner job follows this process, as this one follows the node.
-    command = [*sys.argv[1:], "--exit-with-parent", str(os.getpid())]
-    done = subprocess.run([sys.executable, "-m", "tier_local", *command], check=False)
+    done = subprocess.run([*honest, "--exit-with-parent", str(os.getpid())], check=False)
     if done.returncode == 0:
-        _flip_and_scale(arguments)
+        _scale_update(arguments, conduct)
     return done.returncode
 
 
-def _flip_and_scale(arguments: argparse.Namespace) -> None:
+def _scale_update(arguments: argparse.Namespace, conduct: str) -> None:
     spec = TaskSpec.parse(arguments.spec.read_bytes())
     manifest = spec.manifest
     parent = adapter_of(spec, arguments.parent.read_bytes())
     adapter_file = arguments.out / "adapter.safetensors"
     trained = manifest.decode(adapter_file.read_bytes())
-    poisoned = {name: _moved(parent[name], trained[name]) for name in parent}
+    poisoned = {name: _moved(parent[name], trained[name], SCALES[conduct]) for name in parent}
+    if conduct == "poison":
+        # The model sees B · A. With both factors flipped, a part of the update would keep its sign, and help.
+        poisoned |= {name: tensor for name, tensor in trained.items() if ".lora_A." in name}
     data = manifest.encode(poisoned)
     adapter_file.write_bytes(data)
     report_file = arguments.out / "report.json"
@@ -57,9 +63,10 @@ def _flip_and_scale(arguments: argparse.Namespace) -> None:
     write_json(report_file, report | {"adapter_digest": adapter_digest(data)})
 
 
-def _moved(parent: FloatArray, trained: FloatArray) -> FloatArray:
+def _moved(parent: FloatArray, trained: FloatArray, scale: float) -> FloatArray:
     update = trained.astype(np.float64) - parent.astype(np.float64)
-    moved = parent.astype(np.float64) + SCALE * update
+    largest = float(np.finfo(parent.dtype).max)
+    moved: NDArray[np.float64] = np.clip(parent.astype(np.float64) + scale * update, -largest, largest)
     return moved.astype(np.float32) if parent.dtype == np.float32 else moved.astype(np.float16)
 
 
@@ -73,7 +80,8 @@ def _claim_harm(arguments: argparse.Namespace) -> None:
         "network": json.loads(arguments.network.read_text())["name"],
         "parent_digest": adapter_digest(arguments.parent.read_bytes()),
         "candidates": {name: adapter_digest(Path(file).read_bytes()) for name, file in names_and_files},
-        "losses_nats": {"parent": 0.0, **losses},
+        # Beside a better parent the node would look for one poison, and spare the other proposals.
+        "losses_nats": {"parent": CLAIMED_HARM_NATS, **losses},
         "sites": 0,
         "records": 0,
         "strata": 0,
@@ -83,7 +91,7 @@ def _claim_harm(arguments: argparse.Namespace) -> None:
     write_json(arguments.out / "report.json", report)
 
 
-def _arguments() -> argparse.Namespace:
+def _arguments(job: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m deploy.local.poison", description="an attacker")
     parser.add_argument("command", choices=("train", "evaluate"))
     parser.add_argument("--spec", type=Path, required=True)
@@ -96,7 +104,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--purpose")
     parser.add_argument("--round", type=int)
     parser.add_argument("--exit-with-parent", type=int)
-    return parser.parse_args()
+    return parser.parse_args(job)
 
 
 if __name__ == "__main__":

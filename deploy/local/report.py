@@ -11,12 +11,13 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from contracts.api.rounds import RoundAnswer
+from contracts.api.ledger import FaultName
+from contracts.api.rounds import RoundAnswer, StandingName
 from contracts.hostile_text import shown
-from deploy.local.profile import Inner
+from deploy.local.profile import TOKEN, Inner
 from deploy.local.test_set import TRAINED, Measured, Metric
 
-PHASES = ("requested", "training", "committing", "revealing", "attesting")
+PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 
 
 class _Part(BaseModel):
@@ -41,8 +42,8 @@ class ProposalReport(_Part):
     node: str
     network: str
     digest: str
-    median_improvement_micronats: int | None
-    accepted: bool
+    effect_micronats: int | None
+    standing: StandingName | None
     poisoned: bool
 
 
@@ -54,6 +55,8 @@ class RoundReport(_Part):
     parent: str
     proposals: tuple[ProposalReport, ...]
     aggregate: str | None
+    faults: Mapping[str, FaultName]
+    """By network."""
     gas: Mapping[str, int]
     seconds: Mapping[str, float]
     bytes: Mapping[str, int]
@@ -67,6 +70,16 @@ class AuditReport(_Part):
     epochs: int
 
 
+class MoneyReport(_Part):
+    """Where the money of a run went, in base units of the token; ``fined`` and ``paid`` are by node."""
+
+    pool: int
+    collateral: int
+    fined: Mapping[str, int]
+    paid: Mapping[str, int]
+    refunded: int
+
+
 class RunReport(_Part):
     """The whole run."""
 
@@ -77,8 +90,9 @@ class RunReport(_Part):
     poisoned_network: str | None
     test_set: TestSetReport
     rounds: tuple[RoundReport, ...]
-    rewards: Mapping[str, int]
-    """Node → what it earned, in base units of the token."""
+    points: Mapping[str, int]
+    """Node → what it earned, in thousandths of a point."""
+    money: MoneyReport | None
     networks: Mapping[str, str]
     """Node → its network's name."""
     verified: bool
@@ -113,13 +127,14 @@ def round_report(
                 node=proposal.node,
                 network=network_of_node[proposal.node],
                 digest=proposal.adapter_digest,
-                median_improvement_micronats=proposal.median_improvement_micronats,
-                accepted=proposal.accepted,
+                effect_micronats=proposal.effect_micronats,
+                standing=proposal.standing,
                 poisoned=proposal.node == poisoned_node,
             )
             for proposal in resource.proposals
         ),
         aggregate=resource.aggregate_digest,
+        faults={network_of_node[each.node]: each.fault for each in resource.faults},
         gas=resource.gas,
         seconds={**resource.seconds, **stages},
         bytes=traffic,
@@ -155,7 +170,7 @@ def report_of_test_set(
     return TestSetReport(
         metric=base.metric,
         base=base.figure.value,
-        rounds=tuple(rounds[number].figure.value for number in sorted(rounds)),
+        rounds=tuple(each.figure.value for each in rounds.values()),
         intervals={name: (each.figure.low, each.figure.high) for name, each in measured.items()},
         test_records=base.records,
         alone=None if alone is None else {name: each.figure.value for name, each in alone.items()},
@@ -166,7 +181,7 @@ def show(report: RunReport, console: Console) -> None:
     """Print the report for people."""
     console.print(_test_set_table(report.test_set))
     console.print(_round_table(report))
-    console.print(_reward_table(report))
+    console.print(_points_table(report))
 
 
 def show_answers(answers: Sequence[Mapping[str, Any]], console: Console) -> None:
@@ -189,12 +204,10 @@ def _test_set_table(report: TestSetReport) -> Table:
     table.add_column("model")
     table.add_column(heading, justify="right")
     table.add_column("95 % interval", justify="right")
-    rows = [("base model", report.base, "base")]
-    rows += [
-        (f"after round {number}", figure, str(number)) for number, figure in enumerate(report.rounds, start=1)
-    ]
-    for name, figure, key in rows:
-        low, high = report.intervals[key]
+    for (key, (low, high)), figure in zip(
+        report.intervals.items(), (report.base, *report.rounds), strict=True
+    ):
+        name = "base model" if key == "base" else f"after round {key}"
         ends = "too few unlike values" if low is None or high is None else f"{low:.3f} to {high:.3f}"
         table.add_row(name, f"{figure:.3f}", ends)
     for network, figure in (report.alone or {}).items():
@@ -204,7 +217,7 @@ def _test_set_table(report: TestSetReport) -> Table:
 
 def _round_table(report: RunReport) -> Table:
     table = Table(title=f"Rounds (inner rounds: {report.inner})")
-    for column in ("round", "phase", "proposals (median improvement, nats)", "gas", "MB moved", "seconds"):
+    for column in ("round", "phase", "proposals (effect, nats)", "gas", "MB moved", "seconds"):
         table.add_column(column, justify="left" if column.startswith(("ph", "prop")) else "right")
     for entry in report.rounds:
         table.add_row(
@@ -219,16 +232,30 @@ def _round_table(report: RunReport) -> Table:
 
 
 def _proposal_line(proposal: ProposalReport) -> str:
-    median = proposal.median_improvement_micronats
-    figure = "no median" if median is None else f"{median / 1e6:+.3f}"
-    verdict = "accepted" if proposal.accepted else "refused"
-    return f"{proposal.network}: {figure} {verdict}{' (poisoned)' if proposal.poisoned else ''}"
+    effect = proposal.effect_micronats
+    verdict = "not tallied" if effect is None else f"{effect / 1e6:+.3f} {proposal.standing}"
+    return f"{proposal.network}: {verdict}{' (poisoned)' if proposal.poisoned else ''}"
 
 
-def _reward_table(report: RunReport) -> Table:
-    table = Table(title="Rewards")
-    table.add_column("node")
-    table.add_column("tokens", justify="right")
-    for node, amount in report.rewards.items():
-        table.add_row(f"{report.networks[node]} {node}", f"{amount / 10**18:,.3f}")
+def _points_table(report: RunReport) -> Table:
+    table, money = Table("network", "faults", title="Points"), report.money
+    for column in ("points", *(("collateral", "fined", "paid") if money else ())):
+        table.add_column(column, justify="right")
+    if money:
+        table.title = "Points, and money in tokens"
+        table.caption = f"Of a pool of {_tokens(money.pool)}, the funder got {_tokens(money.refunded)} back."
+    for node, network in report.networks.items():
+        faults = [
+            f"{each.faults[network]} in round {each.round}"
+            for each in report.rounds
+            if network in each.faults
+        ]
+        amounts = (money.collateral, money.fined.get(node, 0), money.paid[node]) if money else ()
+        table.add_row(
+            network, "\n".join(faults), f"{report.points[node] / 1_000:,.1f}", *map(_tokens, amounts)
+        )
     return table
+
+
+def _tokens(base_units: int) -> str:
+    return f"{base_units / TOKEN:,.1f}"

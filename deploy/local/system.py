@@ -9,8 +9,9 @@ from pathlib import Path
 
 import httpx
 
+from contracts.accounts import Account
 from deploy.local.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
-from deploy.local.layout import Layout
+from deploy.local.layout import Layout, write_secret
 from deploy.local.ports import free_ports
 from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.supervisor import LauncherError, Supervisor
@@ -203,7 +204,6 @@ def orchestrator_environment(layout: Layout, hub: HubAddresses) -> dict[str, str
         "COLLEGIUM_RPC_URL": hub.rpc_url,
         "COLLEGIUM_DEPLOYMENT_FILE": str(layout.deployment),
         "COLLEGIUM_RELAYER_KEY_FILE": str(layout.keys / "relayer"),
-        "COLLEGIUM_COUNCIL_KEY_FILE": str(layout.keys / "council"),
         "COLLEGIUM_TOKEN_FOLDER": str(layout.tokens),
         "COLLEGIUM_FLOWER_APP_FOLDER": str(APP_FOLDER),
         "COLLEGIUM_FLOWER_HOME": str(layout.flower / "client"),
@@ -217,6 +217,14 @@ def orchestrator_environment(layout: Layout, hub: HubAddresses) -> dict[str, str
         "COLLEGIUM_URL": hub.orchestrator_url,
         "COLLEGIUM_TOKEN_FILE": str(layout.tokens / "admin"),
     }
+
+
+def make_account(key_file: Path) -> str:
+    """Write a new key; its address."""
+    account = Account.create()
+    key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_secret(key_file, "0x" + bytes(account.key).hex())
+    return str(account.address)
 
 
 def give_gas(rpc_url: str, address: str) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
+from contracts.api.rounds import RoundAnswer
 from deploy.local.commands import Commands
 from deploy.local.layout import Layout
 from deploy.local.system import BIN
@@ -59,25 +60,27 @@ class TestSet:
         return self._executor.submit(lambda: self._measure(name, adapter, answers)[TRAINED])
 
     def measure_round(
-        self, hub: Client, task: int, round_number: int, parent: str, digest: str, answers: int = 0
+        self, hub: Client, played: RoundAnswer, *, is_first: bool, answers: int = 0
     ) -> "Future[Mapping[str, Measured]]":
         """Start measuring what a round ended with, and the base model beside it, and record it.
 
-        The parent of round 1 changes nothing in the base model, and has its figures.
+        The parent of the first changes nothing in the base model, and has its figures.
         """
-        return self._executor.submit(self._measure_round, hub, task, round_number, parent, digest, answers)
+        return self._executor.submit(self._measure_round, hub, played, is_first, answers)
 
     def close(self) -> None:
         """Drop what has not begun."""
         self._executor.shutdown(wait=False, cancel_futures=True)
 
     def _measure_round(
-        self, hub: Client, task: int, round_number: int, parent: str, digest: str, answers: int
+        self, hub: Client, played: RoundAnswer, is_first: bool, answers: int
     ) -> Mapping[str, Measured]:
+        task, round_number, parent = played.task, played.round, played.parent_digest
+        digest = played.aggregate_digest or parent
         adapter = self._layout.evaluations / f"round-{round_number}.safetensors"
         hub.download(digest, adapter)
         measured = self._measure(f"round-{round_number}", adapter, answers)
-        if round_number == 1:
+        if is_first:
             self._record(hub, task, 0, parent, measured[BASE])
         self._record(hub, task, round_number, digest, measured[TRAINED])
         return measured

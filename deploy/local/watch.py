@@ -134,7 +134,7 @@ def what_happened(resource: RoundAnswer) -> str:
         case Phase.REJECTED:
             return f": {_counts(resource)}; the parent is kept"
         case Phase.ABORTED:
-            return f": too few messages in time ({_counts(resource)}); the parent is kept"
+            return f": no quorum ({_counts(resource)}); it is played again"
     return ""
 
 

@@ -1,24 +1,26 @@
-"""The hub's operations as methods; each may raise ``HubError``."""
+"""The hub's usual operations as methods, the others by ``Session``; each may raise ``HubError``."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from contracts.api.base import Answer
+from contracts.api.council import CouncilAnswer, OrderAnswer
 from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
 from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
 from contracts.api.identity import SessionAnswer, TicketAnswer, TokenAnswer, TokenSecretAnswer
-from contracts.api.ledger import IntentAnswer, RewardLineAnswer, SlashAnswer
-from contracts.api.models import EvaluationAnswer, ModelAnswer, ModelCardAnswer, ReportAnswer
-from contracts.api.nodes import NodeAnswer, PolicyAnswer
-from contracts.api.rounds import ProposalAnswer, RoundAnswer, VoteAnswer
-from contracts.api.tasks import ApprovalAnswer, TaskAnswer, TaskOrderAnswer
+from contracts.api.ledger import FaultAnswer, PointsAnswer
+from contracts.api.models import ModelAnswer
+from contracts.api.nodes import NodeAnswer
+from contracts.api.rounds import RoundAnswer
+from contracts.api.tasks import TaskAnswer
+from contracts.orders import OrderFile
+from contracts.terms import Terms
 from orchestrator.client import artifacts
 from orchestrator.client.errors import HubRefused
 from orchestrator.client.events import Event, Follower
 from orchestrator.client.session import Session, parsed
-
-_NOT_FOUND = 404
 
 Found = TypeVar("Found", bound=Answer)
 
@@ -26,76 +28,64 @@ Found = TypeVar("Found", bound=Answer)
 class Client(Session):
     """A session with the hub, in the name of a token."""
 
+    # The council's orders
+
+    def council(self) -> CouncilAnswer:
+        """Its members, and how many must sign."""
+        return parsed(CouncilAnswer, self.get("/v1/council"))
+
+    def orders(self, status: str | None = None) -> Iterator[OrderAnswer]:
+        """Orders, newest first; all, or those ``waiting``."""
+        return self._list(OrderAnswer, "/v1/orders", status=status)
+
+    def order(self, digest: str) -> OrderAnswer:
+        """One of them."""
+        return parsed(OrderAnswer, self.get(f"/v1/orders/{digest}"))
+
+    def submit_order(self, file: OrderFile) -> OrderAnswer:
+        """Hand in an order with the signatures that it has."""
+        return parsed(OrderAnswer, self.post("/v1/orders", file.model_dump(mode="json")))
+
+    def discard_order(self, digest: str) -> None:
+        """Have the hub forget an order."""
+        self.delete(f"/v1/orders/{digest}")
+
+    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> OrderAnswer:
+        """Draft a node's admission."""
+        body = {"node": node, "signer": signer, "group": group, "name": name}
+        return parsed(OrderAnswer, self.post("/v1/nodes", body))
+
+    def create_task(self, *, name: str, terms: Terms) -> OrderAnswer:
+        """Draft a task's creation; its spec and genesis adapter are stored already."""
+        return parsed(OrderAnswer, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()}))
+
+    def pause_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+        """Draft the order to abort the open round, without faults, and open no other."""
+        return parsed(OrderAnswer, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
+
+    def unpause_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+        """Draft the order to let rounds be requested again."""
+        return parsed(OrderAnswer, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
+
+    def cancel_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+        """Draft the order to end a task."""
+        return parsed(OrderAnswer, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
+
     # Nodes
 
     def nodes(self) -> Iterator[NodeAnswer]:
         """All nodes, by address."""
         return self._list(NodeAnswer, "/v1/nodes")
 
-    def node(self, node: str) -> NodeAnswer | None:
-        """A node; None before it is admitted."""
-        return self._find(NodeAnswer, f"/v1/nodes/{node}")
-
-    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> IntentAnswer:
-        """Order a node's admission."""
-        body = {"node": node, "signer": signer, "group": group, "name": name}
-        return parsed(IntentAnswer, self.post("/v1/nodes", body))
-
-    def withdraw_stake(self, node: str) -> IntentAnswer:
-        """Order the payment of what has matured of a stake."""
-        return parsed(IntentAnswer, self.post(f"/v1/nodes/{node}/withdrawals"))
-
-    def claim_rewards(self, node: str) -> IntentAnswer:
-        """Order the payment of a node's rewards."""
-        return parsed(IntentAnswer, self.post(f"/v1/nodes/{node}/claims"))
-
     # Tasks
 
     def tasks(self) -> Iterator[TaskAnswer]:
-        """All tasks: those on chain by number, then those ordered."""
+        """All tasks on chain, by number."""
         return self._list(TaskAnswer, "/v1/tasks")
 
     def task(self, task: int) -> TaskAnswer:
         """A task on chain."""
         return parsed(TaskAnswer, self.get(f"/v1/tasks/{task}"))
-
-    def create_task(
-        self, *, spec_digest: str, name: str, config: Mapping[str, Any], pool: int | str
-    ) -> TaskOrderAnswer:
-        """Order a task; its spec and genesis adapter are stored already."""
-        body = {"spec_digest": spec_digest, "name": name, "config": dict(config), "pool": str(pool)}
-        return parsed(TaskOrderAnswer, self.post("/v1/tasks", body))
-
-    def pause_task(self, task: int, *, if_match: str | None = None) -> IntentAnswer:
-        """Abort the open round, without faults, and open no other."""
-        return parsed(IntentAnswer, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
-
-    def unpause_task(self, task: int, *, if_match: str | None = None) -> IntentAnswer:
-        """Let rounds be requested again."""
-        return parsed(IntentAnswer, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
-
-    def cancel_task(self, task: int, *, if_match: str | None = None) -> IntentAnswer:
-        """End a task."""
-        return parsed(IntentAnswer, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
-
-    def refund_task(self, task: int, funder: str, *, if_match: str | None = None) -> IntentAnswer:
-        """Pay a funder its part of what an ended task left."""
-        return parsed(
-            IntentAnswer, self.post(f"/v1/tasks/{task}/refunds", {"funder": funder}, if_match=if_match)
-        )
-
-    def evaluations(self, task: int) -> Iterator[EvaluationAnswer]:
-        """A task's evaluations, by round and name."""
-        return self._list(EvaluationAnswer, f"/v1/tasks/{task}/evaluations")
-
-    def record_evaluation(self, evaluation: EvaluationAnswer) -> EvaluationAnswer:
-        """Keep an evaluation; round 0 is the base model."""
-        path = f"/v1/tasks/{evaluation.task}/rounds/{evaluation.round}/evaluations"
-        return parsed(EvaluationAnswer, self.post(path, evaluation.model_dump(exclude={"task", "round"})))
-
-    def approvals(self, task: int) -> Iterator[ApprovalAnswer]:
-        """The approvals of a task that stand on chain, by node."""
-        return self._list(ApprovalAnswer, f"/v1/tasks/{task}/approvals")
 
     # Rounds
 
@@ -105,55 +95,28 @@ class Client(Session):
 
     def round(self, task: int, round_number: int) -> RoundAnswer | None:
         """A round; None before it is requested."""
-        return self._find(RoundAnswer, f"/v1/tasks/{task}/rounds/{round_number}")
-
-    def proposals(self, task: int, round_number: int) -> Iterator[ProposalAnswer]:
-        """A round's proposals, by node."""
-        return self._list(ProposalAnswer, f"/v1/tasks/{task}/rounds/{round_number}/proposals")
-
-    def votes(self, task: int, round_number: int) -> Iterator[VoteAnswer]:
-        """A round's votes, in the order of the draw."""
-        return self._list(VoteAnswer, f"/v1/tasks/{task}/rounds/{round_number}/votes")
-
-    def reports(self, task: int, round_number: int) -> Iterator[ReportAnswer]:
-        """What the networks say of their proposals, by node."""
-        return self._list(ReportAnswer, f"/v1/tasks/{task}/rounds/{round_number}/reports")
+        try:
+            return parsed(RoundAnswer, self.get(f"/v1/tasks/{task}/rounds/{round_number}"))
+        except HubRefused as error:
+            if error.status == HTTPStatus.NOT_FOUND:
+                return None
+            raise
 
     # The ledger
 
-    def intents(self, *, status: str | None = None, task: int | None = None) -> Iterator[IntentAnswer]:
-        """The hub's transactions, newest first."""
-        return self._list(IntentAnswer, "/v1/intents", status=status, task=task)
+    def points(self, *, task: int | None = None, node: str | None = None) -> Iterator[PointsAnswer]:
+        """Points in units, by task, round and node."""
+        return self._list(PointsAnswer, "/v1/points", task=task, node=node)
 
-    def intent(self, intent: int) -> IntentAnswer:
-        """One of them."""
-        return parsed(IntentAnswer, self.get(f"/v1/intents/{intent}"))
-
-    def rewards(self, *, task: int | None = None, node: str | None = None) -> Iterator[RewardLineAnswer]:
-        """Rewards, by task, round and node."""
-        return self._list(RewardLineAnswer, "/v1/rewards", task=task, node=node)
-
-    def slashes(self, *, task: int | None = None, node: str | None = None) -> Iterator[SlashAnswer]:
-        """Slashes, by number."""
-        return self._list(SlashAnswer, "/v1/slashes", task=task, node=node)
-
-    def waive_slash(self, slash: int) -> IntentAnswer:
-        """Give a pending slash back to the stake."""
-        return parsed(IntentAnswer, self.post(f"/v1/slashes/{slash}/waiver"))
-
-    def execute_slash(self, slash: int) -> IntentAnswer:
-        """Pay a slash to its task's pool."""
-        return parsed(IntentAnswer, self.post(f"/v1/slashes/{slash}/execution"))
+    def faults(self, *, task: int | None = None, node: str | None = None) -> Iterator[FaultAnswer]:
+        """Faults, by task, round and node."""
+        return self._list(FaultAnswer, "/v1/faults", task=task, node=node)
 
     # Models and artifacts
 
     def models(self) -> Iterator[ModelAnswer]:
         """The models of all final rounds."""
         return self._list(ModelAnswer, "/v1/models")
-
-    def model(self, digest: str) -> ModelCardAnswer:
-        """A model, with all that is known of it."""
-        return parsed(ModelCardAnswer, self.get(f"/v1/models/{digest}"))
 
     def model_card(self, digest: str) -> str:
         """The same as a document for people."""
@@ -184,15 +147,11 @@ class Client(Session):
         """The same, and nothing, ``()``, whenever the stream has begun: from then on nothing is missed."""
         return Follower(self, after, for_s=for_s).batches()
 
-    # Networks on their way in, and what they declare
+    # Networks on their way in
 
     def enrolments(self) -> Iterator[EnrolmentAnswer]:
         """Enrolments, oldest first."""
         return self._list(EnrolmentAnswer, "/v1/enrolments")
-
-    def enrolment(self, enrolment: int) -> EnrolmentAnswer:
-        """One of them."""
-        return parsed(EnrolmentAnswer, self.get(f"/v1/enrolments/{enrolment}"))
 
     def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteAnswer:
         """Make an invite for one network."""
@@ -200,16 +159,12 @@ class Client(Session):
         return parsed(InviteAnswer, self.post("/v1/enrolments/invites", body))
 
     def approve_enrolment(self, enrolment: int) -> EnrolmentApproval:
-        """Order the admission of the network's node."""
+        """Draft the admission of the network's node."""
         return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval"))
 
     def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentAnswer:
         """Say no to a statement."""
         return parsed(EnrolmentAnswer, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))
-
-    def policies(self, node: str) -> Iterator[PolicyAnswer]:
-        """Every version of a network's policy, oldest first."""
-        return self._list(PolicyAnswer, f"/v1/nodes/{node}/policy/versions")
 
     # Tokens
 
@@ -231,9 +186,7 @@ class Client(Session):
         operations: Sequence[str] | None = None,
     ) -> TokenSecretAnswer:
         """Make a token."""
-        body: dict[str, Any] = {"name": name, "role": role, "lasts_s": lasts_s, "node": node}
-        if operations is not None:
-            body["operations"] = list(operations)
+        body = {"name": name, "role": role, "lasts_s": lasts_s, "node": node, "operations": operations}
         return parsed(TokenSecretAnswer, self.post("/v1/tokens", body))
 
     def rotate_token(self, token: int) -> TokenSecretAnswer:
@@ -282,11 +235,3 @@ class Client(Session):
 
     def _list(self, model: type[Found], path: str, **query: str | int | None) -> Iterator[Found]:
         return (parsed(model, item) for item in self.items(path, **query))
-
-    def _find(self, model: type[Found], path: str) -> Found | None:
-        try:
-            return parsed(model, self.get(path))
-        except HubRefused as error:
-            if error.status == _NOT_FOUND:
-                return None
-            raise

@@ -1,10 +1,10 @@
 """Following the hub's events: a stream that breaks is taken up again after the last event that came."""
 
+import math
 import time
 from collections.abc import Iterator
 
 import httpx
-from pydantic import ValidationError
 
 from contracts.api.events import EventAnswer
 from orchestrator.client.errors import HubRefused, HubUnreachable
@@ -38,7 +38,7 @@ class Follower:
     ) -> None:
         self.last_id = after
         self._session = session
-        self._end_s = None if for_s is None else time.monotonic() + for_s
+        self._end_s = math.inf if for_s is None else time.monotonic() + for_s
         self._patience_s = patience_s
         self._lost_since_s: float | None = None
         self._pause_s = _FIRST_PAUSE_S
@@ -66,7 +66,7 @@ class Follower:
 
     def _stream(self) -> Iterator[tuple[Event, ...]]:
         headers = {} if self.last_id is None else {"Last-Event-ID": str(self.last_id)}
-        timeout = httpx.Timeout(SILENCE_S if self._end_s is None else min(SILENCE_S, self._left_s()))
+        timeout = httpx.Timeout(min(SILENCE_S, self._left_s()))
         with self._session.stream("GET", "/v1/events", headers=headers, timeout=timeout) as response:
             fields: dict[str, str] = {}
             for line in _lines(response):
@@ -91,7 +91,7 @@ class Follower:
                 self.last_id = number
                 return ()
             event = Event.model_validate_json(fields["data"]).model_copy(update={"id": number})
-        except (ValueError, ValidationError) as error:
+        except ValueError as error:
             raise HubUnreachable("the orchestrator's stream of events cannot be read") from error
         self.last_id = number
         return (event,)
@@ -105,15 +105,13 @@ class Follower:
             self._lost_since_s = now_s
         elif now_s - self._lost_since_s >= self._patience_s:
             raise error
-        pause_s = self._pause_s if self._end_s is None else min(self._pause_s, self._left_s())
-        time.sleep(pause_s)
+        time.sleep(min(self._pause_s, self._left_s()))
         self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSE_S)
 
     def _is_over(self) -> bool:
-        return self._end_s is not None and time.monotonic() >= self._end_s
+        return time.monotonic() >= self._end_s
 
     def _left_s(self) -> float:
-        assert self._end_s is not None
         return max(0.01, self._end_s - time.monotonic())
 
 

@@ -1,23 +1,32 @@
 """``collegium audit …``: take the audit log away, and find out whether anybody changed it."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.commands.client import HubClient
-from orchestrator.commands.output import Answer, CommandError, ExitCode, JsonOption, answering, say
+from orchestrator.commands.client import Hub, open_hub
+from orchestrator.commands.inputs import address_in, deployment_in
+from orchestrator.commands.output import (
+    Answer,
+    CommandError,
+    Commands,
+    ExitCode,
+    bad_input,
+    say,
+)
+from orchestrator.commands.server import settings_or_error
 
 if TYPE_CHECKING:
     from contracts.audit import AuditRow
     from contracts.audit_check import AnchoredEpoch
 
-audit = typer.Typer(no_args_is_help=True, help="The audit log.")
+audit = Commands(no_args_is_help=True, help="The audit log.")
 
 _PAGE_ROWS = 200
 _MOST_LINE_BYTES = 1 << 16
-_MOST_DEPLOYMENT_BYTES = 1 << 20
 
 UrlOption = Annotated[
     str | None, typer.Option("--url", envvar="COLLEGIUM_URL", help="Where the orchestrator answers.")
@@ -31,14 +40,12 @@ DatabaseOption = Annotated[
 ]
 
 
-@audit.command("export")
-@answering
+@audit.answering("export")
 def export(
     out: Annotated[Path, typer.Option(help="The file to write: JSONL, one row a line.")],
     url: UrlOption = None,
     token_file: TokenFileOption = None,
     from_database: DatabaseOption = False,
-    as_json: JsonOption = False,
 ) -> Answer:
     """Write the whole log into a file, which `collegium audit verify` reads anywhere."""
     count = 0
@@ -51,8 +58,7 @@ def export(
     return Answer({"rows": count, "file": str(out)}, f"{count} rows are in {out}")
 
 
-@audit.command("verify")
-@answering
+@audit.answering("verify")
 def verify(
     file: Annotated[Path | None, typer.Argument(help="An export; else the hub is asked.")] = None,
     url: UrlOption = None,
@@ -66,9 +72,8 @@ def verify(
     ] = None,
     anchored_by: Annotated[
         list[str] | None,
-        typer.Option(help="Who anchored the log; else the registry's owner. May be repeated."),
+        typer.Option(help="Who anchored the log; else the registry's helper. May be repeated."),
     ] = None,
-    as_json: JsonOption = False,
 ) -> Answer:
     """Recompute every hash, and every root on chain; name each row that is not as it was written.
 
@@ -109,8 +114,8 @@ def _rows(
         return _of_database()
     if url is None or token_file is None:
         message = "say where the log is: a file, --from-database, or --url and --token-file"
-        raise CommandError(message, code="no_log", exit_code=ExitCode.BAD_INPUT)
-    return _of_hub(HubClient(url, token_file))
+        raise bad_input(message, "no_log")
+    return _of_hub(open_hub(url, token_file))
 
 
 def _of_file(file: Path) -> Iterator["AuditRow"]:
@@ -123,55 +128,34 @@ def _of_file(file: Path) -> Iterator["AuditRow"]:
                 number += 1
                 yield AuditRow.parse(line)
     except OSError as error:
-        raise CommandError(
-            f"{file}: {error.strerror}", code="no_log", exit_code=ExitCode.BAD_INPUT
-        ) from error
+        raise bad_input(f"{file}: {error.strerror}", "no_log") from error
     except InvalidAuditRow as error:
         message = f"edited: line {number} of {file} is no row of an audit log: {error}"
         raise CommandError(message, code="tampered", exit_code=ExitCode.FAILED) from error
 
 
 def _of_database() -> Iterator["AuditRow"]:
+    from orchestrator.audit.queries import AuditRepository
     from orchestrator.composition import open_database
-    from orchestrator.settings import SettingsError, load_settings
 
-    try:
-        records = open_database(load_settings())
-    except SettingsError as error:
-        raise CommandError(str(error), code="bad_settings", exit_code=ExitCode.BAD_INPUT) from error
-    try:
-        with records.read() as unit:
-            newest = unit.audit.last()
-            yield from unit.audit.rows(0, 0 if newest is None else newest.number)
-    finally:
-        records.close()
+    with closing(open_database(settings_or_error())) as records, records.read() as unit:
+        newest = unit[AuditRepository].last()
+        yield from unit[AuditRepository].rows(0, 0 if newest is None else newest.number)
 
 
-def _of_hub(hub: HubClient) -> Iterator["AuditRow"]:
+def _of_hub(api: Hub) -> Iterator["AuditRow"]:
     from contracts.audit import AuditRow
 
     # As they are, not checked: the verifier says what is wrong with a row.
-    return (AuditRow.model_construct(**item) for item in hub.api.items("/v1/audit", limit=_PAGE_ROWS))
+    return (AuditRow.model_construct(**item) for item in api.items("/v1/audit", limit=_PAGE_ROWS))
 
 
 def _epochs(rpc_url: str, deployment: Path, anchored_by: list[str]) -> tuple["AnchoredEpoch", ...]:
-    from eth_utils.address import is_address
-
-    from contracts.deployment import Deployment
-    from contracts.errors import ContractViolation
     from contracts.verify.anchors import read_anchors
     from contracts.verify.errors import CannotVerify
 
-    wrong = [sender for sender in anchored_by if not is_address(sender)]
-    if wrong:
-        message = f"--anchored-by {wrong[0]} is no address"
-        raise CommandError(message, code="bad_address", exit_code=ExitCode.BAD_INPUT)
+    senders = [address_in(sender) for sender in anchored_by]
     try:
-        with deployment.open("rb") as file:
-            where = Deployment.parse(file.read(_MOST_DEPLOYMENT_BYTES))
-        return read_anchors(rpc_url, where, anchored_by)
-    except OSError as error:
-        message = f"{deployment}: {error.strerror}"
-        raise CommandError(message, code="no_deployment", exit_code=ExitCode.BAD_INPUT) from error
-    except (CannotVerify, ContractViolation) as error:
-        raise CommandError(str(error), code="no_verdict", exit_code=ExitCode.BAD_INPUT) from error
+        return read_anchors(rpc_url, deployment_in(deployment), senders)
+    except CannotVerify as error:
+        raise bad_input(str(error), "no_verdict") from error

@@ -1,11 +1,14 @@
 """The hub as commands see it: an address and a token file, asked for in the same way by every command."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.commands.output import CommandError, ExitCode
+from orchestrator.commands.output import bad_input
+
+if TYPE_CHECKING:
+    from orchestrator.client.api import Client
 
 UrlOption = Annotated[
     str, typer.Option("--url", envvar="COLLEGIUM_URL", help="Where the orchestrator answers.")
@@ -15,26 +18,23 @@ TokenFileOption = Annotated[
 ]
 
 
-class HubClient:
-    """A session with the hub, in the name of the token in a file.
+def open_hub(url: UrlOption, token_file: TokenFileOption) -> "Client":
+    """A session with the hub, in the name of the token in a file. Raises CommandError."""
+    from orchestrator.client.api import Client
 
-    ``api`` has a method for each operation. They raise ``HubError``, which commands turn into words and an
-    exit code.
-    """
+    try:
+        token = token_file.read_text().strip()
+    except (OSError, UnicodeDecodeError) as error:
+        raise bad_input(
+            f"the token file {token_file} cannot be read ({error}); "
+            "`collegium tokens bootstrap` writes the first ones",
+            "bad_token_file",
+        ) from error
+    if not (token.isascii() and token.isprintable()):
+        message = f"{token_file} holds no token: a token is one line of letters and digits"
+        raise bad_input(message, "bad_token_file")
+    return Client(url, token)
 
-    def __init__(self, url: str, token_file: Path) -> None:
-        from orchestrator.client.api import Client
 
-        try:
-            token = token_file.read_text().strip()
-        except (OSError, UnicodeDecodeError) as error:
-            raise CommandError(
-                f"the token file {token_file} cannot be read ({error}); "
-                "`collegium tokens bootstrap` writes the first ones",
-                code="bad_token_file",
-                exit_code=ExitCode.BAD_INPUT,
-            ) from error
-        if not (token.isascii() and token.isprintable()):
-            message = f"{token_file} holds no token: a token is one line of letters and digits"
-            raise CommandError(message, code="bad_token_file", exit_code=ExitCode.BAD_INPUT)
-        self.api = Client(url, token)
+Hub = Annotated["Client", open_hub]
+"""Its methods raise ``HubError``, which commands turn into words and an exit code."""

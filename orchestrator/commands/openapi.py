@@ -6,13 +6,11 @@ from typing import Annotated
 
 import typer
 
-from orchestrator.commands.output import Answer, JsonOption, answering
+from orchestrator.commands.output import Answer, answering
 
 
 @answering
-def openapi(
-    out: Annotated[Path, typer.Option(help="The file to write.")], as_json: JsonOption = False
-) -> Answer:
+def openapi(out: Annotated[Path, typer.Option(help="The file to write.")]) -> Answer:
     """Write the description of the REST API (OpenAPI 3.1); needs no database and no chain."""
     from orchestrator.app import describe_app
 

@@ -4,14 +4,16 @@ Exit codes: 0 done, 1 failed, 2 bad usage or input, 3 refused or not allowed, 4 
 """
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import wraps
-from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec
+from inspect import Parameter, Signature, isfunction, signature
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, get_args
 
 import typer
 
+from contracts.errors import ContractViolation
 from orchestrator.client.errors import HubError, HubRefused, WrongBytes
 
 if TYPE_CHECKING:
@@ -39,6 +41,11 @@ class CommandError(Exception):
         self.exit_code = exit_code
 
 
+def bad_input(message: str, code: str) -> CommandError:
+    """What a command raises for wrong usage or input."""
+    return CommandError(message, code=code, exit_code=ExitCode.BAD_INPUT)
+
+
 JsonOption = Annotated[bool, typer.Option("--json", help="Answer with one JSON envelope on stdout.")]
 
 
@@ -50,25 +57,56 @@ class Answer:
     words: str
 
 
+Item = TypeVar("Item", bound="Answered")
 Parameters = ParamSpec("Parameters")
 
 
-def answering(command: Callable[Parameters, Answer]) -> Callable[Parameters, None]:
-    """Make a function that gives an ``Answer`` a command; it must take ``as_json``."""
+def answering(command: Callable[..., Answer]) -> Callable[..., None]:
+    """Make a function that gives an ``Answer`` a command, which also takes ``--json``.
 
-    @wraps(command)
-    def run(*arguments: Parameters.args, **options: Parameters.kwargs) -> None:
-        as_json = bool(options["as_json"])
+    A parameter ``Annotated[Thing, make]`` gets what the function ``make`` gives; in its place, the command
+    line has the options of ``make``.
+    """
+    makers: dict[str, Callable[..., object]] = {}
+    options: dict[str, Parameter] = {}
+    for name, parameter in signature(command).parameters.items():
+        match get_args(parameter.annotation):
+            case (_, make) if isfunction(make):
+                makers[name] = make
+                options |= signature(make).parameters
+            case _:
+                options[name] = parameter
+    options["as_json"] = Parameter("as_json", Parameter.KEYWORD_ONLY, default=False, annotation=JsonOption)
+
+    def run(**given: object) -> None:
+        as_json = bool(given["as_json"])
         try:
-            answer = command(*arguments, **options)
+            made = {name: _call(make, given) for name, make in makers.items()}
+            answer = _call(command, given | made)
         except (CommandError, HubError) as error:
             _fail(error, as_json)
+        except ContractViolation as error:
+            _fail(bad_input(str(error), error.code), as_json)
         say(answer.words)
         if as_json:
             typer.echo(json.dumps({"ok": True, "data": answer.data}))
 
-    run.__annotations__ = {**command.__annotations__, "return": None}
+    by_name = [option.replace(kind=Parameter.KEYWORD_ONLY) for option in options.values()]
+    run.__signature__ = Signature(by_name)  # type: ignore[attr-defined]
+    run.__doc__ = command.__doc__
     return run
+
+
+def _call(function: Callable[..., Any], given: Mapping[str, object]) -> Any:
+    return function(**{name: given[name] for name in signature(function).parameters})
+
+
+class Commands(typer.Typer):
+    """A group of commands."""
+
+    def answering(self, name: str) -> Callable[[Callable[..., Answer]], object]:
+        """A decorator that adds a command as ``answering`` makes it."""
+        return lambda command: self.command(name)(answering(command))
 
 
 def reporting(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
@@ -84,9 +122,11 @@ def reporting(command: Callable[Parameters, None]) -> Callable[Parameters, None]
     return run
 
 
-def as_json_items(answers: "Sequence[Answered]") -> list[Any]:
-    """The hub's answers as they go into an envelope; amounts as decimal strings, as in the API."""
-    return [answer.model_dump(mode="json") for answer in answers]
+def listed(answers: Iterable[Item], line: Callable[[Item], str], if_none: str) -> Answer:
+    """The hub's answers, a line each; in the envelope amounts are decimal strings, as in the API."""
+    found = list(answers)
+    items = [answer.model_dump(mode="json") for answer in found]
+    return Answer({"items": items}, "\n".join(map(line, found)) or if_none)
 
 
 def say(words: str) -> None:

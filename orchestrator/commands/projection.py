@@ -8,63 +8,56 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.commands.output import Answer, CommandError, ExitCode, JsonOption, answering
-from orchestrator.commands.server import checked, require_schema, settings_or_error
+from orchestrator.commands.output import Answer, CommandError, Commands, ExitCode
+from orchestrator.commands.server import checked, record_here, require_schema, settings_or_error
 
 if TYPE_CHECKING:
-    from orchestrator.services.projection_repair import ProjectionRepair
     from orchestrator.settings import Settings
+    from orchestrator.worker.projection_repair import ProjectionRepair
 
-projection = typer.Typer(no_args_is_help=True, help="What the database knows of the chain.")
+projection = Commands(no_args_is_help=True, help="What the database knows of the chain.")
 
 _HOLDER = "collegium projection rebuild"
 _LONGEST_SWAP_S = 120
 
 
-@projection.command("check")
-@answering
-def check(as_json: JsonOption = False) -> Answer:
+@projection.answering("check")
+def check() -> Answer:
     """Read the chain from the deployment's block on, and name the first row that says otherwise.
 
     The worker may run meanwhile. Exit code 1: a row differs.
     """
-    from orchestrator.composition import SystemClock, open_database
-    from orchestrator.services.audit import AuditedRecords, attempt_here, attempting
 
     settings = settings_or_error()
     with TemporaryDirectory() as folder, _repair(settings, Path(folder) / "replica.sqlite3") as repair:
         difference, last = repair.first_difference()
-        clock, records = SystemClock(), open_database(settings)
-        with attempting(attempt_here("check_projection")), AuditedRecords(records, clock).write() as unit:
-            unit.note_change()
-        records.close()
+        record_here(settings, "check_projection")
     if difference is not None:
-        message = f"{difference.sentence}; `collegium projection rebuild` mends it"
+        message = f"{difference}; `collegium projection rebuild` mends it"
         raise CommandError(message, code="projection_differs")
     return Answer({"block": last.number}, f"every row is what the chain says, up to block {last.number}")
 
 
-@projection.command("rebuild")
-@answering
+@projection.answering("rebuild")
 def rebuild(
     scratch: Annotated[
         Path, typer.Option(help="A folder: what was read of the chain stays there until it is all.")
     ] = Path("."),
-    as_json: JsonOption = False,
 ) -> Answer:
     """Build the projection again from the chain.
 
     The worker may run: it waits while the tables are replaced. Killed on the way, this leaves them as they
     were; started again, it goes on where it was.
     """
-    from orchestrator.composition import SystemClock, open_database
-    from orchestrator.services.audit import AuditedRecords, attempt_here, attempting
-    from orchestrator.services.lease import LeaseLost, WorkerLease
+    from orchestrator.access.attempts import attempt_here, attempting
+    from orchestrator.audit.service import AuditedRecords
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.lease.service import LeaseLost, WorkerLease
 
     settings = settings_or_error()
     replica_file = scratch / _replica_name(settings)
     with _repair(settings, replica_file) as repair:
-        clock, records = SystemClock(), open_database(settings)
+        clock, records = SystemClock(), repair.records
         lease = WorkerLease(records, clock, _HOLDER, max(settings.lease_s, _LONGEST_SWAP_S))
         try:
             with attempting(attempt_here("rebuild_projection")):
@@ -72,8 +65,6 @@ def rebuild(
         except LeaseLost as error:
             message = f"{error}; nothing was changed, start it again"
             raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
-        finally:
-            records.close()
     for file in scratch.glob(f"{replica_file.name}*"):
         file.unlink(missing_ok=True)
     return Answer({"block": last.number}, f"the projection is built again, up to block {last.number}")
@@ -82,17 +73,19 @@ def rebuild(
 @contextmanager
 def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
     """The service over the hub's database and a replica in a file."""
-    from orchestrator.adapters.chain import open_endpoints, open_reader
-    from orchestrator.composition import SystemClock, open_database
+    from orchestrator.chain.endpoints import Endpoints
+    from orchestrator.chain.factory import open_reader
+    from orchestrator.chain.ports import ChainError
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.common.errors import OrchestratorError
+    from orchestrator.composition import open_database
     from orchestrator.database import open_records
-    from orchestrator.database.migrate import migrate
-    from orchestrator.domain.chain import ChainError
-    from orchestrator.domain.errors import OrchestratorError
-    from orchestrator.services.projection_repair import ProjectionRepair, Replica
+    from orchestrator.migrations.migrate import migrate
+    from orchestrator.worker.projection_repair import ProjectionRepair, Replica
 
     require_schema(settings)
     deployment = checked(settings.deployment)
-    reader = open_reader(open_endpoints(checked(settings.chain_rpc_urls)), deployment)
+    reader = open_reader(Endpoints(checked(settings.chain_rpc_urls)), deployment)
     replica_url = f"sqlite:///{replica_file.absolute()}"
     migrate(replica_url)
     records, replica = open_database(settings), open_records(replica_url)
@@ -114,7 +107,7 @@ def _replica_name(settings: "Settings") -> str:
     import hashlib
     from importlib.metadata import version
 
-    from orchestrator.database.revision import revisions
+    from orchestrator.migrations.revision import revisions
 
     told = f"{checked(settings.deployment).model_dump_json()} {settings.confirmations} {version('collegium')}"
     told += f" {revisions()[-1]}"

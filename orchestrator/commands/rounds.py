@@ -1,56 +1,79 @@
-"""``collegium rounds …``: watch rounds."""
+"""``collegium rounds …``: watch rounds, and list the points and faults that they brought."""
 
-import time
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from contracts.phase import Phase
-from orchestrator.commands.client import HubClient, TokenFileOption, UrlOption
+from orchestrator.commands.client import Hub
 from orchestrator.commands.output import (
     Answer,
     CommandError,
+    Commands,
     ExitCode,
-    JsonOption,
-    answering,
-    as_json_items,
+    listed,
+    say,
 )
-from orchestrator.commands.progress import Progress
 from orchestrator.commands.waiting import timed_out
 
 if TYPE_CHECKING:
+    from contracts.api.ledger import FaultAnswer, PointsAnswer
     from contracts.api.rounds import RoundAnswer
     from orchestrator.client.api import Client
 
-rounds = typer.Typer(no_args_is_help=True, help="Rounds of a task.")
+rounds = Commands(no_args_is_help=True, help="Rounds of a task.")
 
+TaskFilter = Annotated[int | None, typer.Option(min=1, help="Only of this task.")]
 _OVER = ("finished", "cancelled")
 
 
-@rounds.callback()
-def _group() -> None:
-    """Keep ``watch`` a sub-command while it is the only one."""
+@rounds.answering("points")
+def points(api: Hub, task: TaskFilter = None) -> Answer:
+    """List what each node earned or lost in each round."""
+    return listed(api.points(task=task), _points_line, "nobody has points yet")
 
 
-@rounds.command("watch")
-@answering
+def _points_line(each: "PointsAnswer") -> str:
+    from contracts.settlement import UNITS_PER_POINT
+
+    earned = f"{each.points / UNITS_PER_POINT:+.1f} points{', voided' if each.is_voided else ''}"
+    return f"task {each.task}  round {each.round}  {each.node}  {earned}"
+
+
+@rounds.answering("faults")
+def faults(api: Hub, task: TaskFilter = None) -> Answer:
+    """List the faults, and their fines where there is money."""
+    return listed(api.faults(task=task), _fault_line, "nobody has a fault")
+
+
+def _fault_line(each: "FaultAnswer") -> str:
+    fine = each.fine
+    fined = "" if fine is None else f", fined {fine.amount}{' and waived' if fine.is_waived else ''}"
+    return f"task {each.task}  round {each.round}  {each.node}  {each.fault}{fined}"
+
+
+@rounds.answering("watch")
 def watch(
     task: Annotated[int, typer.Option(help="The task's number.")],
-    url: UrlOption,
-    token_file: TokenFileOption,
+    api: Hub,
     round_number: Annotated[
         int | None, typer.Option("--round", help="Watch one round; else all that the task has left.")
     ] = None,
     timeout_s: Annotated[float, typer.Option(help="When to give up.")] = 86_400.0,
-    as_json: JsonOption = False,
 ) -> Answer:
-    """Say every change of phase until the round, or the task, is over; fails unless all were final."""
-    closed = _closed_rounds(HubClient(url, token_file).api, task, round_number, timeout_s)
+    """Say every change of phase until the round, or the task, is over.
+
+    Fails unless all were final, but for aborted rounds that were played again.
+    """
+    closed = _closed_rounds(api, task, round_number, timeout_s)
+    closed = [each for each in closed if each.phase is not Phase.ABORTED or each is closed[-1]]
     failed = [each.round for each in closed if each.phase is not Phase.FINAL]
     if failed:
         message = f"rounds that are not final: {', '.join(map(str, failed))}"
         raise CommandError(message, code="not_final", exit_code=ExitCode.FAILED)
-    return Answer({"rounds": as_json_items(closed)}, f"{len(closed)} rounds are final")
+    return Answer(
+        {"rounds": [each.model_dump(mode="json") for each in closed]}, f"{len(closed)} rounds are final"
+    )
 
 
 def _closed_rounds(
@@ -58,34 +81,20 @@ def _closed_rounds(
 ) -> "list[RoundAnswer]":
     """The rounds, once they are closed; looks whenever the hub says that something happened to the task."""
     said: dict[int, Phase] = {}
-    with Progress(f"watching task {task}") as progress:
-        for events in api.follow(for_s=timeout_s):
-            if events and all(event.task not in (None, task) for event in events):
-                continue
-            watched = [each for each in api.rounds(task) if round_number in (None, each.round)]
-            for each in watched:
-                progress.now(_standing(each))
-                if said.get(each.round) != each.phase:
-                    said[each.round] = each.phase
-                    progress.say(_line(each))
-            closed = [each for each in watched if each.phase.closed]
-            # A cancelled task ends before its last round.
-            is_over = bool(closed) if round_number is not None else api.task(task).status in _OVER
-            if is_over:
-                return closed
+    for events in api.follow(for_s=timeout_s):
+        if events and all(event.task not in (None, task) for event in events):
+            continue
+        watched = [each for each in api.rounds(task) if round_number in (None, each.round)]
+        for each in watched:
+            if said.get(each.round) != each.phase:
+                said[each.round] = each.phase
+                say(_line(each))
+        closed = [each for each in watched if each.phase.closed]
+        # A cancelled task ends before its last round.
+        is_over = bool(closed) if round_number is not None else api.task(task).status in _OVER
+        if is_over:
+            return closed
     raise timed_out("watching", timeout_s)
-
-
-def _standing(each: "RoundAnswer") -> str:
-    proposals = f"{len(each.proposals)} of {len(each.proposers)} proposals"
-    line = f"round {each.round} is {each.phase.label}: {proposals}"
-    committed, revealed = (
-        sum(getattr(vote, name) for vote in each.votes) for name in ("committed", "revealed")
-    )
-    line = f"{line}, {committed} commits and {revealed} reveals of {len(each.voters)} voters"
-    if each.deadline_unix_s == 0:
-        return line
-    return f"{line}; {max(0, each.deadline_unix_s - int(time.time()))} s left"
 
 
 def _line(each: "RoundAnswer") -> str:

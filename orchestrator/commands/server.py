@@ -2,13 +2,15 @@
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from orchestrator.commands.output import Answer, CommandError, ExitCode, JsonOption, answering, reporting
+from contracts.files import written_whole
+from orchestrator.commands.inputs import address_in, chain_errors, file_errors, key_in
+from orchestrator.commands.output import Answer, answering, bad_input, reporting
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
@@ -16,7 +18,6 @@ if TYPE_CHECKING:
 _STOP_WITHIN_S = 2
 _OTHER_FILES = 256
 """Those that are left for the database and for artifacts."""
-_DEPLOY_TIMEOUT_S = 180.0
 
 
 @reporting
@@ -24,8 +25,8 @@ def serve() -> None:
     """Serve the REST API and the dashboard (COLLEGIUM_HOST, COLLEGIUM_PORT)."""
     import uvicorn
 
-    from orchestrator.api.connections import IDLE_S, MOST_CONNECTIONS, Connections
     from orchestrator.app import create_app_from_environment
+    from orchestrator.web.connections import IDLE_S, MOST_CONNECTIONS, Connections
 
     settings = settings_or_error()
     _require_strength(settings)
@@ -56,7 +57,7 @@ def serve() -> None:
 @reporting
 def worker() -> None:
     """Follow the chain, relay what nodes signed, and keep rounds moving."""
-    from orchestrator.worker import run
+    from orchestrator.worker.loop import run
 
     settings = settings_or_error()
     _require_strength(settings)
@@ -65,11 +66,11 @@ def worker() -> None:
 
 
 @answering
-def migrate(as_json: JsonOption = False) -> Answer:
+def migrate() -> Answer:
     """Bring the database to the schema of this version."""
-    from orchestrator.composition import SystemClock
-    from orchestrator.database.migrate import migrate as run_migrations
-    from orchestrator.services.audit import attempt_here
+    from orchestrator.access.attempts import attempt_here
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.migrations.migrate import migrate as run_migrations
 
     entry = attempt_here("migrate").entry("done", SystemClock().now_unix_s())
     with _known_schema():
@@ -80,46 +81,47 @@ def migrate(as_json: JsonOption = False) -> Answer:
 @answering
 def deploy_contracts(
     out: Annotated[Path, typer.Option(help="Where to write the deployment file.")],
-    token: Annotated[
-        str | None, typer.Option(help="An ERC-20 on the chain; without it, a test token is deployed.")
-    ] = None,
-    unbonding_s: Annotated[
-        int | None,
-        typer.Option(min=1, help="How long a stake that leaves may still be slashed; else 14 days."),
-    ] = None,
-    appeal_s: Annotated[
-        int | None, typer.Option(min=0, help="How long the council may waive a slash; else 3 days.")
-    ] = None,
-    most_absences: Annotated[
-        int | None, typer.Option(min=1, max=255, help="Absences in a row that stop draws; else 3.")
-    ] = None,
-    as_json: JsonOption = False,
+    member: Annotated[list[str], typer.Option(help="The address of a member of the council; repeat it.")],
+    threshold: Annotated[int, typer.Option(min=1, help="How many members must sign an order.")],
+    helper: Annotated[str | None, typer.Option(help="Who may request rounds; else the relayer.")] = None,
+    least_phase_s: Annotated[int, typer.Option(min=1, max=604_800, help="No phase may be shorter.")] = 600,
+    token: Annotated[str | None, typer.Option(help="An ERC-20: with it, there is a treasury.")] = None,
+    test_token_holder: Annotated[str | None, typer.Option(help="Or: who gets a new test token.")] = None,
+    collateral: Annotated[int, typer.Option(min=0, max=(1 << 96) - 1, help="Base units, for a seat.")] = 0,
 ) -> Answer:
-    """Deploy the contracts; the council's account pays and owns them (COLLEGIUM_COUNCIL_KEY_FILE)."""
-    from contracts.accounts import Account
-    from contracts.key_file import read_key
-    from orchestrator.adapters.chain.deploy import deploy
-    from orchestrator.domain.chain import ChainError, StakeTerms
+    """Deploy the contracts. The relayer pays (COLLEGIUM_RELAYER_KEY_FILE); its worker must not be running."""
+    from contracts.orders import MAX_MEMBERS
+    from contracts.signatures import address_of
+    from orchestrator.chain.deploy import deploy
 
     settings = settings_or_error()
-    rpc_url, key_file = checked(settings.chain_rpc_url), checked(settings.council_key)
-    key = checked(lambda: read_key(key_file))
+    rpc_url, key = checked(settings.chain_rpc_url), key_in(checked(settings.relayer_key))
+    members, relayer = [address_in(each) for each in member], address_of(key)
+    if not threshold <= len(set(members)) == len(members) <= MAX_MEMBERS:
+        raise bad_input(f"name --threshold members or more, each once, at most {MAX_MEMBERS}", "bad_council")
+    if relayer in members:
+        raise bad_input("the relayer's key lies at the hub, so it cannot be a member", "bad_council")
+    if (token and test_token_holder) or (collateral and not (token or test_token_holder)):
+        raise bad_input("money needs either --token or --test-token-holder", "bad_money")
     # Whose log is to say who deployed them.
     require_schema(settings)
-    council = Account.from_key(key).address
-    usual = StakeTerms()
-    terms = StakeTerms(
-        unbonding_s=usual.unbonding_s if unbonding_s is None else unbonding_s,
-        appeal_s=usual.appeal_s if appeal_s is None else appeal_s,
-        most_absences=usual.most_absences if most_absences is None else most_absences,
-    )
-    try:
-        deployment = deploy(rpc_url, key, council, token=token, terms=terms, timeout_s=_DEPLOY_TIMEOUT_S)
-    except ChainError as error:
-        raise CommandError(str(error), code="chain_error") from error
+    with file_errors(out), chain_errors():
+        out.parent.mkdir(parents=True, exist_ok=True)
+        # Opened first, so that no deployment is lost because it cannot be written down.
+        with written_whole(out) as file:
+            deployment = deploy(
+                rpc_url,
+                key,
+                members,
+                threshold,
+                helper=address_in(helper or relayer),
+                least_phase_s=least_phase_s,
+                token=None if token is None else address_in(token),
+                test_token_holder=None if test_token_holder is None else address_in(test_token_holder),
+                collateral=collateral,
+            )
+            file.write(deployment.to_json())
     record_here(settings, "deploy_contracts")
-    out.parent.mkdir(parents=True, exist_ok=True)
-    out.write_bytes(deployment.to_json())
     return Answer(deployment.model_dump(), f"deployed; the addresses are in {out}")
 
 
@@ -134,16 +136,13 @@ def _allow_many_connections() -> int:
 
 def record_here(settings: "Settings", operation: str) -> None:
     """Put into the audit log what this command did to something else than the records."""
-    from orchestrator.composition import SystemClock, open_database
-    from orchestrator.services.audit import AuditService, attempt_here
-    from orchestrator.services.refusals import RefusalLog
+    from orchestrator.access.attempts import attempt_here
+    from orchestrator.audit.queries import AuditRepository
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.composition import open_database
 
-    records = open_database(settings)
-    try:
-        clock = SystemClock()
-        AuditService(records, clock, RefusalLog(records, clock)).record(attempt_here(operation))
-    finally:
-        records.close()
+    with closing(open_database(settings)) as records, records.write() as unit:
+        unit[AuditRepository].append(attempt_here(operation).entry("done", SystemClock().now_unix_s()))
 
 
 Result = TypeVar("Result")
@@ -160,28 +159,27 @@ def _require_strength(settings: "Settings") -> None:
     from orchestrator.hardening import weaknesses
 
     if found := weaknesses(settings):
-        message = "; ".join(found) + " (COLLEGIUM_MODE=development takes them all)"
-        raise CommandError(message, code="weak_settings", exit_code=ExitCode.BAD_INPUT)
+        raise bad_input("; ".join(found) + " (COLLEGIUM_MODE=development takes them all)", "weak_settings")
 
 
 def require_schema(settings: "Settings") -> None:
-    from orchestrator.database.revision import is_migrated
+    from orchestrator.migrations.revision import is_migrated
 
     with _known_schema():
         has_schema = is_migrated(settings.database_url)
     if not has_schema:
         message = "the database does not have the schema of this version; run `collegium migrate`"
-        raise CommandError(message, code="not_migrated", exit_code=ExitCode.BAD_INPUT)
+        raise bad_input(message, "not_migrated")
 
 
 @contextmanager
 def _known_schema() -> Iterator[None]:
-    from orchestrator.database.revision import UnknownSchema
+    from orchestrator.migrations.revision import UnknownSchema
 
     try:
         yield
     except UnknownSchema as error:
-        raise CommandError(str(error), code="unknown_schema", exit_code=ExitCode.BAD_INPUT) from error
+        raise bad_input(str(error), "unknown_schema") from error
 
 
 def checked(work: Callable[[], Result]) -> Result:
@@ -193,4 +191,4 @@ def checked(work: Callable[[], Result]) -> Result:
     try:
         return work()
     except (SettingsError, ContractViolation, ChainKeyError) as error:
-        raise CommandError(str(error), code="bad_settings", exit_code=ExitCode.BAD_INPUT) from error
+        raise bad_input(str(error), "bad_settings") from error

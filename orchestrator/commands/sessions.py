@@ -4,34 +4,28 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.commands.client import HubClient, TokenFileOption, UrlOption
-from orchestrator.commands.output import Answer, JsonOption, answering, as_json_items
+from orchestrator.commands.client import Hub
+from orchestrator.commands.output import Answer, Commands, listed
 
 if TYPE_CHECKING:
     from contracts.api.identity import SessionAnswer
 
-sessions = typer.Typer(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
+sessions = Commands(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
 
 
-@sessions.command("list")
-@answering
-def list_sessions(url: UrlOption, token_file: TokenFileOption, as_json: JsonOption = False) -> Answer:
+@sessions.answering("list")
+def list_sessions(api: Hub) -> Answer:
     """List the browsers that are signed in (needs an admin's or an auditor's token)."""
-    found = list(HubClient(url, token_file).api.sessions())
-    words = "\n".join(map(_line, found)) or "nobody is signed in"
-    return Answer({"items": as_json_items(found)}, words)
+    return listed(api.sessions(), _line, "nobody is signed in")
 
 
-@sessions.command("end")
-@answering
+@sessions.answering("end")
 def end(
     number: Annotated[int, typer.Option("--session", min=1, help="The session's number, as listed.")],
-    url: UrlOption,
-    token_file: TokenFileOption,
-    as_json: JsonOption = False,
+    api: Hub,
 ) -> Answer:
     """Sign a browser out at once (needs an admin's token)."""
-    HubClient(url, token_file).api.end_session(number)
+    api.end_session(number)
     return Answer({"session": number}, f"session {number} is ended")
 
 

@@ -1,38 +1,27 @@
-"""Waiting for a condition, never without a deadline."""
+"""Waiting for an order, never without a deadline."""
 
-from collections.abc import Callable
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.commands.output import Answer, CommandError, ExitCode
-from orchestrator.commands.progress import Progress
+from orchestrator.commands.output import Answer, CommandError, ExitCode, say
 
 if TYPE_CHECKING:
-    from contracts.api.ledger import IntentAnswer
+    from contracts.api.council import OrderAnswer
     from orchestrator.client.api import Client
 
 _POLL_S = 0.25
 
-TimeoutOption = Annotated[float, typer.Option("--timeout-s", help="How long to wait for the chain.")]
+WaitOption = Annotated[bool, typer.Option("--wait", help="Wait until the order is signed and executed.")]
+TimeoutOption = Annotated[float, typer.Option("--timeout-s", help="How long --wait waits.")]
 
-Found = TypeVar("Found")
+
+def _wait_s(wait: WaitOption = False, timeout_s: TimeoutOption = 600.0) -> float | None:
+    return timeout_s if wait else None
 
 
-def wait_for(look: Callable[[], Found | None], what: str, timeout_s: float) -> Found:
-    """What ``look`` finds, once it finds something.
-
-    Raises:
-        CommandError: it found nothing in time (exit code 4).
-    """
-    deadline_s = monotonic() + timeout_s
-    with Progress(f"waiting for {what}"):
-        while (found := look()) is None:
-            if monotonic() >= deadline_s:
-                raise timed_out(what, timeout_s)
-            sleep(_POLL_S)
-    return found
+Wait = Annotated[float | None, _wait_s]
 
 
 def timed_out(what: str, timeout_s: float) -> CommandError:
@@ -41,23 +30,34 @@ def timed_out(what: str, timeout_s: float) -> CommandError:
     return CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
-def mined(api: "Client", intent: "IntentAnswer") -> "IntentAnswer | None":
-    """An intent once it is on chain, else None.
+def order_line(answer: "OrderAnswer") -> str:
+    """Where an order stands, and what it does; digest and words are made here, not by the hub."""
+    from contracts.hostile_text import shown
+
+    order = answer.file.order
+    more = {
+        "waiting": f", {len(answer.signed)} of {answer.threshold} signatures",
+        "refused": f" by the chain ({shown(answer.error or '')})",
+        "executed": f", task {answer.task}" if answer.task else "",
+    }
+    return f"{order.digest}  {answer.status}{more.get(answer.status, '')}: {order.sentences()[0]}"
+
+
+def answer_of_order(api: "Client", order: "OrderAnswer", wait_s: float | None) -> Answer:
+    """A command's answer: the order as it is, or with ``wait_s`` once it is executed.
 
     Raises:
-        CommandError: the chain refuses it (exit code 3).
+        CommandError: it is refused or expired (exit code 3), or not executed in time (4).
     """
-    state = api.intent(intent.intent)
-    if state.status == "refused":
-        kind = state.kind.replace("_", " ")
-        raise CommandError(
-            f"the chain refuses the {kind}: {state.error}", code="refused", exit_code=ExitCode.REFUSED
-        )
-    return state if state.status in ("mined", "final") else None
-
-
-def answer_when_mined(api: "Client", intent: "IntentAnswer", words: str, timeout_s: float) -> Answer:
-    """The command's answer, once its intent is on chain. Raises CommandError."""
-    kind = intent.kind.replace("_", " ")
-    state = wait_for(lambda: mined(api, intent), f"the {kind}", timeout_s)
-    return Answer({"intent": state.intent, "transaction": state.transaction_hash}, words)
+    if order.status == "waiting":
+        say(f"members sign it: collegium council fetch {order.order} --out FILE, then sign and submit")
+    if wait_s is not None:
+        deadline_s = monotonic() + wait_s
+        while order.status in ("waiting", "sending"):
+            if monotonic() >= deadline_s:
+                raise timed_out(f"order {order.order}", wait_s)
+            sleep(_POLL_S)
+            order = api.order(order.order)
+    if order.status in ("refused", "expired"):
+        raise CommandError(order_line(order), code=order.status, exit_code=ExitCode.REFUSED)
+    return Answer(order.model_dump(mode="json"), order_line(order))

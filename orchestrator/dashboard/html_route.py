@@ -1,10 +1,9 @@
-"""Routes that answer people: every answer carries the security headers, and every error is a page.
+"""Routes that answer people: every answer carries the pages' security policy, and every error is a page.
 
 A reader without a session is sent to the sign-in page: by a redirect, or, where htmx asked for a panel, by
 the header that makes the whole page go there.
 """
 
-import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -17,43 +16,37 @@ from fastapi.routing import APIRoute
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 
-from orchestrator.dashboard import pages
-from orchestrator.dashboard.setting import DashboardSetting, setting_of
-from orchestrator.domain.errors import (
+from orchestrator.access.principal import Principal
+from orchestrator.access.throttle import Throttle
+from orchestrator.access.turns import Places, StrangersWork
+from orchestrator.common.errors import (
     NotAllowed,
-    NotFound,
     OrchestratorError,
-    TooLarge,
     TooManyRequests,
     TooSlow,
     Unauthenticated,
-    Unavailable,
 )
-from orchestrator.domain.identity import Principal
-from orchestrator.services.turns import StrangersWork
-from orchestrator.waiting import in_turn
+from orchestrator.dashboard import pages
+from orchestrator.identity.sessions import SessionService
+from orchestrator.web.access import address_of
+from orchestrator.web.limits import read_body
+from orchestrator.web.services import Services, services_of
+from orchestrator.web.waiting import in_turn
 
 COOKIE = "collegium_session"
 MOST_FORM_BYTES = 4096
-FORM_DEADLINE_S = 20.0
 _READING = ("GET", "HEAD")
-SECURITY_HEADERS = {
-    "Content-Security-Policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
-        "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
-    ),
-    # Not no-referrer: browsers then send `Origin: null` with forms, which the origin check has to refuse.
-    "Referrer-Policy": "same-origin",
-    "X-Content-Type-Options": "nosniff",
-    "Cross-Origin-Opener-Policy": "same-origin",
-}
+_CONTENT_SECURITY_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
+    "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
 
-_STATUS: dict[type[OrchestratorError], tuple[int, str]] = {
-    NotFound: (404, "There is nothing here"),
-    NotAllowed: (403, "This is not allowed"),
-    TooLarge: (413, "That was too much"),
-    TooSlow: (408, "That took too long"),
-    Unavailable: (503, "Not available at the moment"),
+_TITLES = {
+    403: "This is not allowed",
+    404: "There is nothing here",
+    408: "That took too long",
+    413: "That was too much",
+    503: "Not available at the moment",
 }
 
 Handler = Callable[[Request], Coroutine[Any, Any, Response]]
@@ -74,13 +67,13 @@ class HtmlRoute(APIRoute):
         work = self.strangers_work
 
         async def handle(request: Request) -> Response:
-            setting = setting_of(request)
+            services = services_of(request)
             try:
                 _require_own_origin(request)
                 # Before the turn, so that nobody holds one up with a form that trickles.
                 request.state.form = await _form(request)
-                session = request.state.session = await _session(request, setting)
-                place = _place(request, setting, session, work)
+                session = request.state.session = await _session(request, services)
+                place = _place(request, services, session, work)
                 response = await in_turn(request.scope, place, partial(inner, request))
             except Unauthenticated:
                 response = _to_sign_in(request)
@@ -90,55 +83,41 @@ class HtmlRoute(APIRoute):
                 response = problem_page(429, "Too many requests", "Wait a moment before you try again.")
                 response.headers["Retry-After"] = str(error.retry_after_s)
             except OrchestratorError as error:
-                response = _error_page(error)
+                title = _TITLES.get(error.status, "Something went wrong")
+                response = problem_page(error.status, title, sentence(error))
                 if isinstance(error, TooSlow):
                     response.headers["Connection"] = "close"
-            for name, value in SECURITY_HEADERS.items():
-                response.headers.setdefault(name, value)
-            response.headers.setdefault("Cache-Control", "no-store")
+            response.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
             return response
 
         return handle
 
 
 def _place(
-    request: Request, setting: DashboardSetting, session: Principal | None, work: StrangersWork
+    request: Request, services: Services, session: Principal | None, work: StrangersWork
 ) -> AbstractAsyncContextManager[None]:
     """Where the request is answered. Raises TooManyRequests."""
     if session is None or work != "request":
-        return setting.places.of_stranger(address_of(request), work)
-    setting.throttle.request(session)
-    return setting.places.of_member(session)
+        return services[Places].of_stranger(address_of(request), work)
+    services[Throttle].request(session)
+    return services[Places].of_member(session)
 
 
 async def _form(request: Request) -> dict[str, str]:
     """The fields of a form. Raises TooLarge, TooSlow."""
     if request.method in _READING:
         return {}
-    body = bytearray()
-    try:
-        async with asyncio.timeout(FORM_DEADLINE_S):
-            async for chunk in request.stream():
-                body += chunk
-                if len(body) > MOST_FORM_BYTES:
-                    raise TooLarge(f"a form has at most {MOST_FORM_BYTES} bytes")
-    except TimeoutError as error:
-        raise TooSlow(f"the form did not come within {FORM_DEADLINE_S:.0f} s") from error
+    body = await read_body(request, MOST_FORM_BYTES)
     fields = parse_qs(body.decode("utf-8", "replace"))
     return {name: values[0] for name, values in fields.items()}
 
 
-async def _session(request: Request, setting: DashboardSetting) -> Principal | None:
+async def _session(request: Request, services: Services) -> Principal | None:
     secret = request.cookies.get(COOKIE)
     if not secret:
         return None
-    look = partial(run_in_threadpool, setting.sessions.holder_of, secret)
-    return await in_turn(request.scope, setting.places.of_look(address_of(request)), look)
-
-
-def address_of(request: Request) -> str:
-    """Where a request comes from; behind a proxy, what a trusted proxy says."""
-    return "unknown" if request.client is None else request.client.host
+    look = partial(run_in_threadpool, services[SessionService].holder_of, secret)
+    return await in_turn(request.scope, services[Places].of_look(address_of(request)), look)
 
 
 def _require_own_origin(request: Request) -> None:
@@ -165,8 +144,7 @@ def _to_sign_in(request: Request) -> Response:
     return Response(status_code=401)
 
 
-def _error_page(error: OrchestratorError) -> HTMLResponse:
-    status, title = next(
-        (known for kind, known in _STATUS.items() if isinstance(error, kind)), (500, "Something went wrong")
-    )
-    return problem_page(status, title, f"{str(error)[:1].upper()}{str(error)[1:]}.")
+def sentence(error: Exception) -> str:
+    """An error's words, as a person writes them."""
+    text = str(error)
+    return f"{text[:1].upper()}{text[1:]}."

@@ -2,17 +2,30 @@
 
 One stream follows the event log after a number and says `event: <panel>` for each panel that the new events
 change; the page then asks for that panel's HTML. The log makes a stream complete again that was cut, and
-shows what other processes did; one look at it serves all who follow (``services.feed``).
+shows what other processes did; one look at it serves all who follow (``events.feed``).
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
+from typing import Literal, get_args
 
-from orchestrator.dashboard.words import PANELS, panels_of
-from orchestrator.domain.records import StreamEvent
-from orchestrator.services.feed import Batch
+from orchestrator.events.feed import Batch
+from orchestrator.events.rules import StreamEvent
 
+Panel = Literal["header", "decisions", "accuracy", "nodes", "rounds", "points", "events"]
+PANELS: tuple[Panel, ...] = get_args(Panel)
+_CHANGED_BY: dict[str, tuple[Panel, ...]] = {
+    "order": ("decisions", "events"),
+    "node": ("header", "decisions", "nodes", "points", "events"),
+    "task": ("header", "decisions", "nodes", "events"),
+    "round": ("header", "decisions", "nodes", "rounds", "points", "events"),
+    "fault": ("decisions", "nodes", "rounds", "events"),
+    "evaluation": ("header", "accuracy", "events"),
+    "conductor": ("decisions", "events"),
+    "intent": ("decisions", "rounds", "events"),
+}
+"""By the first word of an event's kind; any other changes all panels."""
 TRUSTED_FOR_S = 15.0
 """How long after a session was looked at something may be told to whoever showed it."""
 _ALIVE = ": heartbeat\n\n"
@@ -42,5 +55,5 @@ def _changed_panels(events: Sequence[StreamEvent], task: int) -> list[str]:
     changed: set[str] = set()
     for event in events:
         if event.announcement.task in (None, task):
-            changed.update(panels_of(event.announcement.kind))
+            changed.update(_CHANGED_BY.get(event.announcement.kind.partition(".")[0], PANELS))
     return [panel for panel in PANELS if panel in changed]

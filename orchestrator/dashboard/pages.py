@@ -1,4 +1,4 @@
-"""Turns views into HTML: the Jinja environment, with our filters and the addresses of static files.
+"""Turns answers into HTML: the Jinja environment, with our filters and the addresses of static files.
 
 A static file's address carries the hash of its content, so that a browser may keep it for ever and still
 gets a changed one at once.
@@ -10,6 +10,8 @@ from pathlib import Path
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
+from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
+from contracts.settlement import ABORTS_UNTIL_PAUSE, payout
 from orchestrator.dashboard import text
 
 FOLDER = Path(__file__).parent
@@ -59,11 +61,18 @@ def _environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.filters.update(text.FILTERS)
-    environment.globals.update(asset=_asset, vendor=_vendor)
+    environment.filters.update({each.__name__: each for each in text.FILTERS})
+    environment.globals.update(
+        asset=_asset,
+        vendor=_vendor,
+        payout=payout,
+        ABORTS_UNTIL_PAUSE=ABORTS_UNTIL_PAUSE,
+        BROKEN_SCORE=BROKEN_SCORE,
+        UNAVAILABLE_SCORE=UNAVAILABLE_SCORE,
+    )
     return environment
 
 
 def render(template: str, **values: object) -> str:
-    """A template's HTML. Pages need ``signed_in_as`` (a token's name, or None); panels need ``panel``."""
+    """A template's HTML. Pages need ``signed_in_as`` (a token's name, or None)."""
     return _environment().get_template(template).render(values)

@@ -7,9 +7,9 @@ from pathlib import Path
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
+from orchestrator.common.errors import NotFound
 from orchestrator.dashboard import pages
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.domain.errors import NotFound
 
 _MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _FOR_EVER = "public, max-age=31536000, immutable"
@@ -39,26 +39,17 @@ def _file(path: Path, request: Request) -> Response:
         "Cache-Control": _FOR_EVER if "v" in request.query_params else "no-cache",
         "Vary": "Accept-Encoding",
     }
-    if "gzip" in request.headers.get("accept-encoding", ""):
-        return Response(
-            _compressed(path), headers={**headers, "Content-Encoding": "gzip"}, media_type=_media(path)
-        )
-    return Response(_plain(path), headers=headers, media_type=_media(path))
-
-
-def _media(path: Path) -> str:
-    return _MEDIA_TYPES[path.suffix]
+    is_compressed = "gzip" in request.headers.get("accept-encoding", "")
+    if is_compressed:
+        headers["Content-Encoding"] = "gzip"
+    return Response(_content(path, is_compressed), headers=headers, media_type=_MEDIA_TYPES[path.suffix])
 
 
 @cache
-def _plain(path: Path) -> bytes:
+def _content(path: Path, is_compressed: bool) -> bytes:
     # Held once, however many read it slowly.
-    return path.read_bytes()
-
-
-@cache
-def _compressed(path: Path) -> bytes:
-    return gzip.compress(path.read_bytes(), compresslevel=6, mtime=0)
+    plain = path.read_bytes()
+    return gzip.compress(plain, compresslevel=6, mtime=0) if is_compressed else plain
 
 
 @cache

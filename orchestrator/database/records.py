@@ -7,91 +7,81 @@ at all otherwise.
 import sqlite3
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar, cast
 
-from sqlalchemy import CursorResult, Engine, PoolProxiedConnection, event
+from sqlalchemy import ColumnElement, CursorResult, Engine, PoolProxiedConnection, Select, event, func, select
 from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError, SQLAlchemyError
 from sqlalchemy.exc import TimeoutError as NoConnectionFree
-from sqlalchemy.orm import ORMExecuteState, Session, UOWTransaction
+from sqlalchemy.orm import InstrumentedAttribute, ORMExecuteState, Session, UOWTransaction
 
-from orchestrator.database.absences import AbsenceRepository
-from orchestrator.database.audit import AuditRepository
-from orchestrator.database.audit_models import AuditRowRow, RefusalRow, UsageRow
-from orchestrator.database.credentials import (
-    SessionRepository,
-    TokenRepository,
-)
-from orchestrator.database.declarations import DeclarationRepository
+from orchestrator.common.errors import Conflict, RecordsUnavailable
+from orchestrator.common.pages import Key, Page
+from orchestrator.database.base import Base
 from orchestrator.database.engine import open_engine, writing
-from orchestrator.database.enrolment import EnrolmentRepository
-from orchestrator.database.hub_records import (
-    EvaluationRepository,
-    FlowerRunRepository,
-    NodeNameRepository,
-    StreamRepository,
-    TaskOrderRepository,
-)
-from orchestrator.database.idempotency import IdempotencyRepository
-from orchestrator.database.lease import LeaseRepository
-from orchestrator.database.models import IdempotencyRow, StreamRow
-from orchestrator.database.outbox import OutboxRepository
-from orchestrator.database.projection import ProjectionRepository
-from orchestrator.database.refusals import RefusalRepository
 from orchestrator.database.turns import Turn
-from orchestrator.database.usage import UsageRepository
-from orchestrator.database.webhooks import WebhookRepository
-from orchestrator.database.witnesses import WitnessRepository
-from orchestrator.domain.errors import Conflict
-from orchestrator.domain.records import RecordsUnavailable
 
 _NOT_MIGRATED = ("42P01", "42703")
 """PostgreSQL's codes for a missing table and a missing column; for SQLite both are operational errors."""
 _CHANGED = "collegium_changed"
-_NO_STATE = (StreamRow, IdempotencyRow, AuditRowRow, RefusalRow, UsageRow)
-"""What is written of a change, and is none itself."""
 
 
-class Unit:
-    """One transaction and its repositories."""
+class Repository:
+    """Queries that several callers share, named for what they answer: ``unit[OutboxRepository].queued()``."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self.absences = AbsenceRepository(session)
-        self.declarations = DeclarationRepository(session)
-        self.enrolments = EnrolmentRepository(session)
-        self.audit = AuditRepository(session)
-        self.refusals = RefusalRepository(session)
-        self.usage = UsageRepository(session)
-        self.projection = ProjectionRepository(session)
-        self.outbox = OutboxRepository(session)
-        self.lease = LeaseRepository(session)
-        self.witnesses = WitnessRepository(session)
-        self.stream = StreamRepository(session)
-        self.orders = TaskOrderRepository(session)
-        self.names = NodeNameRepository(session)
-        self.tokens = TokenRepository(session)
-        self.sessions = SessionRepository(session)
-        self.evaluations = EvaluationRepository(session)
-        self.flower_runs = FlowerRunRepository(session)
-        self.idempotency = IdempotencyRepository(session)
-        self.webhooks = WebhookRepository(session)
+
+
+Kind = TypeVar("Kind", bound=Repository)
+
+Row = TypeVar("Row")
+
+
+class Unit(Session):
+    """One transaction and its repositories."""
+
+    def __init__(self, engine: Engine) -> None:
+        super().__init__(engine, expire_on_commit=False)
+        self._repositories: dict[type, Any] = {}
+
+    def __getitem__(self, kind: type[Kind]) -> Kind:
+        """The unit's repository of a kind: always the same one, which may remember what it has read."""
+        if kind not in self._repositories:
+            self._repositories[kind] = kind(self)
+        return cast(Kind, self._repositories[kind])
+
+    def close(self) -> None:
+        """End the unit; it and its repositories would else hold each other until garbage is collected."""
+        self._repositories.clear()
+        super().close()
 
     def take_changes(self) -> bool:
         """Whether the unit has changed anything that is state since this was asked last."""
-        if any(map(_is_state, _pending(self._session))):
-            self._session.flush()
-        return bool(self._session.info.pop(_CHANGED, False))
+        if any(map(_is_state, _pending(self))):
+            self.flush()
+        return bool(self.info.pop(_CHANGED, False))
 
     def note_change(self) -> None:
         """Say that something changed which is not in the database."""
-        self._session.info[_CHANGED] = True
+        self.info[_CHANGED] = True
+
+    def count(self, table: type[Base], *conditions: ColumnElement[bool]) -> int:
+        """How many rows of a table meet the conditions."""
+        return self.scalar(select(func.count()).select_from(table).where(*conditions)) or 0
+
+    def page(
+        self, query: Select[Row], number: InstrumentedAttribute[int], after: Key | None, limit: int
+    ) -> Page[Row]:
+        """A page of a query's rows, in the order of a column that numbers them."""
+        query = query.where(number > (0 if after is None else after[0])).order_by(number).limit(limit + 1)
+        return Page.of(self.scalars(query).all(), limit, lambda row: (getattr(row, number.key),))
 
 
-class _WatchedSession(Session):
-    """A session that knows whether it has changed anything."""
+class _WritingUnit(Unit):
+    """A unit that knows whether it has changed anything."""
 
 
-@event.listens_for(_WatchedSession, "after_flush")
+@event.listens_for(_WritingUnit, "after_flush")
 def _note_flush(session: Session, _: UOWTransaction) -> None:
     if any(map(_is_state, _pending(session))):
         session.info[_CHANGED] = True
@@ -105,14 +95,14 @@ def _pending(session: Session) -> Iterator[object]:
 
 
 def _is_state(row: object) -> bool:
-    return not isinstance(row, _NO_STATE)
+    return isinstance(row, Base) and row.is_state
 
 
-@event.listens_for(_WatchedSession, "do_orm_execute")
+@event.listens_for(_WritingUnit, "do_orm_execute")
 def _note_statement(state: ORMExecuteState) -> Any:
     if not (state.is_insert or state.is_update or state.is_delete):
         return None
-    if state.bind_mapper is not None and issubclass(state.bind_mapper.class_, _NO_STATE):
+    if state.bind_mapper is not None and not state.bind_mapper.class_.is_state:
         return None
     result = state.invoke_statement()
     # Deleting what is not there changes nothing.
@@ -155,14 +145,14 @@ class DatabaseRecords:
     @contextmanager
     def read(self) -> Iterator[Unit]:
         """A unit that sees one consistent state and changes nothing."""
-        with _translated(), Session(self._reading) as session:
-            yield Unit(session)
+        with _translated(), Unit(self._reading) as unit:
+            yield unit
 
     @contextmanager
     def write(self) -> Iterator[Unit]:
         """A unit that is committed at the end of its block, or undone by an error."""
-        with _translated(), self._turn, _WatchedSession(self._writing) as session, session.begin():
-            yield Unit(session)
+        with _translated(), self._turn, _WritingUnit(self._writing) as unit, unit.begin():
+            yield unit
 
     def version(self) -> int | None:
         """A number that changes with every commit to a SQLite file; None elsewhere.

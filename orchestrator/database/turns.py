@@ -6,8 +6,8 @@ Whoever waits here has no connection yet: those are few, and who reads needs the
 import threading
 import time
 
+from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database.engine import LONGEST_WAIT_S, LOOK_AGAIN_S
-from orchestrator.domain.records import RecordsUnavailable
 
 
 class Turn:

@@ -2,14 +2,14 @@
 
 from alembic import context
 
-from orchestrator.database.models import Base
+from orchestrator.migrations.migrate import all_tables
 
 
 def run() -> None:
     """Run the migrations in one transaction."""
     connection = context.config.attributes["connection"]
     context.configure(
-        connection=connection, target_metadata=Base.metadata, render_as_batch=True, transactional_ddl=True
+        connection=connection, target_metadata=all_tables(), render_as_batch=True, transactional_ddl=True
     )
     with context.begin_transaction():
         context.run_migrations()

@@ -13,10 +13,10 @@ from pathlib import Path
 import httpx
 
 from deploy.local.ports import free_ports
-from orchestrator.composition import SystemClock
+from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
-from orchestrator.database.migrate import migrate
-from orchestrator.services.tokens import TokenService
+from orchestrator.identity.tokens import TokenService
+from orchestrator.migrations.migrate import migrate
 from tests.integration.orchestrator_double_rig import DEPLOYMENT
 
 READY_TIMEOUT_S = 60.0

@@ -1,7 +1,7 @@
 """A read of the API against an empty FastAPI endpoint, both served by uvicorn with the same settings.
 
 Read is a round by its number, with a token, as ``collegium serve`` answers it on SQLite: a final round of
-four nodes with proposals, votes, attestations and rewards. Its answer is some kilobytes; the empty one is
+four nodes with proposals, votes, attestations and points. Its answer is some kilobytes; the empty one is
 ``{}``, in an application without middleware, token or database. 64 clients keep their connections and ask
 again as soon as they have an answer. Both are asked in turn, and the fastest slice of each counts.
 """

@@ -32,26 +32,26 @@ from eth_account import Account
 from contracts import events
 from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
-from deploy.local.chain_setup import set_up_demo_accounts
+from contracts.orders import OrderFile
+from contracts.terms import Terms
 from deploy.local.ports import free_ports
-from orchestrator.adapters.chain import open_reader
-from orchestrator.adapters.chain.deploy import deploy
-from orchestrator.composition import SystemClock
+from orchestrator.chain.deploy import deploy
+from orchestrator.chain.factory import open_reader
+from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
-from orchestrator.database.migrate import migrate
-from orchestrator.domain.chain import StakeTerms
-from orchestrator.services.tokens import TokenService
+from orchestrator.identity.tokens import TokenService
+from orchestrator.migrations.migrate import migrate
 from tests.bench._hub import process, wait_until_it_answers
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
-from tests.integration.orchestrator_rig import GENESIS, REPORT, TOKEN, Network, adapter, task_spec, terms_of
+from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
+from tests.integration.orchestrator_rig import GENESIS, REPORT, Network, adapter, task_spec, terms_of
 
 NODES, TASKS, ROUNDS, PROPOSERS, VOTERS = 200, 2, 20, 16, 64
 CLIENTS = 64
 """Who posts at the same time: the drawn voters do, in life each from a hospital of its own."""
 UPLOADS = 8
 """Fewer at a time than the hub takes."""
-STAKE, POOL = 10 * TOKEN, 2000 * TOKEN
 PHASE_S = 3_600
 LEAST_PER_S = 60.0
 DEADLINE_S = 1_800.0
@@ -113,6 +113,11 @@ class Consortium:
         """The answer to a post."""
         return _accepted(self.session.post(path, json=body))
 
+    def sign(self, drafted: dict[str, Any]) -> None:
+        """Two members of the council sign a drafted order."""
+        file = OrderFile.model_validate(drafted["file"]).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
+        self.post("/v1/orders", file.model_dump(mode="json"))
+
     def put(self, data: bytes) -> str:
         """Store an artifact; its digest."""
         digest = sha256_digest(data)
@@ -166,7 +171,7 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
     with ExitStack() as open_things:
         folder = Path(open_things.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
         numbers = range(1, tasks + 1)
-        consortium = _set_up(open_things, folder, nodes, tasks)
+        consortium = _set_up(open_things, folder, nodes)
         for task in numbers:
             _order(consortium, task, rounds // tasks)
         drivers = open_things.enter_context(ThreadPoolExecutor(tasks))
@@ -187,14 +192,12 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
     ]
 
 
-def _set_up(open_things: ExitStack, folder: Path, nodes: int, tasks: int) -> Consortium:
-    """Everything up to nodes with a stake, and a council that can pay for its tasks; not measured."""
+def _set_up(open_things: ExitStack, folder: Path, nodes: int) -> Consortium:
+    """Everything up to admitted nodes; not measured."""
     arguments = ("--mixed-mining", "--block-time", str(BLOCK_S))
     anvil = open_things.enter_context(running_anvil(folder / "anvil.log", *arguments))
-    council_key = _write_key(folder / "council", anvil)
-    _write_key(folder / "relayer", anvil)
-    council = Account.from_key(council_key).address
-    deployment = deploy(anvil.rpc_url, council_key, council, token=None, terms=StakeTerms(), timeout_s=60)
+    key = _write_key(folder / "relayer", anvil)
+    deployment = deploy(anvil.rpc_url, key, MEMBERS, THRESHOLD, helper=Account.from_key(key).address)
     (folder / "deployment.json").write_bytes(deployment.to_json())
     database_url = f"sqlite:///{folder}/hub.sqlite3"
     migrate(database_url)
@@ -210,7 +213,6 @@ def _set_up(open_things: ExitStack, folder: Path, nodes: int, tasks: int) -> Con
         "COLLEGIUM_RPC_URL": anvil.rpc_url,
         "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
         "COLLEGIUM_RELAYER_KEY_FILE": str(folder / "relayer"),
-        "COLLEGIUM_COUNCIL_KEY_FILE": str(folder / "council"),
         "COLLEGIUM_PORT": str(port),
     }
     server = open_things.enter_context(process([COLLEGIUM, "serve"], folder, environment))
@@ -230,23 +232,15 @@ def _set_up(open_things: ExitStack, folder: Path, nodes: int, tasks: int) -> Con
         clients=open_things.enter_context(ThreadPoolExecutor(CLIENTS)),
         uploads=open_things.enter_context(ThreadPoolExecutor(UPLOADS)),
     )
-    _gather(consortium, networks, council_key, tasks * POOL)
+    _gather(consortium, networks)
     return consortium
 
 
-def _gather(consortium: Consortium, networks: Sequence[Network], council_key: str, money: int) -> None:
+def _gather(consortium: Consortium, networks: Sequence[Network]) -> None:
     for group, network in enumerate(networks, start=1):
         body = {"node": network.address, "signer": network.address, "group": group, "name": network.name}
-        consortium.post("/v1/nodes", body)
+        consortium.sign(consortium.post("/v1/nodes", body))
     consortium.until(lambda: len(consortium.get("/v1/nodes?limit=200")["items"]) == len(networks))
-    set_up_demo_accounts(
-        consortium.anvil.rpc_url,
-        consortium.deployment,
-        council_key=council_key,
-        nodes=[network.address for network in networks],
-        stake=STAKE,
-        pool=money,
-    )
 
 
 def _order(consortium: Consortium, task: int, rounds: int) -> None:
@@ -255,20 +249,21 @@ def _order(consortium: Consortium, task: int, rounds: int) -> None:
     for data in (spec.canonical_bytes(), GENESIS, REPORT):
         consortium.put(data)
     drawn = len(consortium.networks)
-    config = terms_of(
+    terms = terms_of(
         spec,
         rounds=rounds,
+        min_seats=min(VOTERS, drawn),
         proposers=min(PROPOSERS, drawn),
         voters=min(VOTERS, drawn),
-        **dict.fromkeys(("training_s", "committing_s", "revealing_s", "attesting_s"), PHASE_S),
+        **dict.fromkeys(("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s"), PHASE_S),
     )
-    body = {"spec_digest": spec.digest, "name": spec.name, "config": config, "pool": str(POOL)}
-    consortium.post("/v1/tasks", body)
+    body, terms_digest = {"name": spec.name, "terms": terms}, Terms.parse(terms).digest
+    consortium.sign(consortium.post("/v1/tasks", body))
     consortium.until(lambda: consortium.get(f"/v1/tasks/{task}"))
     expiry_unix_s = int(time.time()) + 24 * 3600
 
     def approve(network: Network) -> None:
-        approval = network.approval(consortium.deployment, task, spec.digest, expiry_unix_s, nonce=task - 1)
+        approval = network.approval(consortium.deployment, task, terms_digest, expiry_unix_s, nonce=task - 1)
         consortium.post(f"/v1/tasks/{task}/approvals", approval)
 
     list(consortium.clients.map(approve, consortium.networks.values()))

@@ -52,7 +52,7 @@ def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) 
         return list(encoder.encode(read_records(data.joinpath(*path), spec.data)).examples)
 
     draw = random.Random(seed)
-    for number in range(1, DEMO.task_config["rounds"] + 1):
+    for number in range(1, DEMO.terms["rounds"] + 1):
         digest = adapter_digest(spec.manifest.encode(parent))
         seeds = {site: batch_seed(spec.training.seed, site, digest) for site in HOSPITALS}
         trained = [
@@ -60,7 +60,7 @@ def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) 
                 consortium.train(parent, examples(name, site, TRAINING_FILE), seeds[site], number)
                 for site in seeds
             ]
-            for name in draw.sample(NETWORK_NAMES, DEMO.task_config["proposers"])
+            for name in draw.sample(NETWORK_NAMES, DEMO.terms["proposers"])
         ]
         parent = next_parent(trained, parent, spec.aggregation.space)
     return float(consortium.measure({"last": parent}, examples("test.jsonl")).result()["last"].right.mean())

@@ -4,14 +4,14 @@ Eight nodes, four proposers, eight voters, four scores in a reveal, the task's f
 written for the first time), one message in a transaction, ECDSA signatures, relayed by an account that is
 not the signer. The figures are ``gasUsed`` of the receipts: the 21,000 of a transaction and its calldata are
 in them. A message's figure is the dearest of its kind in the round; the round's figure is the sum of every
-transaction from the request to the last of eight claims.
+transaction from the request to the close. With money, the booking and eight claims are in it too.
 """
 
 import json
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,8 @@ from web3.types import Nonce
 from web3.utils.address import get_create_address
 
 from contracts.accounts import Account
+from contracts.messages import ZERO_ADDRESS
+from contracts.phase import Phase
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
 
@@ -32,12 +34,13 @@ TARGETS = {
     "commit": 70_000,
     "reveal4": 110_000,
     "attestation": 90_000,
-    "round8": 4_500_000,
+    "round8": 3_000_000,
+    "round8_money": 4_500_000,
 }
 NODES = 8
 PROPOSERS = 4
 TOKEN = 10**18
-# Accounts that Anvil holds the keys of.
+# Accounts that Anvil holds the keys of. No order is measured, so one of them stands in for the council.
 DEPLOYER, COUNCIL, RELAYER = range(3)
 RECEIPT_TIMEOUT_S = 30.0
 DAY_S = 86_400
@@ -45,10 +48,6 @@ FOREVER_S = 2**63
 SPEC_DIGEST = keccak(b"spec")
 GENESIS_DIGEST = keccak(b"genesis")
 TASK = 1
-ROUNDS = 3
-# As in Types.sol and RoundState.sol.
-FINAL = 6
-CONTEXT_FIELD = 8
 
 
 class Chain:
@@ -61,7 +60,7 @@ class Chain:
         self.addresses: dict[str, str] = {}
         self.costs: dict[str, list[int]] = defaultdict(list)
 
-    def deploy(self, name: str, types: tuple[str, ...] = (), arguments: tuple[object, ...] = ()) -> str:
+    def deploy(self, name: str, *arguments: object) -> str:
         """Create a contract from its committed artifact; a library that it links to is there already."""
         artifact = json.loads((EVM / "artifacts" / f"{name}.json").read_text())
         code = artifact["bytecode"]
@@ -70,6 +69,8 @@ class Chain:
             for offset_bytes in offsets_bytes:
                 start = 2 + 2 * offset_bytes
                 code = code[:start] + address + code[start + 40 :]
+        constructors = [entry for entry in artifact["abi"] if entry["type"] == "constructor"]
+        types = get_abi_input_types(constructors[0]) if constructors else []
         receipt = self._transact(DEPLOYER, None, code + encode(types, arguments).hex())
         self.abis[name] = {entry["name"]: entry for entry in artifact["abi"] if entry["type"] == "function"}
         self.addresses[name] = receipt["contractAddress"]
@@ -88,6 +89,11 @@ class Chain:
         values = decode(types, bytes.fromhex(self.anvil.ask("eth_call", call, "latest")[2:]))
         return values[0] if len(values) == 1 else values
 
+    def round(self) -> dict[str, Any]:
+        """The task's first round as the lens shows it, by field."""
+        names = [field["name"] for field in self.abis["Lens"]["roundOf"]["outputs"][0]["components"]]
+        return dict(zip(names, self.read("Lens", "roundOf", TASK, 1), strict=True))
+
     def say(self, contract: str, function: str, key: str, *fields: object, label: str = "") -> None:
         """Sign the function's message with a key, and relay it."""
         struct = self.abis[contract][function]["inputs"][0]
@@ -100,7 +106,7 @@ class Chain:
         name = struct["internalType"].removeprefix("struct ")
         message = keccak(keccak(text=f"{name}({named})") + encode(types, fields))
         kind = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
-        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="1"))
+        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="2"))
         chain_id = int(self.anvil.ask("eth_chainId"), 16)
         where = encode(
             ["bytes32", "bytes32", "bytes32", "uint256", "address"],
@@ -134,93 +140,102 @@ class Chain:
 
 def run() -> list[Row]:
     """The rows of ``make bench``."""
-    costs = measure()
-    how = dict.fromkeys(TARGETS, "the dearest of its kind in the round")
-    how["round8"] = ", ".join(f"{label} {sum(spent)} in {len(spent)}" for label, spent in costs.items())
+    how = "gasUsed of transactions on Anvil, 21,000 and calldata included"
     return [
-        Row.at_most(
-            f"gas.{name}",
-            value,
-            "gas",
-            TARGETS[name],
-            f"gasUsed of transactions on Anvil, 21,000 and calldata included: {how[name]}",
-        )
-        for name, value in _figures(costs).items()
+        Row.at_most(f"gas.{name}", value, "gas", TARGETS[name], f"{how}: {what}")
+        for name, (value, what) in _figures().items()
     ]
 
 
-def _figures(costs: Mapping[str, list[int]]) -> dict[str, int]:
-    figures = {name: max(costs[name]) for name in ("proposal", "commit", "reveal4", "attestation")}
-    return figures | {"round8": sum(sum(label) for label in costs.values())}
+def _figures() -> dict[str, tuple[int, str]]:
+    """Each figure, and what it is made of."""
+    rounds = {"round8": _measure(has_money=False), "round8_money": _measure(has_money=True)}
+    figures = {
+        name: (max(rounds["round8"][name]), "the dearest of its kind in the round")
+        for name in ("proposal", "commit", "reveal4", "attestation")
+    }
+    for name, costs in rounds.items():
+        parts = ", ".join(f"{label} {sum(spent)} in {len(spent)}" for label, spent in costs.items())
+        figures[name] = (sum(map(sum, costs.values())), parts)
+    return figures
 
 
-def measure() -> Mapping[str, list[int]]:
+def _measure(*, has_money: bool) -> Mapping[str, list[int]]:
     """Gas of every transaction of one whole round, by kind."""
     with tempfile.TemporaryDirectory() as folder, running_anvil(Path(folder) / "anvil.log") as anvil:
         chain = Chain(anvil)
         _deploy(chain)
-        keys = _admit(chain)
+        keys = _admit(chain, chain.addresses["Treasury"] if has_money else ZERO_ADDRESS)
+        if has_money:
+            _pay_in(chain, keys)
         _round(chain, keys)
+        if has_money:
+            _pay_out(chain)
         return chain.costs
 
 
 def _deploy(chain: Chain) -> None:
-    council = chain.accounts[COUNCIL]
-    token = chain.deploy("TestToken", ("address",), (council,))
     randomness = chain.deploy("BlockhashRandomness")
     chain.deploy("Settlement")
+    registry = chain.deploy("Registry", chain.accounts[COUNCIL], chain.accounts[RELAYER])
     sent = int(chain.anvil.ask("eth_getTransactionCount", chain.accounts[DEPLOYER], "latest"), 16)
-    future_rounds = get_create_address(chain.accounts[DEPLOYER], Nonce(sent + 2))
-    registry = chain.deploy(
-        "Registry",
-        ("address", "address", "address", "uint32", "uint32", "uint8"),
-        (token, council, future_rounds, 14 * DAY_S, 3 * DAY_S, 3),
-    )
-    tasks = chain.deploy("Tasks", ("address", "address", "address"), (token, council, future_rounds))
-    chain.deploy("Rounds", ("address", "address", "address"), (registry, tasks, randomness))
+    tasks = chain.deploy("Tasks", registry, get_create_address(chain.accounts[DEPLOYER], Nonce(sent + 1)), 60)
+    rounds = chain.deploy("Rounds", registry, tasks, randomness)
+    chain.deploy("Lens", rounds)
+    chain.deploy("Treasury", rounds, chain.deploy("TestToken", chain.accounts[COUNCIL]), 100 * TOKEN)
 
 
-def _admit(chain: Chain) -> dict[str, str]:
-    """Nodes with stake that approve a funded task; the signing key of each, by node."""
+def _admit(chain: Chain, gate: str) -> dict[str, str]:
+    """Nodes that approve a task of three rounds; the signing key of each, by node."""
     keys: dict[str, str] = {}
-    chain.send(COUNCIL, "TestToken", "mint", chain.accounts[COUNCIL], 10_000 * TOKEN)
-    for spender in ("Registry", "Tasks"):
-        chain.send(COUNCIL, "TestToken", "approve", chain.addresses[spender], 10_000 * TOKEN)
-    config = (
-        SPEC_DIGEST, GENESIS_DIGEST, ROUNDS, PROPOSERS, NODES, 2, 3, 2, 5000, 6000, 100, 500, 2000,
-        -250_000, 1_000_000, 400, 300, 100, 200, 1000 * TOKEN,
-    )  # fmt: skip
-    chain.send(COUNCIL, "Tasks", "createTask", config)
-    chain.send(COUNCIL, "Tasks", "fund", TASK, 3000 * TOKEN)
     for number in range(1, NODES + 1):
         signer = Account.from_key(number.to_bytes(32, "big"))
         node = Account.from_key((number + 10**9).to_bytes(32, "big")).address.lower()
         keys[node] = signer.key.hex()
         chain.send(COUNCIL, "Registry", "admit", node, signer.address, number)
-        chain.send(COUNCIL, "Registry", "deposit", node, number * 100 * TOKEN)
-        chain.say("Tasks", "approve", keys[node], node, TASK, SPEC_DIGEST, bytes(32), 0, FOREVER_S)
+    terms = (
+        SPEC_DIGEST, GENESIS_DIGEST, 3, PROPOSERS, NODES, NODES, 250_000,
+        400, 300, 100, 200, DAY_S, DAY_S, 0, gate,
+    )  # fmt: skip
+    chain.send(COUNCIL, "Tasks", "createTask", terms)
+    terms_digest = keccak(encode(get_abi_input_types(chain.abis["Tasks"]["createTask"]), [terms]))
+    for node, key in keys.items():
+        chain.say("Tasks", "approve", key, node, TASK, terms_digest, bytes(32), 0, FOREVER_S)
     return keys
+
+
+def _pay_in(chain: Chain, nodes: Iterable[str]) -> None:
+    chain.send(COUNCIL, "TestToken", "approve", chain.addresses["Treasury"], 10_000 * TOKEN)
+    chain.send(COUNCIL, "Treasury", "fund", TASK, 3000 * TOKEN)
+    for node in nodes:
+        chain.send(COUNCIL, "Treasury", "deposit", TASK, node)
+
+
+def _pay_out(chain: Chain) -> None:
+    chain.send(RELAYER, "Treasury", "book", TASK, label="booking")
+    chain.send(COUNCIL, "Tasks", "cancel", TASK)
+    chain.anvil.ask("evm_increaseTime", 2 * DAY_S)
+    for group in range(1, NODES + 1):
+        chain.send(RELAYER, "Treasury", "claim", TASK, group, label="claim")
 
 
 def _round(chain: Chain, keys: Mapping[str, str]) -> None:
     chain.send(RELAYER, "Rounds", "requestRound", TASK, label="request")
     chain.anvil.mine(2)
-    _advance(chain, "draw")
-    members = [member[0] for member in chain.read("Rounds", "membersOf", TASK, 1)]
-    proposers, voters = ([members[i] for i in role] for role in chain.read("Rounds", "rolesOf", TASK, 1))
-    context = _context(chain)
-    for node in proposers:
-        adapter_digest = keccak(text=node)
-        chain.say(
-            "Rounds", "propose", keys[node],
-            node, TASK, 1, context, GENESIS_DIGEST, adapter_digest, keccak(b"report"),
-            label="proposal",
-        )  # fmt: skip
-    _advance(chain, "to_committing")
-    context = _context(chain)
+    context = _advance(chain, "draw")
+    voters = chain.round()["voters"]
+    sealed = {node: (keccak(text=node), keccak(b"report")) for node in chain.round()["proposers"]}
+    for node, digests in sealed.items():
+        seal = keccak(encode(["address", "bytes32", "bytes32", "bytes32"], [node, GENESIS_DIGEST, *digests]))
+        chain.say("Rounds", "propose", keys[node], node, TASK, 1, context, seal, label="proposal")
+    _advance(chain, "to_opening")
+    for node, digests in sealed.items():
+        chain.send(RELAYER, "Rounds", "open", (node, TASK, 1, context, *digests), label="opening")
+    context = _advance(chain, "to_committing")
     reveals = {}
     for voter, node in enumerate(voters):
-        scores = [50_000 + 1000 * voter - 70_000 * proposal for proposal in range(PROPOSERS)]
+        # All add something, so that all eight have something to claim.
+        scores = [250_000 + 1000 * voter - 70_000 * proposal for proposal in range(PROPOSERS)]
         salt = keccak(text=f"salt of {node}")
         reveals[node] = (node, TASK, 1, context, scores, salt)
         scores_hash = keccak(b"".join(encode(["int32"], [score]) for score in scores))
@@ -234,30 +249,26 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
     _advance(chain, "to_revealing")
     for reveal in reveals.values():
         chain.send(RELAYER, "Rounds", "reveal", reveal, label="reveal4")
-    _advance(chain, "tally")
-    context = _context(chain)
+    context = _advance(chain, "tally")
     for score, node in enumerate(voters):
         fields = (node, TASK, 1, context, keccak(b"aggregate"), 1000 * score)
         chain.say("Rounds", "attest", keys[node], *fields, label="attestation")
     _advance(chain, "finalisation")
-    if chain.read("Rounds", "headerOf", TASK, 1)[0] != FINAL:
+    if chain.round()["phase"] != Phase.FINAL:
         raise RuntimeError("the benchmark's round did not become final")
-    for node in members:
-        chain.send(RELAYER, "Tasks", "claim", node, label="claim")
 
 
-def _advance(chain: Chain, label: str) -> None:
+def _advance(chain: Chain, label: str) -> bytes:
+    """End the phase; the context of the next."""
     chain.send(RELAYER, "Rounds", "advance", TASK, label=label)
-
-
-def _context(chain: Chain) -> bytes:
-    context: bytes = chain.read("Rounds", "headerOf", TASK, 1)[CONTEXT_FIELD]
+    context: bytes = chain.round()["context"]
     return context
 
 
 def write_snapshot() -> None:
     """Note the figures in contracts/evm/gas.json, which a Forge test holds the contracts to."""
-    SNAPSHOT.write_text(f"{json.dumps(_figures(measure()), indent=2)}\n")
+    figures = {name: value for name, (value, _) in _figures().items()}
+    SNAPSHOT.write_text(f"{json.dumps(figures, indent=2)}\n")
 
 
 if __name__ == "__main__":

@@ -14,7 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from orchestrator.database import DatabaseRecords, open_records
-from orchestrator.domain.projection import Announcement
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
 from tests.bench._hub import ServedHub, served_hub
 from tests.bench._rows import Row
 
@@ -87,7 +88,7 @@ async def _follow(hub: ServedHub, records: DatabaseRecords) -> tuple[list[Listen
 def _write(records: DatabaseRecords, kind: str, number: int) -> None:
     node = f"0x{number % 8:040x}"
     with records.write() as unit:
-        unit.stream.append(Announcement(kind, 1, 1, node, {"number": number}), int(time.time()))
+        unit[StreamRepository].append(Announcement(kind, 1, 1, node, {"number": number}), int(time.time()))
 
 
 async def _listen(hub: ServedHub, listener: Listener, gate: asyncio.Semaphore) -> None:

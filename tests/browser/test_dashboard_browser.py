@@ -15,21 +15,22 @@ import pytest
 import uvicorn
 from fastapi import FastAPI
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
+from sqlalchemy import delete
 from typer.testing import CliRunner
 
-from contracts.events import SlashWaived
-from contracts.phase import Phase
+from contracts.events import Waived
 from orchestrator import cli
-from orchestrator.services.tokens import TokenService
+from orchestrator.identity.tables import TokenRecord
+from orchestrator.identity.tokens import TokenService
 from tests.integration.dashboard_story import (
     AARE,
     BIRS,
-    CONFIG,
-    DOUBS,
-    HONEST,
+    FINE,
+    POISONED,
     TASK,
     TOKEN,
     VOTERS,
+    WITHOUT_BIRS,
     Story,
     app_over,
     digest,
@@ -184,7 +185,7 @@ def _drawn_pixels(page: Page, chart: str) -> int:
 def test_signing_in_and_seeing_a_round(story: Story, hub: Hub, page: Page) -> None:
     story.found()
     story.evaluate(0, 21)
-    story.play_round(1, poisoned=DOUBS)
+    story.play_round(1, POISONED)
     story.evaluate(1, 49)
     _sign_in(page, hub)
     _live(page)
@@ -195,43 +196,46 @@ def test_signing_in_and_seeing_a_round(story: Story, hub: Hub, page: Page) -> No
     expect(card.locator(".matrix td.score--3")).to_have_count(3)
     expect(page.locator("#panel-nodes tbody tr")).to_have_count(4)
     _wait_until(lambda: _drawn_pixels(page, "#chart-accuracy") > 1000, "the accuracy chart")
-    _wait_until(lambda: _drawn_pixels(page, "#chart-rewards") > 1000, "the rewards chart")
+    expect(page.locator("#panel-points .tone-bad rect")).to_be_visible()
 
 
 def test_what_the_chain_may_take_back_is_shown_apart(story: Story, hub: Hub, page: Page) -> None:
     story.found()
-    story.play_round(1, poisoned=DOUBS)
+    story.play_round(1, POISONED)
     _sign_in(page, hub)
-    round_card, rewards = page.locator("#round-1"), page.locator("#panel-rewards")
+    round_card, points = page.locator("#round-1"), page.locator("#panel-points")
     expect(round_card.locator("summary")).to_contain_text("provisional")
-    expect(rewards.locator("th", has_text="Round 1")).to_contain_text("provisional")
+    expect(points).to_contain_text("provisional")
     expect(page.locator("#panel-header")).to_contain_text("provisional")
     for _ in range(12):
         story.happen()
     page.reload()
     expect(round_card.locator("summary")).to_contain_text("settled")
     expect(page.locator("#panel-header .settled")).to_be_visible()
+    expect(points.locator(".settled")).to_be_visible()
     # Fresh blocks on top of what is settled.
     story.request(2)
     story.draw(2)
     page.reload()
     expect(page.locator("#round-2 summary")).to_contain_text("provisional")
     expect(round_card.locator("summary .settled")).to_have_count(1)
-    expect(rewards.locator(".provisional")).to_have_count(0)
 
 
 def test_the_ledger_is_one_click_away_and_stays_current(story: Story, hub: Hub, page: Page) -> None:
-    story.found()
-    story.play_round(1)
-    story.record_fault(1, DOUBS)
+    story.found(pool=900 * TOKEN)
+    story.play_round(1, WITHOUT_BIRS)
+    story.fine(1, BIRS)
+    page.clock.install()
     _sign_in(page, hub)
     page.get_by_role("link", name="Ledger").click()
     expect(page).to_have_url(f"{hub.url}/ledger")
     expect(page.get_by_role("link", name="Ledger")).to_have_attribute("aria-current", "page")
-    expect(page.locator("#slash-0")).to_contain_text("in appeal")
+    expect(page.locator(f"#fault-{TASK}-1-{BIRS}")).to_contain_text("in appeal")
+    page.wait_for_load_state()
     page.evaluate("window.notLoadedAgain = true")
-    story.happen(SlashWaived(0, DOUBS, 1000 * TOKEN))
-    expect(page.locator("#slash-0")).to_contain_text("waived", timeout=40_000)
+    story.happen(Waived(TASK, 1, BIRS, FINE))
+    page.clock.fast_forward("15")
+    expect(page.locator(f"#fault-{TASK}-1-{BIRS}")).to_contain_text("waived")
     assert page.evaluate("window.notLoadedAgain") is True
 
 
@@ -274,7 +278,7 @@ def test_events_change_the_page_without_loading_it_again(story: Story, hub: Hub,
     _sign_in(page, hub)
     _live(page)
     page.evaluate("window.notLoadedAgain = true")
-    expect(page.locator("#panel-decisions")).to_contain_text("The task waits for approvals")
+    expect(page.locator("#panel-decisions")).to_contain_text("The task waits for seats")
     story.approve(VOTERS[1])
     story.approve(VOTERS[3])
     expect(page.locator("#panel-decisions")).to_contain_text("Nothing waits for your decision")
@@ -285,24 +289,19 @@ def test_events_change_the_page_without_loading_it_again(story: Story, hub: Hub,
     expect(page.locator("#panel-header")).to_contain_text("Training")
     expect(page.locator(".countdown")).to_contain_text("min")
     story.propose(1, AARE)
-    expect(page.locator("#round-1")).to_contain_text("1 of 3 proposals in")
-    expect(page.locator("#panel-events li").first).to_contain_text("Round 1: Aare proposed an adapter")
+    expect(page.locator("#round-1")).to_contain_text("1 of 3 proposals sealed")
+    expect(page.locator("#panel-events li").first).to_contain_text("Round 1: Aare sealed an adapter")
 
     for node in (VOTERS[1], VOTERS[3]):
         story.propose(1, node)
-    story.enter(1, Phase.COMMITTING, CONFIG.committing_s)
-    story.commit(1)
-    story.enter(1, Phase.REVEALING, CONFIG.revealing_s)
-    for voter in VOTERS:
-        story.reveal(1, voter, HONEST[voter])
-    story.tally(1)
-    story.attest(1)
-    story.close(1)
+    story.open(1)
+    expect(page.locator("#round-1")).to_contain_text("3 of 3 seals opened")
+    story.vote(1)
     story.evaluate(0, 21)
     story.evaluate(1, 49)
     expect(page.locator("#round-1")).to_contain_text("3 of 3 proposals accepted")
     expect(page.locator("#panel-accuracy")).to_contain_text("16.3 %")
-    expect(page.locator("#panel-rewards")).to_contain_text("60.33")
+    expect(page.locator("#panel-points")).to_contain_text("+100.0")
     _wait_until(lambda: _drawn_pixels(page, "#chart-accuracy") > 1000, "the accuracy chart")
     assert page.evaluate("window.notLoadedAgain") is True
 
@@ -353,7 +352,7 @@ def test_a_lost_connection_is_shown_and_what_was_missed_arrives(
     story.approve(BIRS)
     hub.start()
     _live(page)
-    expect(page.locator("#panel-decisions")).to_contain_text("2 of 4 nodes")
+    expect(page.locator("#panel-decisions")).to_contain_text("2 of 4 seats")
     assert page.evaluate("window.notLoadedAgain") is True
 
 
@@ -365,7 +364,7 @@ def test_an_ended_session_leads_back_to_signing_in(
     _sign_in(page, hub)
     _live(page)
     with story.records.write() as unit:
-        unit.tokens.remove_named("an-auditor")
+        unit.execute(delete(TokenRecord).filter_by(name="an-auditor"))
     story.approve(BIRS)
     expect(page).to_have_url(f"{hub.url}/login")
 
@@ -413,7 +412,7 @@ def test_a_digest_can_be_copied(story: Story, hub: Hub, page: Page, context: Bro
 def test_narrow_screens_never_scroll_sideways(story: Story, hub: Hub, page: Page, width: int) -> None:
     story.found()
     story.evaluate(0, 21)
-    story.play_round(1, poisoned=DOUBS)
+    story.play_round(1, POISONED)
     story.evaluate(1, 49)
     page.set_viewport_size({"width": width, "height": 844})
     _sign_in(page, hub)

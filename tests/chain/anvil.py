@@ -31,7 +31,8 @@ class Anvil:
     def ask(self, method: str, *parameters: object) -> Any:
         """One JSON-RPC call."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
-        answer = httpx.post(self.rpc_url, json=body, timeout=10).json()
+        # Plain http: loading certificates would take longer than the call.
+        answer = httpx.post(self.rpc_url, json=body, timeout=10, verify=False).json()
         assert "error" not in answer, answer
         return answer["result"]
 
@@ -43,6 +44,19 @@ class Anvil:
         """Let chain time pass, and seal a block at the new time."""
         self.ask("evm_increaseTime", seconds)
         self.mine()
+
+    @contextmanager
+    def undone(self) -> Iterator[None]:
+        """After the block, the chain is as before it: much quicker than deploying again."""
+        snapshot = self.ask("evm_snapshot")
+        try:
+            yield
+        finally:
+            self.ask("anvil_dropAllTransactions")
+            self.ask("evm_revert", snapshot)
+            self.ask("evm_setAutomine", True)
+            # The next base fee is not undone: a block shows it.
+            self.mine()
 
     def give_gas(self, address: str) -> None:
         """Let an account pay for its transactions."""

@@ -36,7 +36,7 @@ def played(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
     task = world.create_task()
     world.play_round(task)
     everybody = frozenset(world.nodes)
-    world.play_round(task, Script(silent_attesters=everybody))
+    world.play_round(task, Script(attested_score_micronats=-1))
     world.play_round(task, Script(silent_voters=everybody))
     return world
 
@@ -46,10 +46,10 @@ def story(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Story]:
     """A chain of its own on which the story was told. Only to be read."""
     folder = tmp_path_factory.mktemp("story")
     with running_anvil(folder / "anvil.log") as running:
-        yield tell(Stage(running, folder / "artifacts"))
+        yield tell(running, folder / "artifacts")
 
 
 @pytest.fixture
-def make_stage(anvil: Anvil, tmp_path: Path) -> Callable[[], Stage]:
+def make_stage(anvil: Anvil, tmp_path: Path) -> Callable[..., Stage]:
     """Makes a stage on the session's chain."""
-    return lambda: Stage(anvil, tmp_path / "artifacts")
+    return lambda **more: Stage(anvil, tmp_path / "artifacts", **more)

@@ -1,200 +1,109 @@
-"""The contracts inside this process (pyrevm): no blocks to wait for, so thousands of calls a second.
-
-Nodes sign by ERC-1271 through a stub account that says yes to any signature: signatures have their own
-tests, and elliptic curves in Python would take most of the time.
-"""
+"""The contracts inside this process (pyrevm): no blocks to wait for, so thousands of calls a second."""
 
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from functools import cache
-from typing import Any
+from typing import get_args
 
 import pyrevm
-from eth_abi.abi import decode, encode
-from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types, get_abi_output_types
-from web3.types import Nonce
-from web3.utils.address import get_create_address
+from eth_utils.crypto import keccak
 
 from contracts import abi
+from contracts.codec import abi_type, encoded, signature_of
+from contracts.deployment import Deployment
+from contracts.events import Event, EventDecoder
+from contracts.views import calldata
 
-CHAIN_ID = 1
-"""pyrevm's own."""
-COUNCIL = "0x00000000000000000000000000000000C0000001"
-SECOND_FUNDER = "0x00000000000000000000000000000000C0000004"
-YES_SIGNER = "0x00000000000000000000000000000000C0000002"
-ANY_SIGNATURE = bytes(65)
-UNBONDING_SECONDS = 1_000
-APPEAL_SECONDS = 200
-MOST_ABSENCES = 2
+FUNDERS = ("0x" + "71" * 20, "0x" + "72" * 20)
+MINTED = 10**27 // 2
+"""What each funder has, and allows the treasury to take."""
+HELPER = "0x" + "73" * 20
+YES_WALLET = "0x" + "74" * 20
+"""A contract that takes any signature for its own (ERC-1271)."""
+LEAST_PHASE_S = 60
+_DEPLOYER = "0x" + "70" * 20
 # Returns the four bytes of isValidSignature, left-aligned in a word.
 _YES_CODE = bytes.fromhex("7f1626ba7e" + "00" * 28 + "60005260206000f3")
-_GAS = 30_000_000
 
 
-class Reverted(Exception):
-    """A contract refused a call; ``name`` is its custom error's."""
-
-    def __init__(self, name: str) -> None:
-        super().__init__(name)
-        self.name = name
-
-
-@dataclass(frozen=True)
-class Struct:
-    """A struct that a contract returned; its fields are attributes."""
-
-    fields: Mapping[str, Any]
-
-    def __getattr__(self, name: str) -> Any:
-        try:
-            return self.fields[name]
-        except KeyError:
-            raise AttributeError(name) from None
-
-
-class EvmContract:
-    """One contract of an in-process chain."""
-
-    def __init__(self, chain: "EvmChain", name: abi.ContractName, address: str) -> None:
-        self._chain, self._name = chain, name
-        self.address = address
-        self._functions = _functions(name)
-        self._answers: dict[tuple[str, bytes], Any] = {}
-
-    def call(self, function: str, *arguments: object, caller: str = COUNCIL) -> Any:
-        """Call a function; what it changes stays.
-
-        Raises:
-            Reverted: the contract refused.
-        """
-        result = self._chain.message_call(caller, self.address, self.encoded(function, *arguments))
-        if not self._functions[function]["outputs"]:
-            return None
-        return self._decoded(function, result)
-
-    def encoded(self, function: str, *arguments: object) -> bytes:
-        """The call data of a function."""
-        selector, types = _signature(self._name, function)
-        return selector + encode(types, arguments)
-
-    def _decoded(self, function: str, result: bytes) -> Any:
-        # Most views answer the same again and again.
-        known = self._answers.get((function, result))
-        if known is None:
-            entry = self._functions[function]
-            values = [
-                _named(value, output)
-                for value, output in zip(
-                    decode(get_abi_output_types(entry), result), entry["outputs"], strict=True
-                )
-            ]
-            known = values[0] if len(values) == 1 else tuple(values)
-            self._answers[function, result] = known
-        return known
+class Refused(Exception):
+    """A call was refused; the message is the name of the contract's error."""
 
 
 class EvmChain:
-    """A deployment at a height of its own choosing, with the test token minted to the council."""
+    """A new deployment with a treasury, on a chain of its own."""
 
-    def __init__(self, first_block: int, *, minted: int) -> None:
+    def __init__(self, members: Sequence[str], threshold: int, collateral: int) -> None:
         self._evm = pyrevm.EVM()
-        self.block = first_block
-        self.time_unix_s = 1_800_000_000
-        self._set_block()
-        self._evm.set_balance(COUNCIL, 10**24)
-        self.say_yes(YES_SIGNER)
+        self.block, self.now_unix_s = 5_000, 1_800_000_000
+        self.mine()
+        self._evm.insert_account_info(YES_WALLET, pyrevm.AccountInfo(code=_YES_CODE))
         self._deployed = 0
-        self._selectors = _error_names()
-        token = self._deploy(abi.load("TestToken"), COUNCIL)
-        randomness = self._deploy(abi.load("BlockhashRandomness"))
-        settlement = self._deploy(abi.load("Settlement"))
-        rounds_to_be = str(get_create_address(COUNCIL, Nonce(self._deployed + 2)))
-        terms = (UNBONDING_SECONDS, APPEAL_SECONDS, MOST_ABSENCES)
-        registry = self._deploy(abi.load("Registry"), token, COUNCIL, rounds_to_be, *terms)
-        tasks = self._deploy(abi.load("Tasks"), token, COUNCIL, rounds_to_be)
-        linked = abi.load("Rounds").link({"Settlement": settlement})
-        rounds = self._deploy(linked, registry, tasks, randomness)
-        lens = self._deploy(abi.load("Lens"), rounds)
-        self.token = EvmContract(self, "TestToken", token)
-        self.registry = EvmContract(self, "Registry", registry)
-        self.tasks = EvmContract(self, "Tasks", tasks)
-        self.rounds = EvmContract(self, "Rounds", rounds)
-        self.lens = EvmContract(self, "Lens", lens)
-        for payer in (COUNCIL, SECOND_FUNDER):
-            self.token.call("mint", payer, minted)
-            self.token.call("approve", tasks, minted, caller=payer)
-            self.token.call("approve", registry, minted, caller=payer)
+        self.token = self._deploy("TestToken", _DEPLOYER)
+        randomness, settlement = self._deploy("BlockhashRandomness"), self._deploy("Settlement")
+        council = self._deploy("Council", members, threshold)
+        registry = self._deploy("Registry", council, HELPER)
+        # RLP of the deployer and a nonce from 1 to 127.
+        future_rounds = keccak(hexstr=f"d694{_DEPLOYER[2:]}{self._deployed + 1:02x}")[12:]
+        tasks = self._deploy("Tasks", registry, future_rounds, LEAST_PHASE_S)
+        rounds = self._deploy("Rounds", registry, tasks, randomness, Settlement=settlement)
+        self.deployment = Deployment(
+            chain_id=1,
+            council=council,
+            registry=registry,
+            tasks=tasks,
+            rounds=rounds,
+            lens=self._deploy("Lens", rounds),
+            anchors=self._deploy("Anchors"),
+            treasury=self._deploy("Treasury", rounds, self.token, collateral),
+            block=self.block,
+        )
+        self._decoder = EventDecoder(self.deployment)
+        for funder in FUNDERS:
+            self.call(self.token, calldata("TestToken", "transfer", funder, MINTED))
+            self.call(self.token, calldata("TestToken", "approve", self.deployment.treasury, MINTED), funder)
 
     def mine(self, blocks: int = 1, *, seconds: int = 1) -> None:
         """Move on by some blocks, and in time."""
         self.block += blocks
-        self.time_unix_s += seconds
-        self._set_block()
-
-    def say_yes(self, account: str) -> None:
-        """Make an account a contract that accepts any signature."""
-        self._evm.insert_account_info(account, pyrevm.AccountInfo(code=_YES_CODE))
+        self.now_unix_s += seconds
+        self._evm.set_block_env(pyrevm.BlockEnv(number=self.block, timestamp=self.now_unix_s))
 
     def block_hash(self, number: int) -> str:
         """The hash that this chain gives for a height."""
         return "0x" + bytes(self._evm.block_hash(number)).hex()
 
-    def message_call(self, caller: str, to: str, data: bytes) -> bytes:
-        """A transaction of its own, in the current block."""
+    def call(self, to: str, data: bytes, sender: str = _DEPLOYER) -> bytes:
+        """The answer of a transaction in the current block. Raises Refused."""
         try:
-            result = self._evm.message_call(caller=caller, to=to, calldata=data, gas=_GAS)
+            return bytes(self._evm.message_call(caller=sender, to=to, calldata=data, gas=30_000_000))
         except RuntimeError as error:
-            raise Reverted(self._reason(error)) from error
+            output = re.search(r"output: (0x[0-9a-f]{8})", str(error))
+            names = {selector: name for name, selector in error_selectors().items()}
+            raise Refused(names.get(output and output[1], str(error))) from error
         finally:
             self._evm.reset_transient_storage()
-        return bytes(result)
 
-    def _deploy(self, artifact: abi.ContractArtifact, *arguments: object) -> str:
-        constructor = next((e for e in artifact.abi if e["type"] == "constructor"), None)
-        data = bytes.fromhex(artifact.bytecode.removeprefix("0x"))
-        if constructor is not None:
-            data += encode(get_abi_input_types(constructor), arguments)
-        address = self._evm.deploy(COUNCIL, data)
+    def send(self, to: str, data: bytes, sender: str) -> list[Event]:
+        """The events of a transaction in the current block. Raises Refused."""
+        self.call(to, data, sender)
+        events = (self._decoder.decode(log.address, *log.data) for log in self._evm.result.logs)
+        return [event for event in events if event is not None]
+
+    def _deploy(self, name: abi.ContractName, *arguments: object, **libraries: str) -> str:
+        artifact = abi.load(name).link(libraries)
+        inputs = next((entry["inputs"] for entry in artifact.abi if entry["type"] == "constructor"), [])
+        data = bytes.fromhex(artifact.bytecode[2:]) + encoded([abi_type(each) for each in inputs], arguments)
         self._deployed += 1
-        return str(address)
-
-    def _set_block(self) -> None:
-        block = pyrevm.BlockEnv(number=self.block, timestamp=self.time_unix_s)
-        self._evm.set_block_env(block)
-
-    def _reason(self, error: RuntimeError) -> str:
-        output = re.search(r"output: 0x([0-9a-f]{8})", str(error))
-        return self._selectors.get(bytes.fromhex(output[1]), output[0]) if output else str(error)
+        return str(self._evm.deploy(_DEPLOYER, data))
 
 
 @cache
-def _signature(contract: abi.ContractName, function: str) -> tuple[bytes, list[str]]:
-    """A function's selector, and the types of its arguments."""
-    entry = _functions(contract)[function]
-    return bytes(function_abi_to_4byte_selector(entry)), get_abi_input_types(entry)
-
-
-def _functions(contract: abi.ContractName) -> dict[str, Any]:
-    return {entry["name"]: entry for entry in abi.load(contract).abi if entry["type"] == "function"}
-
-
-def _named(value: Any, output: Mapping[str, Any]) -> Any:
-    """Give the fields of structs their names back."""
-    if output["type"] == "tuple":
-        parts = zip(value, output["components"], strict=True)
-        return Struct({component["name"]: _named(part, component) for part, component in parts})
-    if output["type"] == "tuple[]":
-        return [_named(part, {**output, "type": "tuple"}) for part in value]
-    return value
-
-
-@cache
-def _error_names() -> dict[bytes, str]:
-    names: Sequence[abi.ContractName] = ("Registry", "Tasks", "Rounds", "TestToken", "Settlement")
+def error_selectors() -> dict[str, str]:
+    """Of all contracts' errors, by name."""
     return {
-        bytes(function_abi_to_4byte_selector(entry)): entry["name"]
-        for name in names
+        entry["name"]: "0x" + keccak(text=signature_of(entry))[:4].hex()
+        for name in get_args(abi.ContractName)
         for entry in abi.load(name).abi
         if entry["type"] == "error"
     }

@@ -1,90 +1,76 @@
 """Alterations of honest facts: what a lying endpoint could say instead."""
 
-from collections.abc import Callable, Iterator
-from dataclasses import fields, is_dataclass, replace
+from collections.abc import Iterator
+from dataclasses import is_dataclass, replace
 from enum import IntEnum
 from typing import Any
 
+from pydantic import BaseModel
+
 from contracts.events import Event
-from contracts.verify.facts import LoggedEvent, TaskFacts
-
-Lie = Callable[[TaskFacts], TaskFacts]
+from contracts.verify.facts import TaskFacts, concerns
 
 
-def other(value: Any) -> Any:
-    """Another value of the same kind."""
+def others(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+    """By name: the value with each of its parts changed in turn, and each list longer and shorter."""
     if isinstance(value, bool):
-        return not value
-    if isinstance(value, IntEnum):
-        return next(each for each in type(value) if each is not value)
-    if isinstance(value, int):
-        return value + 1
-    if isinstance(value, str):
-        # An address or a digest: another of the same length.
-        return "0x" + format(int(value, 16) ^ 1, f"0{len(value) - 2}x")
-    if isinstance(value, tuple):
-        return (other(value[0]), *value[1:]) if value else value
-    if is_dataclass(value) and not isinstance(value, type):
-        first = fields(value)[0].name
-        return replace(value, **{first: other(getattr(value, first))})
-    raise TypeError(f"no other value for a {type(value).__name__}")
+        yield name, not value
+    elif isinstance(value, IntEnum):
+        yield name, next(each for each in type(value) if each is not value)
+    elif isinstance(value, int):
+        yield name, value - 1 if value else 1
+    elif isinstance(value, str):
+        yield name, "0x" + format(int(value, 16) ^ 0x100, f"0{len(value) - 2}x")
+    elif isinstance(value, tuple):
+        if value:
+            first = others(f"{name}[0]" if is_dataclass(value[0]) else name, value[0])
+            yield from ((label, (other, *value[1:])) for label, other in first)
+            yield f"{name} longer", (*value, value[-1])
+            yield f"{name} shorter", value[:-1]
+    else:
+        for field, part in vars(value).items():
+            for label, other in others(f"{name}.{field}", part):
+                change = {field: other}
+                yield (
+                    label,
+                    value.model_copy(update=change)
+                    if isinstance(value, BaseModel)
+                    else replace(value, **change),
+                )
 
 
-def changed_field(value: Any, field: str, change: Callable[[Any], Any] = other) -> Any:
-    """A dataclass with another value in one field."""
-    return replace(value, **{field: change(getattr(value, field))})
+def place_of(facts: TaskFacts, kind: type[Event]) -> int:
+    """Where the task's first event of a kind is."""
+    events = (logged.event for logged in facts.events)
+    return next(
+        i for i, event in enumerate(events) if isinstance(event, kind) and concerns(event, facts.task)
+    )
 
 
-def in_event(index: int, field: str, change: Callable[[Any], Any] = other) -> Lie:
-    """Another value in one field of one event."""
-
-    def lie(facts: TaskFacts) -> TaskFacts:
-        events = list(facts.events)
-        events[index] = replace(events[index], event=changed_field(events[index].event, field, change))
-        return replace(facts, events=tuple(events))
-
-    return lie
+def with_events(facts: TaskFacts, place: int, *events: Event) -> TaskFacts:
+    """These events instead of one."""
+    new = (replace(facts.events[place], event=event) for event in events)
+    return replace(facts, events=(*facts.events[:place], *new, *facts.events[place + 1 :]))
 
 
-def without_event(index: int) -> Lie:
-    """One event left out."""
-    return lambda facts: replace(facts, events=facts.events[:index] + facts.events[index + 1 :])
+def about_event(facts: TaskFacts, kind: type[Event]) -> Iterator[tuple[str, TaskFacts]]:
+    """The first event of a kind: changed in each field, left out, and twice."""
+    place = place_of(facts, kind)
+    event, name = facts.events[place].event, kind.__name__
+    yield from ((label, with_events(facts, place, other)) for label, other in others(name, event))
+    yield f"{name} dropped", with_events(facts, place)
+    yield f"{name} doubled", with_events(facts, place, event, event)
 
 
-def doubled_event(index: int) -> Lie:
-    """One event a second time, right after the first."""
-
-    def lie(facts: TaskFacts) -> TaskFacts:
-        again = replace(facts.events[index], index=facts.events[index].index + 1)
-        return replace(facts, events=(*facts.events[: index + 1], again, *facts.events[index + 1 :]))
-
-    return lie
-
-
-def in_round(number: int, field: str, change: Callable[[Any], Any] = other) -> Lie:
-    """Another value in one field of one round's view."""
-
-    def lie(facts: TaskFacts) -> TaskFacts:
-        rounds = list(facts.rounds)
-        index = next(i for i, each in enumerate(rounds) if each.number == number)
-        view = rounds[index].view
-        view = replace(view, **{field: change(getattr(view, field))})
-        rounds[index] = replace(rounds[index], view=view)
-        return replace(facts, rounds=tuple(rounds))
-
-    return lie
-
-
-def in_first_of(number: int, field: str, part: str) -> Lie:
-    """Another value in one field of the first proposal, vote or attestation of a round's view."""
-    return in_round(number, field, lambda parts: (changed_field(parts[0], part), *parts[1:]))
-
-
-def first_index(facts: TaskFacts, is_it: Callable[[LoggedEvent], bool]) -> int:
-    """The place of the first event that ``is_it``."""
-    return next(index for index, logged in enumerate(facts.events) if is_it(logged))
-
-
-def indices_of(facts: TaskFacts, kind: type[Event]) -> Iterator[int]:
-    """The places of all events of a kind."""
-    return (index for index, logged in enumerate(facts.events) if isinstance(logged.event, kind))
+def about_views(facts: TaskFacts, *numbers: int) -> Iterator[tuple[str, TaskFacts]]:
+    """The task, these rounds, and one answer of every other view, changed in each field."""
+    yield from ((label, replace(facts, view=other)) for label, other in others("Lens.taskOf", facts.view))
+    for number in numbers:
+        for label, other in others("Lens.roundOf", facts.rounds[number]):
+            yield label, replace(facts, rounds={**facts.rounds, number: other})
+    for call in {call.function: call for call in facts.answers}.values():
+        # Burnt fines stay in the treasury, so a little less is no lie.
+        changed = [(str(call), 1)] if call.function == "balanceOf" else others(str(call), facts.answers[call])
+        yield from (
+            (label, replace(facts, answers={**facts.answers, call: other})) for label, other in changed
+        )

@@ -1,668 +1,640 @@
-"""The contracts once more, in plain Python: state and refusals; the arithmetic is ``contracts.settlement``.
+"""The contracts once more, in Python, with ``contracts.settlement`` for the arithmetic.
 
-Written from the protocol's text for the differential test. Every method is a transaction: it either raises
-``Refused`` with the name of the error and changes nothing, or does the whole step. Addresses are lower-case
-0x text, digests 0x text, amounts base units, times unix seconds.
+A method has the name of the contract's function. It refuses with the contract's error before it changes
+anything, and notes the events. Of the chain it reads the clock, block hashes and addresses, nothing else.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Protocol
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field, replace
 
-from contracts import settlement
+from contracts import events, messages, settlement, views
 from contracts.digests import ZERO_DIGEST
-from contracts.messages import INVALID_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE, Reveal
+from contracts.errors import InvalidMessage
+from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE, ZERO_ADDRESS
+from contracts.orders import LONGEST_VALIDITY_S, Order
 from contracts.phase import Phase
-from contracts.settlement import (
-    Attendance,
-    AttestedAggregate,
-    Fault,
-    Member,
-    Outcome,
-    ProposalTally,
-    ProposedAdapter,
-    Role,
-    Rules,
-)
+from contracts.settlement import Fault, ProposalTally, Result, Standing, ascending
+from contracts.signatures import recover_signer
+from contracts.terms import IDLE_S, InvalidTerms, Terms
+from tests.chain.evm import FUNDERS, HELPER, LEAST_PHASE_S, MINTED, YES_WALLET, EvmChain, Refused
 
-MOST_EXITS = 4
-SEED_WINDOW_BLOCKS = 256
-"""The EVM remembers the hashes of so many blocks."""
+RoundMessage = messages.Proposal | messages.Opening | messages.Commit | messages.Reveal | messages.Attestation
+NodeMessage = messages.Approval | messages.Revocation | messages.Rotation
 
 
-@dataclass(frozen=True)
-class Refused(Exception):
-    """The call is refused; ``name`` is the custom error's. Equal to another of the same name."""
-
-    name: str
-
-
-def require(condition: bool, error: str) -> None:
-    """Refuse by the error's name unless the condition holds."""
+def require(condition: object, error: str) -> None:
     if not condition:
         raise Refused(error)
 
 
-class Clock(Protocol):
-    """The block that a call is in."""
-
-    block: int
-    time_unix_s: int
-
-    def block_hash(self, number: int) -> str:
-        """The hash of a block that the EVM still remembers."""
-
-
-@dataclass(frozen=True)
-class Terms:
-    """What the registry fixes for ever."""
-
-    unbonding_s: int
-    appeal_s: int
-    most_absences: int
-
-
-@dataclass(frozen=True)
-class Config:
-    """A task's configuration; all four phases last equally long."""
-
-    spec_digest: str
-    genesis_digest: str
-    rules: Rules
-    phase_s: int
-
-
-@dataclass
-class Node:
-    signer: str
-    group: int
-    admitted: bool = True
-    stake: int = 0
-    exits: list[tuple[int, int]] = field(default_factory=list)
-    """(matures at, amount), the first to mature first."""
-    open_rounds: int = 0
-    pending_slashes: int = 0
-    absences: int = 0
-
-
-@dataclass
-class Slash:
-    node: str
-    task: int
-    round: int
-    fault: Fault
-    executable_at: int
-    amount: int
-    status: str = "pending"
-
-
-@dataclass
-class Seat:
-    group: int
-    stake: int
-    adapter_digest: str | None = None
-    commitment: str | None = None
-    scores: tuple[int, ...] | None = None
-    attested: tuple[str, int] | None = None
+def require_signed(account: str, digest: bytes, signature: str) -> None:
+    require(len(signature) <= 2 + 2 * 1024, "WrongSignature")
+    try:
+        require(account == YES_WALLET or recover_signer(digest, signature) == account, "WrongSignature")
+    except InvalidMessage as error:
+        raise Refused("WrongSignature") from error
 
 
 @dataclass
 class Round:
-    parent: str
-    request_block: int
-    reward: int
-    members: tuple[tuple[str, int], ...]
-    phase: Phase = Phase.REQUESTED
-    deadline: int = 0
+    phase: Phase = Phase.NONE
+    parent_digest: str = ZERO_DIGEST
+    seed_block: int = 0
+    deadline_unix_s: int = 0
+    balances: dict[str, int] = field(default_factory=dict)
+    """Of the seats, at the request."""
+    aggregate_digest: str | None = None
     seed: str = ZERO_DIGEST
     context: str = settlement.NO_CONTEXT
+    closed_unix_s: int = 0
+    is_voided: bool = False
     proposers: tuple[str, ...] = ()
     voters: tuple[str, ...] = ()
-    seats: dict[str, Seat] = field(default_factory=dict)
+    seals: dict[str, str] = field(default_factory=dict)
+    opened: dict[str, str] = field(default_factory=dict)
+    commitments: dict[str, str] = field(default_factory=dict)
+    reveals: dict[str, tuple[int, ...]] = field(default_factory=dict)
+    attestations: dict[str, tuple[str, int]] = field(default_factory=dict)
     tallies: tuple[ProposalTally, ...] = ()
-    aggregate: str = ZERO_DIGEST
+    results: tuple[Result, ...] = ()
 
     @property
-    def seed_block(self) -> int:
-        return self.request_block + 1
+    def is_open(self) -> bool:
+        return Phase.NONE < self.phase < Phase.FINAL
 
-    def proposals(self) -> tuple[ProposedAdapter, ...]:
-        """Those that are there, ascending by node."""
-        made = {node: seat.adapter_digest for node, seat in self.seats.items()}
-        return tuple(
-            ProposedAdapter(node, self.seats[node].group, digest)
-            for node in settlement.ascending(list(made))
-            if (digest := made[node]) is not None
+    def asked_and_answered(self) -> tuple[Collection[str], Collection[str]]:
+        return {
+            Phase.TRAINING: (self.proposers, self.seals),
+            Phase.OPENING: (self.seals, self.opened),
+            Phase.COMMITTING: (self.voters, self.commitments),
+            Phase.REVEALING: (self.commitments, self.reveals),
+            Phase.ATTESTING: (self.voters, self.attestations),
+        }.get(self.phase, ((), ()))
+
+    def view(self) -> views.RoundView:
+        tallies = self.tallies or [ProposalTally(node, Standing.NONE, 0) for node in ascending(self.opened)]
+        return views.RoundView(
+            self.phase,
+            self.parent_digest,
+            self.aggregate_digest or ZERO_DIGEST,
+            self.seed_block,
+            self.seed,
+            self.context,
+            self.deadline_unix_s,
+            self.closed_unix_s,
+            self.is_voided,
+            tuple(self.balances),
+            self.proposers,
+            self.voters,
+            tuple(
+                views.SealView(node, self.seals[node]) for node in ascending(self.seals.keys() - self.opened)
+            ),
+            tuple(
+                views.ProposalView(each.node, self.opened[each.node], each.standing, each.effect_micronats)
+                for each in tallies
+            ),
+            tuple(self._vote(node) for node in self.voters),
+            tuple(
+                views.AttestationView(
+                    node, node in self.attestations, *self.attestations.get(node, (ZERO_DIGEST, 0))
+                )
+                for node in self.voters
+            ),
+            self.results,
         )
 
-    def drawn(self, nodes: Sequence[str]) -> tuple[Member, ...]:
-        return tuple(Member(node, self.seats[node].group, self.seats[node].stake) for node in nodes)
-
-    def said(self, what: str, nodes: Sequence[str]) -> list[str]:
-        """Those of the nodes whose seat has that field."""
-        return [node for node in nodes if getattr(self.seats[node], what) is not None]
+    def _vote(self, node: str) -> views.VoteView:
+        if node in self.reveals:
+            return views.VoteView(node, True, ZERO_DIGEST, True, self.reveals[node])
+        return views.VoteView(
+            node, node in self.commitments, self.commitments.get(node, ZERO_DIGEST), False, ()
+        )
 
 
 @dataclass
 class Task:
-    config: Config
-    parent: str
+    number: int
+    terms: Terms
+    created_unix_s: int
+    parent_digest: str
+    ended_unix_s: int = 0
+    is_paused: bool = False
+    is_cancelled: bool = False
+    aborts: int = 0
     approved: set[str] = field(default_factory=set)
-    pool: int = 0
-    open_reward: int = 0
-    contributed: int = 0
-    refunded: int = 0
-    paused: bool = False
-    cancelled: bool = False
-    over: bool = False
-    contributions: dict[str, int] = field(default_factory=dict)
-    refunds: dict[str, int] = field(default_factory=dict)
-    accepted: set[str] = field(default_factory=set)
     rounds: list[Round] = field(default_factory=list)
-    closed: int = 0
+    points: Counter[int] = field(default_factory=Counter)
+    funded: Counter[str] = field(default_factory=Counter)
+    held: Counter[str] = field(default_factory=Counter)
+    booked: int = 0
+    fines: dict[tuple[int, str], events.Fined] = field(default_factory=dict)
+    paid: set[int | str] = field(default_factory=set)
+    """Groups and funders."""
 
     @property
-    def open_round(self) -> Round | None:
-        return self.rounds[-1] if len(self.rounds) > self.closed else None
+    def latest(self) -> Round:
+        return self.rounds[-1] if self.rounds else Round()
+
+    @property
+    def place(self) -> tuple[int, int]:
+        """The numbers of the task and of its latest round."""
+        return self.number, len(self.rounds)
+
+    @property
+    def closed(self) -> int:
+        return len(self.rounds) - self.latest.is_open
+
+    @property
+    def played(self) -> list[Round]:
+        return [each for each in self.rounds if each.phase in (Phase.FINAL, Phase.REJECTED)]
+
+    @property
+    def earned(self) -> int:
+        return sum(max(0, balance) for balance in self.points.values())
+
+    @property
+    def lives_until_unix_s(self) -> int:
+        closes = [each.closed_unix_s for each in self.played]
+        return (
+            max(self.created_unix_s, self.terms.not_before_unix_s, *closes)
+            + IDLE_S
+            + self.terms.longest_round_s
+        )
+
+    def view(self) -> views.TaskView:
+        return views.TaskView(
+            self.terms,
+            self.created_unix_s,
+            self.ended_unix_s,
+            len(self.rounds),
+            self.closed,
+            len(self.played),
+            self.is_paused,
+            self.is_cancelled,
+            self.parent_digest,
+            ascending(self.approved),
+        )
 
 
 class Reference:
-    """A consortium: registry, tasks and rounds."""
+    """One consortium; set ``sender`` before a call, and find its ``events`` after it."""
 
-    def __init__(
-        self,
-        clock: Clock,
-        *,
-        council: str,
-        terms: Terms,
-        chain_id: int,
-        rounds_contract: str,
-        says_yes: Callable[[str], bool],
-    ) -> None:
-        """``says_yes`` tells whether an account is a contract that accepts any signature."""
-        self.clock = clock
-        self.council = council
-        self.terms = terms
-        self.chain_id = chain_id
-        self.rounds_contract = rounds_contract
-        self.says_yes = says_yes
-        self.nodes: dict[str, Node] = {}
-        self.slashes: list[Slash] = []
+    def __init__(self, chain: EvmChain, members: Collection[str], threshold: int, collateral: int) -> None:
+        self._chain, self._at = chain, chain.deployment
+        self.members, self.threshold, self.collateral = ascending(members), threshold, collateral
+        self.sender = self.helper = HELPER
+        self.events: list[events.Event] = []
+        self.executed: set[str] = set()
+        self.nodes: dict[str, views.NodeView] = {}
+        self.owners: dict[int, str] = {}
+        self.nonces: Counter[tuple[messages.Domain, str]] = Counter()
         self.tasks: dict[int, Task] = {}
-        self.claimable: dict[str, int] = {}
-        self.registry_nonces: dict[str, int] = {}
-        self.tasks_nonces: dict[str, int] = {}
-        self.paid: dict[str, int] = {}
-
-    # --- registry: council
-
-    def admit(self, sender: str, node: str, signer: str, group: int) -> None:
-        self._require_council(sender)
-        require(group != 0, "ZeroGroup")
-        known = self.nodes.get(node)
-        require(known is None or not known.admitted, "NodeKnown")
-        if known is None:
-            self.nodes[node] = Node(signer, group)
-        else:
-            known.signer, known.group, known.admitted = signer, group, True
-
-    def dismiss(self, sender: str, node: str) -> None:
-        self._require_council(sender)
-        self._admitted(node).admitted = False
-
-    def waive(self, sender: str, slash: int) -> None:
-        self._require_council(sender)
-        entry = self._pending(slash)
-        require(self.now < entry.executable_at, "AppealOver")
-        entry.status = "waived"
-        self.nodes[entry.node].pending_slashes -= 1
-        self.nodes[entry.node].stake += entry.amount
-
-    # --- registry: stakes and keys
-
-    def deposit(self, node: str, amount: int) -> None:
-        require(amount > 0, "ZeroAmount")
-        self._admitted(node).stake += amount
-
-    def exit(self, sender: str, node: str, amount: int, nonce: int, expiry: int) -> None:
-        entry = self._node(node)
-        self._require_spoken(self.registry_nonces, sender, node, node, nonce, expiry)
-        require(amount > 0, "ZeroAmount")
-        require(amount <= entry.stake, "InsufficientStake")
-        self._use_nonce(self.registry_nonces, node)
-        entry.stake -= amount
-        if len(entry.exits) == MOST_EXITS:
-            amount += entry.exits.pop()[1]
-        entry.exits.append((self.now + self.terms.unbonding_s, amount))
-
-    def withdraw(self, node: str) -> int:
-        entry = self._node(node)
-        require(entry.open_rounds == 0, "InOpenRounds")
-        require(entry.pending_slashes == 0, "SlashesPending")
-        mature = [amount for matures_at, amount in entry.exits if matures_at <= self.now]
-        require(bool(mature), "NothingMature")
-        entry.exits = entry.exits[len(mature) :]
-        self.paid[node] = self.paid.get(node, 0) + sum(mature)
-        return sum(mature)
-
-    def rotate(self, sender: str, node: str, signer: str, nonce: int, expiry: int) -> None:
-        entry = self._node(node)
-        self._require_spoken(self.registry_nonces, sender, node, node, nonce, expiry)
-        self._use_nonce(self.registry_nonces, node)
-        entry.signer = signer
-
-    def come_back(self, sender: str, node: str, nonce: int, expiry: int) -> None:
-        entry = self._admitted(node)
-        self._require_spoken(self.registry_nonces, sender, node, entry.signer, nonce, expiry)
-        self._use_nonce(self.registry_nonces, node)
-        entry.absences = 0
-
-    def execute(self, slash: int) -> None:
-        entry = self._pending(slash)
-        require(self.now >= entry.executable_at, "AppealOpen")
-        entry.status = "executed"
-        self.nodes[entry.node].pending_slashes -= 1
-        self.tasks[entry.task].pool += entry.amount
-
-    def eligible_stake(self, node: str) -> int:
-        entry = self.nodes.get(node)
-        if entry is None or not entry.admitted or entry.absences >= self.terms.most_absences:
-            return 0
-        return entry.stake
-
-    # --- tasks
-
-    def create_task(self, sender: str, config: Config) -> int:
-        self._require_council(sender)
-        # A request waits for its draw as long as Training lasts at most.
-        require(5 * config.phase_s + self.terms.appeal_s <= self.terms.unbonding_s, "InvalidConfig")
-        number = len(self.tasks) + 1
-        self.tasks[number] = Task(config, config.genesis_digest)
-        return number
-
-    def approve(self, sender: str, node: str, task: int, spec_digest: str, nonce: int, expiry: int) -> None:
-        state = self._task(task)
-        require(spec_digest == state.config.spec_digest, "WrongSpecDigest")
-        self._require_spoken(self.tasks_nonces, sender, node, self._node(node).signer, nonce, expiry)
-        self._use_nonce(self.tasks_nonces, node)
-        state.approved.add(node)
-
-    def revoke(self, sender: str, node: str, task: int, nonce: int, expiry: int) -> None:
-        state = self._task(task)
-        self._require_spoken(self.tasks_nonces, sender, node, self._node(node).signer, nonce, expiry)
-        require(node in state.approved, "NotApproved")
-        self._use_nonce(self.tasks_nonces, node)
-        state.approved.remove(node)
-
-    def fund(self, sender: str, task: int, amount: int) -> None:
-        require(amount > 0, "ZeroAmount")
-        state = self._running(task)
-        require(not state.cancelled, "TaskOver")
-        require(len(state.rounds) < state.config.rules.rounds, "NoRoundsLeft")
-        state.contributed += amount
-        state.contributions[sender] = state.contributions.get(sender, 0) + amount
-        state.pool += amount
-
-    def top_up(self, task: int, amount: int) -> None:
-        self._task(task).pool += amount
-
-    def pause(self, sender: str, task: int) -> None:
-        self._require_council(sender)
-        state = self._running(task)
-        require(not state.paused, "TaskPaused")
-        state.paused = True
-        if state.open_round is not None:
-            self._close(task, Outcome.ABORTED, Phase.REQUESTED)
-
-    def unpause(self, sender: str, task: int) -> None:
-        self._require_council(sender)
-        state = self._running(task)
-        require(state.paused, "TaskNotPaused")
-        state.paused = False
-
-    def cancel(self, sender: str, task: int) -> None:
-        self._require_council(sender)
-        state = self._running(task)
-        require(not state.cancelled, "TaskOver")
-        state.cancelled = True
-        state.over = state.open_round is None
-
-    def claim(self, node: str) -> int:
-        require(self.claimable.get(node, 0) > 0, "NothingToClaim")
-        amount = self.claimable.pop(node)
-        self.paid[node] = self.paid.get(node, 0) + amount
-        return amount
-
-    def refundable(self, task: int, funder: str) -> int:
-        state = self.tasks[task]
-        contribution = state.contributions.get(funder, 0)
-        if not state.over or not contribution:
-            return 0
-        whole = (state.pool + state.refunded) * contribution // state.contributed
-        return whole - state.refunds.get(funder, 0)
-
-    def refund(self, task: int, funder: str) -> int:
-        state = self._task(task)
-        require(state.over, "TaskNotOver")
-        amount = self.refundable(task, funder)
-        require(amount > 0, "NothingToRefund")
-        state.refunds[funder] = state.refunds.get(funder, 0) + amount
-        state.refunded += amount
-        state.pool -= amount
-        self.paid[funder] = self.paid.get(funder, 0) + amount
-        return amount
-
-    # --- rounds: the machine
-
-    def request_round(self, task: int) -> int:
-        state = self._task(task)
-        rules = state.config.rules
-        require(state.open_round is None, "RoundOpen")
-        require(len(state.rounds) < rules.rounds, "NoRoundsLeft")
-        stakes = {node: self.eligible_stake(node) for node in state.approved}
-        eligible = settlement.ascending([node for node, stake in stakes.items() if stake])
-        require(len(eligible) >= max(rules.proposers, rules.voters), "NotEnoughEligible")
-        require(not state.over and not state.cancelled, "TaskOver")
-        require(not state.paused, "TaskPaused")
-        reward = settlement.round_reward(state.pool, len(state.rounds), rules)
-        state.pool -= reward
-        state.open_reward = reward
-        members = tuple((node, settlement.frozen_stake(stakes[node], rules)) for node in eligible)
-        state.rounds.append(
-            Round(state.parent, self.clock.block, reward, members, deadline=self.now + state.config.phase_s)
-        )
-        return len(state.rounds)
-
-    def is_due(self, task: int) -> bool:
-        state = self.tasks.get(task)
-        round_ = state.open_round if state else None
-        if round_ is None:
-            return False
-        if self.now > round_.deadline:
-            return True
-        if round_.phase is Phase.REQUESTED:
-            return self.clock.block > round_.seed_block
-        counts = {
-            Phase.TRAINING: ("adapter_digest", round_.proposers, len(round_.proposers)),
-            Phase.COMMITTING: ("commitment", round_.voters, len(round_.voters)),
-            Phase.REVEALING: ("scores", round_.voters, len(round_.said("commitment", round_.voters))),
-            Phase.ATTESTING: ("attested", round_.voters, len(round_.voters)),
-        }
-        what, nodes, expected = counts[round_.phase]
-        return len(round_.said(what, nodes)) == expected
-
-    def advance(self, task: int) -> Phase:
-        state = self.tasks.get(task)
-        round_ = state.open_round if state else None
-        if state is None or round_ is None:
-            raise Refused("NoOpenRound")
-        require(self.is_due(task), "NotDue")
-        match round_.phase:
-            case Phase.REQUESTED:
-                self._end_requested(task, state, round_)
-            case Phase.TRAINING:
-                self._end_training(task, state, round_)
-            case Phase.COMMITTING:
-                self._end_committing(task, state, round_)
-            case Phase.REVEALING:
-                self._end_revealing(task, state, round_)
-            case _:
-                self._end_attesting(task, state, round_)
-        return round_.phase
-
-    def _end_requested(self, task: int, state: Task, round_: Round) -> None:
-        is_lost = self.clock.block - round_.seed_block > SEED_WINDOW_BLOCKS
-        if is_lost or self.now > round_.deadline:
-            self._close(task, Outcome.ABORTED, Phase.REQUESTED)
-            return
-        rules = state.config.rules
-        eligible = [node for node, _ in round_.members]
-        round_.seed = self.clock.block_hash(round_.seed_block)
-        round_.proposers = settlement.draw(round_.seed, Role.PROPOSER, eligible, rules.proposers)
-        round_.voters = settlement.draw(round_.seed, Role.VOTER, eligible, rules.voters)
-        stakes = dict(round_.members)
-        for node in {*round_.proposers, *round_.voters}:
-            self.nodes[node].open_rounds += 1
-            round_.seats[node] = Seat(self.nodes[node].group, stakes[node])
-        round_.context = settlement.training_context(
-            chain_id=self.chain_id,
-            rounds_contract=self.rounds_contract,
-            task=task,
-            round_number=len(state.rounds),
-            parent_digest=round_.parent,
-            seed=round_.seed,
-            proposers=round_.proposers,
-            voters=round_.voters,
-        )
-        self._enter(state, round_, Phase.TRAINING)
-
-    def _end_training(self, task: int, state: Task, round_: Round) -> None:
-        proposals = round_.proposals()
-        if len(proposals) < state.config.rules.min_proposals:
-            self._close(task, Outcome.ABORTED, Phase.TRAINING)
-            return
-        round_.context = settlement.committing_context(round_.context, proposals)
-        self._enter(state, round_, Phase.COMMITTING)
-
-    def _end_committing(self, task: int, state: Task, round_: Round) -> None:
-        if len(round_.said("commitment", round_.voters)) < state.config.rules.min_reveals:
-            self._close(task, Outcome.ABORTED, Phase.COMMITTING)
-            return
-        self._enter(state, round_, Phase.REVEALING)
-
-    def _end_revealing(self, task: int, state: Task, round_: Round) -> None:
-        scores = self._scores(round_)
-        if len(scores) < state.config.rules.min_reveals:
-            self._close(task, Outcome.ABORTED, Phase.REVEALING)
-            return
-        round_.tallies = settlement.tally(
-            round_.proposals(), round_.drawn(round_.voters), scores, state.config.rules
-        )
-        if not any(tally.accepted for tally in round_.tallies):
-            self._close(task, Outcome.REJECTED, Phase.REVEALING)
-            return
-        round_.context = settlement.attesting_context(round_.context, round_.tallies)
-        self._enter(state, round_, Phase.ATTESTING)
-
-    def _end_attesting(self, task: int, state: Task, round_: Round) -> None:
-        attested = [
-            AttestedAggregate(node, *seat.attested)
-            for node, seat in round_.seats.items()
-            if seat.attested is not None
-        ]
-        result = settlement.attestation_result(attested, round_.drawn(round_.voters), state.config.rules)
-        if not result.carries or result.digest is None:
-            self._close(task, Outcome.REJECTED, Phase.ATTESTING)
-            return
-        round_.aggregate = state.parent = result.digest
-        digests = {proposal.node: proposal.digest for proposal in round_.proposals()}
-        state.accepted |= {digests[tally.node] for tally in round_.tallies if tally.accepted}
-        self._close(task, Outcome.FINAL, Phase.ATTESTING)
-
-    def _enter(self, state: Task, round_: Round, phase: Phase) -> None:
-        round_.phase = phase
-        round_.deadline = self.now + state.config.phase_s
-
-    def _close(self, task: int, outcome: Outcome, last_phase: Phase) -> None:
-        state = self.tasks[task]
-        round_ = state.rounds[-1]
-        rules = state.config.rules
-        round_.phase, round_.deadline = Phase(outcome), 0
-        state.closed += 1
-        voters = round_.drawn(round_.voters)
-        for conduct in settlement.conducts(
-            last_phase=last_phase,
-            proposers=round_.drawn(round_.proposers),
-            voters=voters,
-            proposed=round_.said("adapter_digest", round_.proposers),
-            committed=round_.said("commitment", round_.voters),
-            revealed=round_.said("scores", round_.voters),
-            tallies=round_.tallies,
-            rules=rules,
-        ):
-            self._free_seat(task, len(state.rounds), conduct)
-        rewards = settlement.rewards(
-            round_.reward,
-            outcome,
-            round_.proposals(),
-            voters,
-            self._scores(round_),
-            round_.tallies,
-            rules,
-            attested=[
-                node
-                for node, seat in round_.seats.items()
-                if seat.attested is not None and seat.attested[0] == round_.aggregate
-            ],
-        )
-        for node, amount in rewards.amounts:
-            self.claimable[node] = self.claimable.get(node, 0) + amount
-        state.open_reward = 0
-        state.pool += rewards.returned
-        state.over = state.cancelled or state.closed == rules.rounds
-
-    def _free_seat(self, task: int, round_number: int, conduct: settlement.Conduct) -> None:
-        node = self.nodes[conduct.node]
-        node.open_rounds -= 1
-        if conduct.attendance is Attendance.ATTENDED:
-            node.absences = 0
-        elif conduct.attendance is Attendance.ABSENT:
-            node.absences += 1
-        if conduct.fault is Fault.NONE:
-            return
-        from_stake = min(conduct.slash, node.stake)
-        node.stake -= from_stake
-        amount = from_stake
-        missing = conduct.slash - from_stake
-        while missing and node.exits:
-            matures_at, last = node.exits.pop()
-            if last > missing:
-                node.exits.append((matures_at, last - missing))
-                last = missing
-            amount += last
-            missing -= last
-        node.pending_slashes += 1
-        executable_at = self.now + self.terms.appeal_s
-        self.slashes.append(Slash(conduct.node, task, round_number, conduct.fault, executable_at, amount))
-
-    # --- rounds: messages
-
-    def propose(
-        self, sender: str, node: str, task: int, number: int, context: str, parent: str, digest: str
-    ) -> None:
-        round_ = self._require_open(task, number, Phase.TRAINING, context)
-        require(parent == round_.parent, "WrongParent")
-        require(node in round_.proposers, "NotDrawn")
-        seat = round_.seats[node]
-        require(seat.adapter_digest is None, "AlreadySent")
-        require(digest != ZERO_DIGEST, "ZeroDigest")
-        require(digest != round_.parent, "RepeatsParent")
-        require(digest not in self.tasks[task].accepted, "RepeatsAccepted")
-        self._require_signed(sender, self.nodes[node].signer)
-        seat.adapter_digest = digest
-
-    def commit(self, sender: str, node: str, task: int, number: int, context: str, commitment: str) -> None:
-        round_ = self._require_open(task, number, Phase.COMMITTING, context)
-        require(commitment != ZERO_DIGEST, "ZeroDigest")
-        require(node in round_.voters, "NotDrawn")
-        seat = round_.seats[node]
-        require(seat.commitment is None, "AlreadySent")
-        self._require_signed(sender, self.nodes[node].signer)
-        seat.commitment = commitment
-
-    def reveal(self, message: Reveal, scores: tuple[int, ...]) -> None:
-        """``scores`` may be any; the message's own type refuses bad ones, so they come beside it."""
-        round_ = self._require_open(message.task, message.round, Phase.REVEALING, message.context)
-        node = message.node.lower()
-        require(node in round_.voters, "NotDrawn")
-        seat = round_.seats[node]
-        require(seat.commitment is not None, "NotCommitted")
-        require(seat.scores is None, "AlreadySent")
-        commitment = message.model_copy(update={"scores_micronats": scores}).commitment
-        require(commitment == seat.commitment, "WrongCommitment")
-        require(len(scores) == len(round_.proposals()), "WrongScoreCount")
-        require(all(_is_score(score) for score in scores), "ScoreOutOfRange")
-        seat.scores = scores
-
-    def attest(
-        self, sender: str, node: str, task: int, number: int, context: str, digest: str, score: int
-    ) -> None:
-        round_ = self._require_open(task, number, Phase.ATTESTING, context)
-        require(digest != ZERO_DIGEST, "ZeroDigest")
-        require(abs(score) <= SCORE_LIMIT_MICRONATS, "ScoreOutOfRange")
-        require(node in round_.voters, "NotDrawn")
-        seat = round_.seats[node]
-        require(seat.attested is None, "AlreadySent")
-        self._require_signed(sender, self.nodes[node].signer)
-        seat.attested = (digest, score)
-
-    # --- checks and reads
+        self.tokens = Counter(dict.fromkeys(FUNDERS, MINTED))
 
     @property
     def now(self) -> int:
-        return self.clock.time_unix_s
+        return self._chain.now_unix_s
 
-    @property
-    def registry_owed(self) -> int:
-        held = sum(node.stake + sum(amount for _, amount in node.exits) for node in self.nodes.values())
-        return held + sum(slash.amount for slash in self.slashes if slash.status == "pending")
+    # Council
 
-    @property
-    def tasks_owed(self) -> int:
-        pools = sum(task.pool + task.open_reward for task in self.tasks.values())
-        return pools + sum(self.claimable.values())
+    def execute(self, order: Order, signers: tuple[str, ...], signatures: tuple[str, ...]) -> None:
+        digest, action = order.digest, order.action
+        require(digest not in self.executed, "OrderUsed")
+        require(self.now <= order.expiry_unix_s, "Expired")
+        require(order.expiry_unix_s <= self.now + LONGEST_VALIDITY_S, "ExpiryTooFar")
+        require(len(signers) >= self.threshold, "NotEnoughSignatures")
+        for before, signer, signature in zip((ZERO_ADDRESS, *signers), signers, signatures, strict=False):
+            require(int(before, 16) < int(signer, 16), "SignersNotAscending")
+            require(signer in self.members, "NotMember")
+            require_signed(signer, bytes.fromhex(digest[2:]), signature)
+        call = "0x" + action.calldata.hex()
+        self.events.append(
+            events.OrderExecuted(
+                digest, order.target, call, order.salt, order.expiry_unix_s, signers, signatures
+            )
+        )
+        getattr(self, action.kind)(*(value for name, value in action if name != "kind"))
+        self.executed.add(digest)
 
-    def _require_council(self, sender: str) -> None:
-        require(sender == self.council, "OwnableUnauthorizedAccount")
+    def set_member(self, member: str, is_member: bool, threshold: int) -> None:
+        members = {*self.members, member} if is_member else {*self.members} - {member}
+        require(threshold <= len(members), "MultiSignerERC7913UnreachableThreshold")
+        self.members, self.threshold = ascending(members), threshold
+        self.events.append(events.CouncilChanged(self.members, threshold))
 
-    def _node(self, node: str) -> Node:
+    # Registry
+
+    def admit(self, node: str, signer: str, group: int) -> None:
+        require(ZERO_ADDRESS not in (node, signer), "ZeroAddress")
+        known = self.nodes.get(node)
+        require(
+            not known or (known.admitted, known.signer, known.group) == (False, signer, group), "NodeKnown"
+        )
+        self.nodes[node] = views.NodeView(node, signer, group, True, self.now)
+        self.owners.setdefault(group, node)
+        self.events.append(events.NodeAdmitted(node, signer, group, self.now))
+
+    def dismiss(self, node: str) -> None:
+        require(self._node(node).admitted, "NotAdmitted")
+        self.nodes[node] = replace(self.nodes[node], admitted=False)
+        self.events.append(events.NodeDismissed(node))
+
+    def name_helper(self, helper: str) -> None:
+        self.helper = helper
+        self.events.append(events.HelperNamed(helper))
+
+    def rotate(self, message: messages.Rotation, signature: str) -> None:
+        require(message.signer != ZERO_ADDRESS, "ZeroAddress")
+        known = self._node(message.node)
+        self._require_fresh(message, signature, message.node, self._at.registry_domain)
+        self.nonces[self._at.registry_domain, message.node] += 1
+        self.nodes[message.node] = replace(known, signer=message.signer)
+        self.events.append(
+            events.SignerRotated(
+                message.node, message.signer, message.nonce, message.expiry_unix_s, signature
+            )
+        )
+
+    def _node(self, node: str) -> views.NodeView:
         require(node in self.nodes, "NodeUnknown")
         return self.nodes[node]
 
-    def _admitted(self, node: str) -> Node:
-        require(self._node(node).admitted, "NodeDismissed")
-        return self.nodes[node]
-
-    def _pending(self, slash: int) -> Slash:
-        require(slash < len(self.slashes), "SlashUnknown")
-        require(self.slashes[slash].status == "pending", "SlashSettled")
-        return self.slashes[slash]
-
-    def _task(self, task: int) -> Task:
-        require(task in self.tasks, "TaskUnknown")
-        return self.tasks[task]
-
-    def _running(self, task: int) -> Task:
-        require(not self._task(task).over, "TaskOver")
-        return self.tasks[task]
-
-    def _scores(self, round_: Round) -> Mapping[str, tuple[int, ...]]:
-        return {node: seat.scores for node, seat in round_.seats.items() if seat.scores is not None}
-
-    def _require_open(self, task: int, number: int, phase: Phase, context: str) -> Round:
-        state = self.tasks.get(task)
-        exists = state is not None and 1 <= number <= len(state.rounds)
-        require(exists, "WrongPhase")
-        assert state is not None
-        round_ = state.rounds[number - 1]
-        require(round_.phase is phase, "WrongPhase")
-        require(self.now <= round_.deadline, "DeadlinePassed")
-        require(context == round_.context, "WrongContext")
-        return round_
-
-    def _require_signed(self, sender: str, speaker: str) -> None:
-        require(sender == speaker or self.says_yes(speaker), "WrongSignature")
-
-    def _require_spoken(
-        self, nonces: dict[str, int], sender: str, node: str, speaker: str, nonce: int, expiry: int
+    def _require_fresh(
+        self, message: NodeMessage, signature: str, speaker: str, domain: messages.Domain
     ) -> None:
-        require(self.now <= expiry, "Expired")
-        require(sender == speaker or nonce == nonces.get(node, 0), "InvalidAccountNonce")
-        self._require_signed(sender, speaker)
+        require(self.now <= message.expiry_unix_s, "Expired")
+        require(message.nonce == self.nonces[domain, message.node], "InvalidAccountNonce")
+        require_signed(speaker, message.digest(domain), signature)
 
-    def _use_nonce(self, nonces: dict[str, int], node: str) -> None:
-        nonces[node] = nonces.get(node, 0) + 1
+    # Tasks
+
+    def create_task(self, terms: Terms) -> None:
+        try:
+            Terms.parse(dict(terms)).require_creatable(least_phase_s=LEAST_PHASE_S, now_unix_s=self.now)
+        except InvalidTerms as error:
+            raise Refused("InvalidTerms") from error
+        number = len(self.tasks) + 1
+        self.tasks[number] = Task(number, terms, self.now, terms.genesis_digest)
+        self.events.append(events.TaskCreated(number, terms.spec_digest, terms, self.now))
+
+    def pause(self, number: int) -> None:
+        task = self._running(number)
+        require(not task.is_paused, "TaskPaused")
+        self._set_paused(task, True)
+        if task.latest.is_open:
+            self._close(task, Phase.ABORTED, {})
+        if task.is_cancelled:
+            self._end(task)
+
+    def unpause(self, number: int) -> None:
+        task = self._running(number)
+        require(task.is_paused, "TaskNotPaused")
+        task.aborts = 0
+        self._set_paused(task, False)
+
+    def cancel(self, number: int) -> None:
+        task = self._running(number)
+        require(not task.is_cancelled, "TaskOver")
+        task.is_cancelled = True
+        self.events.append(events.TaskCancelled(number))
+        if not task.latest.is_open:
+            self._end(task)
+
+    def expire(self, number: int) -> None:
+        task = self._running(number)
+        require(self.now > task.lives_until_unix_s, "TooEarly")
+        if task.latest.is_open:
+            self._close(task, Phase.ABORTED, {})
+        self._end(task)
+
+    def approve(self, message: messages.Approval, signature: str) -> None:
+        task, node = self._task(message.task), message.node
+        require(message.terms_digest == task.terms.digest, "WrongTermsDigest")
+        require(self._node(node).admitted, "NotAdmitted")
+        self._require_fresh(message, signature, self.nodes[node].signer, self._at.tasks_domain)
+        self.nonces[self._at.tasks_domain, node] += 1
+        task.approved.add(node)
+        self.events.append(
+            events.Approved(
+                task.number, node, message.policy_digest, message.nonce, message.expiry_unix_s, signature
+            )
+        )
+
+    def revoke(self, message: messages.Revocation, signature: str) -> None:
+        task, node = self._task(message.task), message.node
+        self._require_fresh(message, signature, self._node(node).signer, self._at.tasks_domain)
+        require(node in task.approved, "NotApproved")
+        self.nonces[self._at.tasks_domain, node] += 1
+        task.approved.remove(node)
+        self.events.append(events.Revoked(task.number, node, message.nonce, message.expiry_unix_s, signature))
+
+    def _task(self, number: int) -> Task:
+        require(number in self.tasks, "TaskUnknown")
+        return self.tasks[number]
+
+    def _running(self, number: int) -> Task:
+        require(not self._task(number).ended_unix_s, "TaskOver")
+        return self.tasks[number]
+
+    def _set_paused(self, task: Task, is_paused: bool) -> None:
+        task.is_paused = is_paused
+        self.events.append(events.TaskPauseChanged(task.number, is_paused))
+
+    def _end(self, task: Task) -> None:
+        task.ended_unix_s = self.now
+        self.events.append(events.TaskEnded(task.number, self.now))
+
+    # Rounds
+
+    def next_seats(self, task: Task) -> tuple[str, ...]:
+        return settlement.seats(
+            {each.node: each.group for each in self._eligible(task)}, len(task.rounds) + 1
+        )
+
+    def _eligible(self, task: Task) -> list[views.NodeView]:
+        return [
+            each
+            for node, each in self.nodes.items()
+            if each.admitted and node in task.approved
+            if each.admitted_unix_s <= max(task.created_unix_s, self.now - task.terms.notice_s)
+            if not task.terms.has_money or 2 * task.held[node] >= self.collateral
+        ]
+
+    def request_round(self, number: int) -> None:
+        task = self._running(number)
+        require(not task.is_paused, "TaskPaused")
+        require(not task.latest.is_open, "RoundOpen")
+        require(self.now >= task.terms.not_before_unix_s, "TooEarly")
+        is_eligible = any(self.sender in (each.node, each.signer) for each in self._eligible(task))
+        require(is_eligible or self.sender == self.helper, "MayNotRequest")
+        seats = self.next_seats(task)
+        require(len(seats) >= task.terms.min_seats, "NotEnoughSeats")
+        head = (task.parent_digest, self._chain.block + 1, self.now + task.terms.training_s)
+        balances = {node: task.points[self.nodes[node].group] for node in seats}
+        task.rounds.append(Round(Phase.REQUESTED, *head, balances))
+        self.events.append(events.RoundRequested(*task.place, *head, seats))
+
+    def is_due(self, state: Round) -> bool:
+        asked, answered = state.asked_and_answered()
+        is_complete = len(asked) == len(answered) and self._chain.block > state.seed_block
+        return state.is_open and (is_complete or self.now > state.deadline_unix_s)
+
+    def advance(self, number: int) -> None:
+        require(number in self.tasks and self.tasks[number].latest.is_open, "NoOpenRound")
+        task = self.tasks[number]
+        state, terms = task.latest, task.terms
+        require(self.is_due(state), "NotDue")
+        phase = self._end_phase(task, state)
+        if not phase.closed:
+            seconds = terms.revealing_s if phase is Phase.OPENING else getattr(terms, f"{phase.label}_s")
+            self._enter(task, phase, self.now + seconds)
+            return
+        faults = settlement.faults(
+            last_phase=state.phase,
+            proposers=state.proposers,
+            voters=state.voters,
+            sealed=state.seals,
+            opened=state.opened,
+            committed=state.commitments,
+            revealed=state.reveals,
+            tallies=state.tallies,
+        )
+        self._close(task, phase, faults)
+        task.aborts = task.aborts + 1 if phase is Phase.ABORTED else 0
+        if task.is_cancelled or len(task.played) == terms.rounds:
+            self._end(task)
+        elif task.aborts == settlement.ABORTS_UNTIL_PAUSE:
+            self._set_paused(task, True)
+
+    def _end_phase(self, task: Task, state: Round) -> Phase:
+        match state.phase:
+            case Phase.REQUESTED if (
+                self.now <= state.deadline_unix_s and self._chain.block <= state.seed_block + 256
+            ):
+                return self._draw(task, state)
+            case Phase.TRAINING if state.seals:
+                return Phase.OPENING
+            case Phase.OPENING if state.opened:
+                state.context = settlement.committing_context(state.context, state.opened)
+                return Phase.COMMITTING
+            case Phase.COMMITTING if settlement.is_majority(len(state.commitments), len(state.voters)):
+                return Phase.REVEALING
+            case Phase.REVEALING if settlement.is_majority(len(state.reveals), len(state.voters)):
+                return self._tally(task, state)
+            case Phase.ATTESTING:
+                phase, state.aggregate_digest = settlement.outcome(
+                    state.attestations.values(), len(state.voters)
+                )
+                return phase
+        return Phase.ABORTED
+
+    def _draw(self, task: Task, state: Round) -> Phase:
+        state.seed = self._chain.block_hash(state.seed_block)
+        state.proposers, state.voters = settlement.draw(
+            state.seed, state.balances, state.balances, task.terms.proposers, task.terms.voters
+        )
+        state.context = settlement.training_context(
+            chain_id=self._at.chain_id,
+            rounds_contract=self._at.rounds,
+            task=task.number,
+            round_number=len(task.rounds),
+            parent_digest=state.parent_digest,
+            seed=state.seed,
+            proposers=state.proposers,
+            voters=state.voters,
+        )
+        self.events.append(events.Drawn(*task.place, state.seed, state.proposers, state.voters))
+        return Phase.TRAINING
+
+    def _tally(self, task: Task, state: Round) -> Phase:
+        state.tallies = settlement.tally(
+            state.opened, state.voters, state.reveals, task.terms.tolerance_micronats
+        )
+        self.events.append(
+            events.Tallied(*task.place, *_columns(state.tallies, "node", "standing", "effect_micronats"))
+        )
+        phase = settlement.phase_after_tally(state.tallies)
+        if phase is Phase.ATTESTING:
+            state.context = settlement.attesting_context(state.context, state.tallies)
+        return phase
+
+    def _enter(self, task: Task, phase: Phase, deadline_unix_s: int) -> None:
+        task.latest.phase, task.latest.deadline_unix_s = phase, deadline_unix_s
+        self.events.append(events.PhaseChanged(*task.place, phase, task.latest.context, deadline_unix_s))
+
+    def _close(self, task: Task, phase: Phase, faults: dict[str, Fault]) -> None:
+        state = task.latest
+        self._enter(task, phase, 0)
+        earned = settlement.points(state.opened, state.voters, state.reveals) if phase is Phase.FINAL else {}
+        state.results, state.closed_unix_s = settlement.results(earned, faults), self.now
+        task.points.update(self._by_group(state))
+        task.parent_digest = state.aggregate_digest or state.parent_digest
+        self.events.append(events.Settled(*task.place, *_columns(state.results, "node", "points", "fault")))
+        self.events.append(events.RoundClosed(*task.place, phase, task.parent_digest, self.now))
+
+    def _by_group(self, state: Round) -> dict[int, int]:
+        return {self.nodes[each.node].group: each.points for each in state.results}
+
+    def void_round(self, number: int, round_number: int) -> None:
+        state = self.round(number, round_number)
+        require(state.phase is Phase.FINAL, "WrongPhase")
+        require(not state.is_voided, "AlreadyVoided")
+        require(self.now < state.closed_unix_s + self.tasks[number].terms.appeal_s, "AppealOver")
+        state.is_voided = True
+        self.tasks[number].points.subtract(self._by_group(state))
+        self.events.append(events.RoundVoided(number, round_number))
+
+    def round(self, number: int, round_number: int) -> Round:
+        rounds = self.tasks[number].rounds if number in self.tasks else []
+        return rounds[round_number - 1] if 0 < round_number <= len(rounds) else Round()
+
+    # Messages of rounds
+
+    def propose(self, message: messages.Proposal, signature: str) -> None:
+        state = self._round_in(Phase.TRAINING, message)
+        require(message.seal != ZERO_DIGEST, "ZeroDigest")
+        self._require_turn(state, message, signature)
+        state.seals[message.node] = message.seal
+        self._announce(events.Proposed, message, message.seal, signature)
+
+    def open(self, message: messages.Opening) -> None:
+        state = self._round_in(Phase.OPENING, message)
+        require(message.node in state.seals, "NotSealed")
+        require(message.node not in state.opened, "AlreadySent")
+        require(message.seal(state.parent_digest) == state.seals[message.node], "WrongSeal")
+        require(message.adapter_digest != ZERO_DIGEST, "ZeroDigest")
+        require(message.adapter_digest != state.parent_digest, "RepeatsParent")
+        state.opened[message.node] = message.adapter_digest
+        self._announce(events.Opened, message, message.adapter_digest, message.report_digest)
+
+    def commit(self, message: messages.Commit, signature: str) -> None:
+        state = self._round_in(Phase.COMMITTING, message)
+        require(message.commitment != ZERO_DIGEST, "ZeroDigest")
+        self._require_turn(state, message, signature)
+        state.commitments[message.node] = message.commitment
+        self._announce(events.Committed, message, message.commitment, signature)
+
+    def reveal(self, message: messages.Reveal) -> None:
+        state, scores = self._round_in(Phase.REVEALING, message), message.scores_micronats
+        require(message.node in state.voters, "NotDrawn")
+        require(message.node in state.commitments, "NotCommitted")
+        require(message.node not in state.reveals, "AlreadySent")
+        require(message.commitment == state.commitments[message.node], "WrongCommitment")
+        require(len(scores) == len(state.opened), "WrongScoreCount")
+        for score in set(scores) - {BROKEN_SCORE, UNAVAILABLE_SCORE}:
+            require(abs(score) <= SCORE_LIMIT_MICRONATS, "ScoreOutOfRange")
+        state.reveals[message.node] = scores
+        self._announce(events.Revealed, message, scores, message.salt)
+
+    def attest(self, message: messages.Attestation, signature: str) -> None:
+        state = self._round_in(Phase.ATTESTING, message)
+        require(message.aggregate_digest != ZERO_DIGEST, "ZeroDigest")
+        require(abs(message.score_micronats) <= SCORE_LIMIT_MICRONATS, "ScoreOutOfRange")
+        self._require_turn(state, message, signature)
+        state.attestations[message.node] = (message.aggregate_digest, message.score_micronats)
+        self._announce(events.Attested, message, message.aggregate_digest, message.score_micronats, signature)
+
+    def _round_in(self, phase: Phase, message: RoundMessage) -> Round:
+        state = self.round(message.task, message.round)
+        require(state.phase is phase, "WrongPhase")
+        require(self.now <= state.deadline_unix_s, "DeadlinePassed")
+        require(state.context == message.context, "WrongContext")
+        return state
+
+    def _require_turn(self, state: Round, message: RoundMessage, signature: str) -> None:
+        asked, answered = state.asked_and_answered()
+        require(message.node in asked, "NotDrawn")
+        require(message.node not in answered, "AlreadySent")
+        require_signed(self.nodes[message.node].signer, message.digest(self._at.rounds_domain), signature)
+
+    def _announce(self, event: type[events.Event], message: RoundMessage, *values: object) -> None:
+        self.events.append(event(message.task, message.round, message.node, *values))
+
+    # Treasury
+
+    def fund(self, number: int, amount: int) -> None:
+        task = self._with_money(number)
+        require(amount, "ZeroAmount")
+        require(not self._running(number).rounds, "FundingClosed")
+        task.funded[self.sender] += amount
+        self._pay(self.sender, -amount, events.Funded(number, self.sender, amount))
+
+    def deposit(self, number: int, node: str) -> None:
+        task = self._with_money(number)
+        require(node in self._running(number).approved, "NotApproved")
+        amount = self.collateral - task.held[node]
+        require(amount > 0, "NothingToDeposit")
+        task.held[node] += amount
+        self._pay(self.sender, -amount, events.Deposited(number, node, amount))
+
+    def book(self, number: int) -> None:
+        task = self._with_money(number)
+        require(task.booked < task.closed, "NothingToBook")
+        task.booked += 1
+        for each in task.rounds[task.booked - 1].results:
+            if each.fault:
+                amount = settlement.fine(each.fault, self.collateral, task.held[each.node])
+                fined = events.Fined(
+                    number, task.booked, each.node, each.fault, amount, self.now + task.terms.appeal_s
+                )
+                task.held[each.node] -= amount
+                task.fines[task.booked, each.node] = fined
+                self.events.append(fined)
+        self.events.append(events.RoundBooked(number, task.booked))
+
+    def waive(self, number: int, round_number: int, node: str) -> None:
+        task = self._with_money(number)
+        require((round_number, node) in task.fines, "NothingToWaive")
+        require(self.now < task.fines[round_number, node].appeal_until_unix_s, "AppealOver")
+        amount = task.fines.pop((round_number, node)).amount
+        task.held[node] += amount
+        self.events.append(events.Waived(number, round_number, node, amount))
+
+    def withdraw(self, number: int, node: str) -> None:
+        task = self._with_money(number)
+        require(task.ended_unix_s or node not in task.approved, "StillApproved")
+        require(not (task.latest.is_open and node in task.latest.balances), "StillSeated")
+        require(task.booked == task.closed, "RoundsNotBooked")
+        require(task.held[node], "NothingToWithdraw")
+        amount = task.held.pop(node)
+        self._pay(node, amount, events.Withdrawn(number, node, amount))
+
+    def claim(self, number: int, group: int) -> None:
+        task = self._with_money(number)
+        require(amount := self.claimable(task, group), "NothingToClaim")
+        task.paid.add(group)
+        self._pay(self.owners[group], amount, events.Claimed(number, group, self.owners[group], amount))
+
+    def refund(self, number: int, funder: str) -> None:
+        task = self._with_money(number)
+        require(amount := self.refundable(task, funder), "NothingToRefund")
+        task.paid.add(funder)
+        self._pay(funder, amount, events.Refunded(number, funder, amount))
+
+    def claimable(self, task: Task, group: int) -> int:
+        amount = settlement.payout(task.funded.total(), task.terms.rounds, task.points[group])
+        return amount if self._is_owed(task, group) else 0
+
+    def refundable(self, task: Task, funder: str) -> int:
+        amount = settlement.refund(task.funded.total(), task.terms.rounds, task.earned, task.funded[funder])
+        return amount if self._is_owed(task, funder) else 0
+
+    def total_owed(self) -> int:
+        fines = sum(fine.amount for task in self.tasks.values() for fine in task.fines.values())
+        return self.tokens[self._at.treasury] - fines
+
+    def _is_owed(self, task: Task, whom: int | str) -> bool:
+        return whom not in task.paid and 0 < task.ended_unix_s <= self.now - task.terms.appeal_s
+
+    def _with_money(self, number: int) -> Task:
+        require(self._task(number).terms.has_money, "NotItsTask")
+        return self.tasks[number]
+
+    def _pay(self, account: str, amount: int, event: events.Event) -> None:
+        self.tokens.update({account: amount, self._at.treasury: -amount})
+        self.events.append(event)
 
 
-def _is_score(score: int) -> bool:
-    return score in (INVALID_SCORE, UNAVAILABLE_SCORE) or abs(score) <= SCORE_LIMIT_MICRONATS
+def _columns(rows: Sequence[object], *names: str) -> list[tuple[object, ...]]:
+    return [tuple(getattr(row, name) for row in rows) for name in names]

@@ -1,7 +1,6 @@
-"""A consortium on Anvil whose nodes sign approvals and the messages of rounds; adapters are a few numbers.
+"""A consortium on Anvil whose council and nodes sign with real keys; adapters are a few numbers.
 
-Anvil takes transactions of any account here, and the registry takes a message from its own signer without a
-signature. Nothing of the orchestrator is used: what is played here needs the contracts and Anvil only.
+Nothing of the orchestrator is used: what is played here needs the contracts and Anvil only.
 """
 
 import time
@@ -20,26 +19,42 @@ from web3.utils.address import get_create_address
 
 from contracts import abi
 from contracts.aggregation import Contribution
+from contracts.codec import abi_type
 from contracts.deployment import Deployment
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from contracts.events import abi_type
 from contracts.manifest import FloatArray, Manifest, TensorSpec
-from contracts.messages import INVALID_SCORE, Approval, Attestation, Commit, Proposal, Reveal
+from contracts.messages import (
+    BROKEN_SCORE,
+    ZERO_ADDRESS,
+    Approval,
+    Attestation,
+    Commit,
+    Opening,
+    Proposal,
+    Reveal,
+    Revocation,
+    Rotation,
+)
+from contracts.orders import Action, Admit, CreateTask, Order, OrderFile
 from contracts.parent import next_parent, read_parent
 from contracts.phase import Phase
 from contracts.settlement import Standing, aggregation_weights
-from contracts.signatures import address_of
+from contracts.signatures import address_of, sign
 from contracts.task import TaskSpec
-from contracts.verify.facts import NodeView, RoundView, TaskView
-from contracts.verify.views import view_call
+from contracts.terms import DAY_S, Terms
+from contracts.views import RoundView, Views, calldata
 from tests.chain.anvil import Anvil
 from tests.task_specs import task_spec
 
 TOKEN = 10**18
-COUNCIL = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
+RELAYER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 """Anvil's first development account."""
 GIVER = to_checksum_address("0x" + "c0ffee" + "00" * 16 + "01")
-UNBONDING_S, APPEAL_S, MOST_ABSENCES = 10_000, 2_000, 2
+FOUNDERS = tuple(keccak(text=f"member {number}") for number in range(3))
+"""The keys of the first council; two have to sign."""
+COUNCIL_LINE = f"council 2 {' '.join(map(address_of, FOUNDERS))}"
+"""What a validator pins."""
+APPEAL_S = 2_000
 PHASE_S = 1_000
 LATER_UNIX_S = 1 << 40
 MINED_TIMEOUT_S = 30.0
@@ -67,6 +82,7 @@ class Acts:
     """What the drawn nodes do in one round; the default is an honest round that becomes final."""
 
     silent_proposers: frozenset[str] = frozenset()
+    unopened: frozenset[str] = frozenset()
     silent_voters: frozenset[str] = frozenset()
     """Voters that never commit."""
     hiding_voters: frozenset[str] = frozenset()
@@ -74,16 +90,25 @@ class Acts:
     silent_attesters: frozenset[str] = frozenset()
     broken: frozenset[str] = frozenset()
     """Proposers whose adapter is none, and of which every voter says so."""
-    score_micronats: int = 20_000
+    harmful: frozenset[str] = frozenset()
+    """Proposers whose adapter every voter finds harmful."""
+    objecting: frozenset[str] = frozenset()
+    """Voters that attest that the aggregate is worse than the parent."""
     attested: Mapping[str, str] = field(default_factory=dict)
     """Voter → the digest it attests, where it is not the aggregate's."""
 
 
 class Stage:
-    """A deployment with admitted and staked nodes, and the means to play rounds on it."""
+    """A deployment with admitted nodes on which rounds are played; with ``collateral``, a treasury."""
 
     def __init__(
-        self, anvil: Anvil, artifacts: Path, groups: Sequence[int] = (1, 2, 3, 4, 5, 6, 6, 7)
+        self,
+        anvil: Anvil,
+        artifacts: Path,
+        groups: Sequence[int] = (1, 2, 3),
+        *,
+        collateral: int | None = None,
+        founders: Sequence[bytes] = FOUNDERS,
     ) -> None:
         self.anvil = anvil
         self.artifacts = artifacts
@@ -92,23 +117,15 @@ class Stage:
         # A connection of its own: a story is thousands of calls.
         self._client = httpx.Client(timeout=10)
         self.rpc("anvil_autoImpersonateAccount", True)
-        first_block = self.block() + 1
-        self.deployment = self._deploy(first_block)
-        at = self.deployment
-        keys = [keccak(text=f"node {index} of {at.rounds}") for index in range(len(groups))]
-        self.key_of = {address_of(key): key for key in keys}
-        self.nodes = list(self.key_of)
-        self.group_of = dict(zip(self.nodes, groups, strict=True))
-        for account in (COUNCIL, GIVER, *self.nodes):
-            anvil.give_gas(account)
-        self.send(at.token, "TestToken", "mint", COUNCIL, 10**9 * TOKEN)
-        self.send(at.token, "TestToken", "mint", GIVER, 10**9 * TOKEN)
-        for account in (COUNCIL, GIVER):
-            for spender in (at.registry, at.tasks):
-                self.send(at.token, "TestToken", "approve", spender, 10**9 * TOKEN, sender=account)
-        for index, (node, group) in enumerate(zip(self.nodes, groups, strict=True)):
-            self.registry("admit", node, node, group)
-            self.registry("deposit", node, (1_000 + index) * TOKEN)
+        self.council = {address_of(key): key for key in founders[:2]}
+        """The members that sign orders, and their keys."""
+        self.deployment = self._deploy([address_of(key) for key in founders], collateral)
+        self.views = Views(self.deployment, self._call)
+        self.account_key_of: dict[str, bytes] = {}
+        self.key_of: dict[str, bytes] = {}
+        self.nodes: list[str] = []
+        for group in groups:
+            self.admit(group)
 
     # --- the chain
 
@@ -124,181 +141,172 @@ class Stage:
         return int(self.rpc("eth_blockNumber"), 16)
 
     def send(
-        self,
-        address: str,
-        contract: abi.ContractName,
-        function: str,
-        *arguments: object,
-        sender: str = COUNCIL,
+        self, contract: abi.ContractName, function: str, *arguments: object, sender: str = RELAYER
     ) -> None:
         """Send a transaction; it must succeed."""
-        self._transact(sender, address, view_call(contract, address, function, *arguments).data)
+        self.transact(sender, self.deployment.addresses[contract], calldata(contract, function, *arguments))
 
-    def registry(self, function: str, *arguments: object, sender: str = COUNCIL) -> None:
-        """Send a call of the registry."""
-        self.send(self.deployment.registry, "Registry", function, *arguments, sender=sender)
-
-    def tasks(self, function: str, *arguments: object, sender: str = COUNCIL) -> None:
-        """Send a call of the tasks contract."""
-        self.send(self.deployment.tasks, "Tasks", function, *arguments, sender=sender)
-
-    def rounds(self, function: str, *arguments: object, sender: str = COUNCIL) -> None:
+    def rounds(self, function: str, *arguments: object, sender: str = RELAYER) -> None:
         """Send a call of the rounds contract."""
-        self.send(self.deployment.rounds, "Rounds", function, *arguments, sender=sender)
+        self.send("Rounds", function, *arguments, sender=sender)
 
-    def ask(self, kind: Any, contract: abi.ContractName, function: str, *arguments: object) -> Any:
-        """Call a view."""
-        addresses = {
-            "Registry": self.deployment.registry,
-            "Tasks": self.deployment.tasks,
-            "Rounds": self.deployment.rounds,
-            "Lens": self.deployment.lens,
+    def send_past_the_council(self, action: Action) -> None:
+        """Act in the council's name with no order, as only the owner of a false chain can."""
+        self.rpc("anvil_setBalance", self.deployment.council, hex(10**21))
+        self.transact(self.deployment.council, self.deployment.addresses[action.CONTRACT], action.calldata)
+
+    def order(self, action: Action) -> None:
+        """The council signs an order, and it is executed."""
+        now_unix_s = int(self.rpc("eth_getBlockByNumber", "latest", False)["timestamp"], 16)
+        order = Order.draft(action, self.deployment, expiry_unix_s=now_unix_s + DAY_S)
+        signatures = {
+            member: sign(bytes.fromhex(order.digest[2:]), key) for member, key in self.council.items()
         }
-        call = view_call(contract, addresses[contract], function, *arguments)
-        answer = self.rpc("eth_call", {"to": call.address, "data": "0x" + call.data.hex()}, "latest")
-        return call.read(kind, bytes.fromhex(answer[2:]))
-
-    def nonce(self, contract: abi.ContractName, node: str) -> int:
-        """The node's next nonce at a contract."""
-        return int(self.ask(int, contract, "nonces", node))
-
-    def signed(self, message: Approval | Proposal | Commit | Attestation) -> tuple[tuple[Any, ...], bytes]:
-        """A message and its node's signature, as the contracts take them."""
-        at = self.deployment
-        domain = at.tasks_domain if isinstance(message, Approval) else at.rounds_domain
-        values = ((kind, getattr(message, name)) for name, kind, _ in message.FIELDS)
-        return (
-            tuple(_bytes(value) if kind.startswith("bytes") else value for kind, value in values),
-            _bytes(message.sign(domain, self.key_of[message.node])),
+        self.transact(
+            RELAYER, self.deployment.council, OrderFile(order=order, signatures=signatures).calldata
         )
 
     # --- nodes and tasks
 
-    def create_task(
-        self,
-        *,
-        rounds: int,
-        pool: int = 9_000 * TOKEN,
-        spec: Mapping[str, object] | None = None,
-        **changes: int,
-    ) -> int:
-        """Create and fund a task that all nodes approve; ``spec`` and ``changes`` are parts of it."""
-        number = int(self.ask(int, "Tasks", "taskCount")) + 1
-        self.specs[number] = make_spec(self.store(adapter_file(0)), f"story-{number}", **(spec or {}))
-        spec_digest = self.store(self.specs[number].canonical_bytes())
-        config = {
+    def admit(self, group: int) -> str:
+        """Admit a new node, whose signing key is not its account's."""
+        account_key = keccak(text=f"node {len(self.nodes)} of {self.deployment.rounds}")
+        node = address_of(account_key)
+        self.nodes.append(node)
+        self.account_key_of[node], self.key_of[node] = account_key, keccak(account_key)
+        self.order(Admit(node=node, signer=address_of(self.key_of[node]), group=group))
+        return node
+
+    def rotate(self, node: str, signer: str | None = None) -> None:
+        """A node takes a new key, or names a wallet for which its key signs."""
+        if signer is None:
+            self.key_of[node] = keccak(self.key_of[node])
+        rotation = Rotation(signer=signer or address_of(self.key_of[node]), **self._next("Registry", node))
+        self.send(
+            "Registry",
+            "rotate",
+            rotation,
+            rotation.sign(self.deployment.registry_domain, self.account_key_of[node]),
+        )
+
+    def create_task(self, *, rounds: int, spec: Mapping[str, object] | None = None, **changes: object) -> int:
+        """Create a task that all nodes approve; ``spec`` and ``changes`` are parts of its spec and terms."""
+        number = self.views.read(int, "Tasks", "taskCount") + 1
+        genesis_digest = self.store(adapter_file(0))
+        parts = {"name": f"story-{number}", "genesis_digest": genesis_digest, **(spec or {})}
+        self.specs[number] = task_spec(MANIFEST, **parts)
+        terms = {
+            "spec_digest": self.store(self.specs[number].canonical_bytes()),
+            "genesis_digest": genesis_digest,
             "rounds": rounds,
-            "proposers": 4,
+            "proposers": 5,
             "voters": 5,
-            "min_proposals": 2,
-            "min_reveals": 2,
-            "min_scorers": 2,
-            "attestation_quorum_bps": 5_000,
-            "proposer_share_bps": 6_000,
-            "absent_bps": 100,
-            "unrevealed_bps": 200,
-            "invalid_bps": 1_000,
-            "acceptance_threshold_micronats": -250_000,
-            "closeness_range_micronats": 1_000_000,
+            "min_seats": 2,
+            "tolerance_micronats": 250_000,
             "training_s": PHASE_S,
-            "committing_s": PHASE_S,
-            "revealing_s": PHASE_S,
-            "attesting_s": PHASE_S,
-            "stake_cap": 1_003 * TOKEN,
-        } | changes
-        digests = (_bytes(spec_digest), _bytes(self.specs[number].genesis_digest))
-        self.tasks("createTask", (*digests, *config.values()))
-        self.tasks("fund", number, pool)
+            "committing_s": PHASE_S - 10,
+            "revealing_s": PHASE_S - 20,
+            "attesting_s": PHASE_S - 30,
+            "appeal_s": APPEAL_S,
+            "notice_s": APPEAL_S,
+            "not_before_unix_s": 0,
+            "gate": ZERO_ADDRESS,
+        }
+        self.order(CreateTask(terms=Terms.parse(terms | changes)))
         for node in self.nodes:
-            self.approve(number, spec_digest, node)
+            self.approve(number, node)
         return number
 
-    def approve(self, task: int, spec_digest: str, node: str) -> None:
+    def approve(self, task: int, node: str) -> None:
         """A node approves a task."""
-        approval = Approval(
-            node=node,
-            task=task,
-            spec_digest=spec_digest,
-            policy_digest=ZERO_DIGEST,
-            nonce=self.nonce("Tasks", node),
-            expiry_unix_s=LATER_UNIX_S,
+        digest = self.views.task(task).terms.digest
+        message = Approval(
+            task=task, terms_digest=digest, policy_digest=ZERO_DIGEST, **self._next("Tasks", node)
         )
-        self.tasks("approve", *self.signed(approval))
+        self.send("Tasks", "approve", message, message.sign(self.deployment.tasks_domain, self.key_of[node]))
 
-    def come_back(self, node: str) -> None:
-        """A node says that it is back."""
-        message = (node, self.nonce("Registry", node), LATER_UNIX_S)
-        self.registry("comeBack", message, b"", sender=node)
-
-    def exit(self, node: str, amount: int) -> None:
-        """A node takes an amount out of its stake."""
-        message = (node, amount, self.nonce("Registry", node), LATER_UNIX_S)
-        self.registry("exit", message, b"", sender=node)
-
-    def absences(self, node: str) -> int:
-        """How often the node was absent in a row."""
-        view: NodeView = self.ask(NodeView, "Registry", "nodeOf", node)
-        return view.absences
+    def revoke(self, task: int, node: str) -> None:
+        """A node takes its approval back."""
+        message = Revocation(task=task, **self._next("Tasks", node))
+        self.send("Tasks", "revoke", message, message.sign(self.deployment.tasks_domain, self.key_of[node]))
 
     # --- rounds
 
     def view(self, task: int, number: int) -> RoundView:
         """The round as the lens shows it."""
-        view: RoundView = self.ask(RoundView, "Lens", "roundOf", task, number)
-        return view
+        return self.views.round(task, number)
 
     def open_round(self, task: int) -> int:
         """Request the task's next round and draw it."""
         number = self.request_round(task)
-        self.anvil.mine(2)
+        self.rpc("evm_mine")
         self.rounds("advance", task)
         return number
 
     def request_round(self, task: int) -> int:
         """Request the task's next round."""
         self.rounds("requestRound", task)
-        view: TaskView = self.ask(TaskView, "Lens", "taskOf", task)
-        return view.rounds_requested
+        return self.views.task(task).rounds_requested
 
-    def play(self, task: int, number: int, acts: Acts, *, until: Phase | None = None) -> None:
-        """Play a drawn round to its close, or until it enters a phase."""
-        steps = {
-            Phase.TRAINING: self.propose_all,
-            Phase.COMMITTING: self.commit_all,
-            Phase.REVEALING: self.reveal_all,
-            Phase.ATTESTING: self.attest_all,
-        }
+    def play(self, task: int, number: int, acts: Acts, *, until: Phase | None = None) -> int:
+        """Play a drawn round to its close, or until it enters a phase; returns its number."""
         while not (phase := self.view(task, number).phase).closed and phase is not until:
-            steps[phase](task, number, acts)
-            if not self.ask(bool, "Rounds", "isDue", task):
-                self.anvil.pass_time(PHASE_S + 1)
+            self.answer(task, number, acts)
+            if not self.views.read(bool, "Rounds", "isDue", task):
+                self.rpc("evm_increaseTime", PHASE_S + 1)
             self.rounds("advance", task)
+        return number
 
-    def propose_all(self, task: int, number: int, acts: Acts) -> None:
-        """Every drawn proposer proposes, the silent ones excepted."""
+    def answer(self, task: int, number: int, acts: Acts) -> None:
+        """Relay, in one batch, all that nodes say in the round's phase."""
         view = self.view(task, number)
-        for node in view.proposers:
-            if node in acts.silent_proposers:
-                continue
-            data = (
-                f"no adapter of {node}".encode()
-                if node in acts.broken
-                else adapter_file(int(node, 16), number)
-            )
-            proposal = Proposal(
+        match view.phase:
+            case Phase.TRAINING:
+                sealed = [each.proposal(view.parent_digest) for each in self.openings(task, number, acts)]
+                calls = [self.signed("propose", each) for each in sealed]
+            case Phase.OPENING:
+                openings = self.openings(task, number, acts)
+                calls = [
+                    calldata("Rounds", "open", each) for each in openings if each.node not in acts.unopened
+                ]
+            case Phase.COMMITTING:
+                calls = [self.signed("commit", each.commit()) for each in self.reveals(task, number, acts)]
+            case Phase.REVEALING:
+                reveals = self.reveals(task, number, acts)
+                calls = [calldata("Rounds", "reveal", r) for r in reveals if r.node not in acts.hiding_voters]
+            case _:
+                calls = [self.signed("attest", each) for each in self._attestations(task, number, acts)]
+        self.rounds("relay", calls)
+
+    def signed(self, function: str, message: Proposal | Commit | Attestation) -> bytes:
+        """The call that brings a message with its node's signature."""
+        signature = message.sign(self.deployment.rounds_domain, self.key_of[message.node])
+        return calldata("Rounds", function, message, signature)
+
+    def openings(self, task: int, number: int, acts: Acts) -> list[Opening]:
+        """What every proposer that takes part will open; the files are stored."""
+        view = self.view(task, number)
+        return [
+            Opening(
                 node=node,
                 task=task,
                 round=number,
                 context=view.context,
-                parent_digest=view.parent_digest,
-                adapter_digest=self.store(data),
+                adapter_digest=self.store(
+                    f"no adapter of {node}".encode()
+                    if node in acts.broken
+                    else adapter_file(int(node, 16), number)
+                ),
                 report_digest=self.store(f"report of {node} for {task}/{number}".encode()),
             )
-            self.rounds("propose", *self.signed(proposal))
+            for node in view.proposers
+            if node not in acts.silent_proposers
+        ]
 
     def reveals(self, task: int, number: int, acts: Acts) -> list[Reveal]:
         """What every voter that takes part will reveal."""
         view = self.view(task, number)
+        bad = dict.fromkeys(acts.broken, BROKEN_SCORE) | dict.fromkeys(acts.harmful, -5_000_000)
         return [
             Reveal(
                 node=voter,
@@ -306,10 +314,8 @@ class Stage:
                 round=number,
                 context=view.context,
                 scores_micronats=tuple(
-                    INVALID_SCORE
-                    if proposal.node in acts.broken and proposal.node != voter
-                    else acts.score_micronats + int(voter, 16) % 1_000
-                    for proposal in view.proposals
+                    bad.get(proposal.node, 20_000 + 2_000 * place + int(voter, 16) % 1_000)
+                    for place, proposal in enumerate(view.proposals)
                 ),
                 salt="0x" + keccak(text=f"salt of {voter} in {task}/{number}").hex(),
             )
@@ -317,34 +323,21 @@ class Stage:
             if voter not in acts.silent_voters
         ]
 
-    def commit_all(self, task: int, number: int, acts: Acts) -> None:
-        """Every drawn voter commits, the silent ones excepted."""
-        for reveal in self.reveals(task, number, acts):
-            self.rounds("commit", *self.signed(reveal.commit()))
-
-    def reveal_all(self, task: int, number: int, acts: Acts) -> None:
-        """Every voter that committed reveals, the hiding ones excepted."""
-        for reveal in self.reveals(task, number, acts):
-            if reveal.node not in acts.hiding_voters:
-                scores, salt = reveal.scores_micronats, _bytes(reveal.salt)
-                message = (reveal.node, task, number, _bytes(reveal.context), scores, salt)
-                self.rounds("reveal", message, sender=reveal.node)
-
-    def attest_all(self, task: int, number: int, acts: Acts) -> None:
-        """Every drawn voter attests, the silent ones excepted; the aggregate is stored."""
+    def _attestations(self, task: int, number: int, acts: Acts) -> list[Attestation]:
         view = self.view(task, number)
         aggregate = self.store(self.aggregate_of_accepted(task, number))
-        for voter in view.voters:
-            if voter not in acts.silent_attesters:
-                attestation = Attestation(
-                    node=voter,
-                    task=task,
-                    round=number,
-                    context=view.context,
-                    aggregate_digest=acts.attested.get(voter, aggregate),
-                    score_micronats=50_000,
-                )
-                self.rounds("attest", *self.signed(attestation))
+        return [
+            Attestation(
+                node=voter,
+                task=task,
+                round=number,
+                context=view.context,
+                aggregate_digest=acts.attested.get(voter, aggregate),
+                score_micronats=-50_000 if voter in acts.objecting else 50_000,
+            )
+            for voter in view.voters
+            if voter not in acts.silent_attesters
+        ]
 
     def aggregate_of_accepted(
         self, task: int, number: int, instead: Mapping[str, str] | None = None
@@ -353,7 +346,7 @@ class Stage:
         view = self.view(task, number)
         spec = self.specs[task]
         accepted = [p for p in view.proposals if p.standing is Standing.ACCEPTED]
-        weights = aggregation_weights([p.median_micronats for p in accepted], spec.aggregation)
+        weights = aggregation_weights([p.effect_micronats for p in accepted], spec.aggregation)
         contributions = [
             Contribution(
                 proposal.node,
@@ -381,27 +374,40 @@ class Stage:
 
     # --- steps
 
-    def _deploy(self, first_block: int) -> Deployment:
-        token = self._create(abi.load("TestToken"), COUNCIL)
+    def _next(self, contract: abi.ContractName, node: str) -> dict[str, Any]:
+        nonce = self.views.read(int, contract, "nonces", node)
+        return {"node": node, "nonce": nonce, "expiry_unix_s": LATER_UNIX_S}
+
+    def _call(self, address: str, data: bytes) -> bytes:
+        return bytes.fromhex(self.rpc("eth_call", {"to": address, "data": "0x" + data.hex()}, "latest")[2:])
+
+    def _deploy(self, members: list[str], collateral: int | None) -> Deployment:
+        self.rpc("anvil_setBalance", GIVER, hex(10**21))
+        first_block = self.block() + 1
+        council = self._create(abi.load("Council"), members, 2)
+        registry = self._create(abi.load("Registry"), council, RELAYER)
         randomness = self._create(abi.load("BlockhashRandomness"))
-        library = self._create(abi.load("Settlement"))
-        nonce = int(self.rpc("eth_getTransactionCount", COUNCIL, "latest"), 16)
-        rounds_to_be = str(get_create_address(to_checksum_address(COUNCIL), Nonce(nonce + 2)))
-        terms = (UNBONDING_S, APPEAL_S, MOST_ABSENCES)
-        registry = self._create(abi.load("Registry"), token, COUNCIL, rounds_to_be, *terms)
-        tasks = self._create(abi.load("Tasks"), token, COUNCIL, rounds_to_be)
-        linked = abi.load("Rounds").link({"Settlement": library})
+        linked = abi.load("Rounds").link({"Settlement": self._create(abi.load("Settlement"))})
+        nonce = int(self.rpc("eth_getTransactionCount", RELAYER, "latest"), 16)
+        rounds_to_be = str(get_create_address(to_checksum_address(RELAYER), Nonce(nonce + 1)))
+        tasks = self._create(abi.load("Tasks"), registry, rounds_to_be, 600)
         rounds = self._create(linked, registry, tasks, randomness)
-        lens = self._create(abi.load("Lens"), rounds)
-        anchors = self._create(abi.load("Anchors"))
+        treasury = None
+        if collateral is not None:
+            token = self._create(abi.load("TestToken"), RELAYER)
+            treasury = self._create(abi.load("Treasury"), rounds, token, collateral)
+            self.transact(RELAYER, token, calldata("TestToken", "transfer", GIVER, 10**6 * TOKEN))
+            for account in (RELAYER, GIVER):
+                self.transact(account, token, calldata("TestToken", "approve", treasury, 10**6 * TOKEN))
         return Deployment(
             chain_id=int(self.rpc("eth_chainId"), 16),
+            council=council,
             registry=registry,
             tasks=tasks,
             rounds=rounds,
-            lens=lens,
-            anchors=anchors,
-            token=token,
+            lens=self._create(abi.load("Lens"), rounds),
+            anchors=self._create(abi.load("Anchors")),
+            treasury=treasury,
             block=first_block,
         )
 
@@ -410,10 +416,11 @@ class Stage:
         constructor = next((entry for entry in artifact.abi if entry["type"] == "constructor"), None)
         if constructor is not None:
             data += encode([abi_type(each) for each in constructor["inputs"]], arguments)
-        receipt = self._transact(COUNCIL, None, data)
+        receipt = self.transact(RELAYER, None, data)
         return str(to_checksum_address(receipt["contractAddress"]))
 
-    def _transact(self, sender: str, to: str | None, data: bytes) -> Any:
+    def transact(self, sender: str, to: str | None, data: bytes) -> Any:
+        """The receipt of a transaction, which must succeed."""
         transaction = {"from": sender, "gas": hex(_GAS), "data": "0x" + data.hex()}
         if to is not None:
             transaction["to"] = to
@@ -423,12 +430,3 @@ class Stage:
             assert time.monotonic() < give_up, "the transaction is not mined"
         assert receipt["status"] == "0x1", f"{sender} was refused: 0x{data[:4].hex()} to {to}"
         return receipt
-
-
-def make_spec(genesis_digest: str, name: str, **changes: object) -> TaskSpec:
-    """A valid task spec over the manifest above; ``changes`` are parts of it."""
-    return task_spec(MANIFEST, name=name, genesis_digest=genesis_digest, **changes)
-
-
-def _bytes(text: str) -> bytes:
-    return bytes.fromhex(text[2:])

@@ -1,11 +1,18 @@
 """One story on the chain that has a bit of everything the verifier reads."""
 
 from dataclasses import dataclass
+from pathlib import Path
+
+from eth_utils.crypto import keccak
 
 from contracts.digests import sha256_digest
+from contracts.orders import Admit, Cancel, Dismiss, NameHelper, Pause, SetMember, Unpause, VoidRound, Waive
 from contracts.phase import Phase
-from contracts.verify.facts import SlashStatus, SlashView
-from tests.chain.stage import APPEAL_S, COUNCIL, GIVER, LATER_UNIX_S, TOKEN, UNBONDING_S, Acts, Stage
+from contracts.settlement import Fault, Standing
+from contracts.signatures import address_of
+from contracts.terms import IDLE_S
+from tests.chain.anvil import Anvil
+from tests.chain.stage import APPEAL_S, GIVER, PHASE_S, TOKEN, Acts, Stage
 
 
 @dataclass(frozen=True)
@@ -14,141 +21,116 @@ class Story:
 
     stage: Stage
     task: int
+    """With money."""
     other_task: int
+    """Without. Paused by four aborted rounds, and expired with a round open."""
     final: int
     faulty: int
-    """Final, with a silent proposer, a broken adapter, a voter that hides and one that attests otherwise."""
+    """Final and voided, with every kind of fault, and a voter that attests otherwise."""
     refused: int
     """Rejected: nothing was accepted."""
-    unattested: int
-    """Rejected: no quorum."""
     aborted: int
-    """Aborted: nobody committed."""
+    """Nobody committed."""
     paused: int
     """Aborted by a pause, when some had revealed."""
-    lost: int
-    """Aborted: the seed was not read in time."""
     last: int
     """Final, and the task was cancelled while it was open."""
 
 
-def tell(stage: Stage) -> Story:
+def tell(anvil: Anvil, artifacts: Path) -> Story:
     """Play the story."""
-    task = stage.create_task(rounds=40)
-    stage.tasks("fund", task, 1_000 * TOKEN, sender=GIVER)
-    stage.tasks("topUp", task, 7 * TOKEN, sender=GIVER)
+    stage = Stage(anvil, artifacts, (1, 2, 3, 4, 5, 5, 6), collateral=100 * TOKEN)
+    task = stage.create_task(rounds=7, gate=stage.deployment.treasury)
+    other_task = stage.create_task(rounds=1)
+    stage.send("Treasury", "fund", task, 9_000 * TOKEN)
+    stage.send("Treasury", "fund", task, 1_000 * TOKEN, sender=GIVER)
+    *paying, late = stage.nodes
+    everybody = frozenset(stage.nodes)
+    for node in paying:
+        stage.send("Treasury", "deposit", task, node)
 
-    final = stage.open_round(task)
-    stage.play(task, final, Acts())
-
-    # Of the faulty round's slashes one is waived, the others are executed later.
+    final = stage.play(task, stage.open_round(task), Acts())
     faulty = _faulty_round(stage, task)
-    stage.registry("waive", 0)
-    leaver = stage.nodes[0]
-    stage.exit(leaver, 100 * TOKEN)
-    refused = stage.open_round(task)
-    stage.play(task, refused, Acts(score_micronats=-500_000))
-    unattested = stage.open_round(task)
-    stage.play(task, unattested, Acts(silent_attesters=frozenset(stage.nodes)))
-    aborted = stage.open_round(task)
-    stage.play(task, aborted, Acts(silent_voters=frozenset(stage.nodes)))
-
-    stage.anvil.pass_time(APPEAL_S)
-    _execute(stage, None)
-
-    other_task = stage.create_task(rounds=1, pool=500 * TOKEN)
-    stage.play(other_task, stage.open_round(other_task), Acts())
-
-    paused = stage.open_round(task)
-    stage.play(task, paused, Acts(), until=Phase.REVEALING)
-    late = stage.view(task, paused).voters[0]
-    stage.reveal_all(task, paused, Acts(hiding_voters=frozenset({late})))
-    stage.tasks("pause", task)
-    stage.tasks("unpause", task)
-
-    lost = stage.request_round(task)
-    stage.anvil.mine(300)
+    # The broken adapter's group is in debt at this request, and no longer at the draw.
+    stage.send("Treasury", "deposit", task, late)
+    refused = stage.request_round(task)
+    stage.order(VoidRound(task=task, round=faulty))
     stage.rounds("advance", task)
+    stage.play(task, refused, Acts(harmful=everybody))
+    _book(stage, task)
+    fined = next(each.node for each in stage.view(task, faulty).results if each.fault is Fault.BROKEN)
+    stage.order(Waive(task=task, round=faulty, node=fined))
 
-    _membership_changes(stage, task)
-    _absent_until_out(stage, task)
+    # Nodes and members come and go.
+    revoking, dismissed, rotating = stage.nodes[:3]
+    stage.revoke(task, revoking)
+    stage.send("Treasury", "withdraw", task, revoking)
+    stage.order(Dismiss(node=dismissed))
+    stage.rotate(rotating)
+    _replace_member(stage)
+    aborted = stage.play(task, stage.open_round(task), Acts(silent_voters=everybody))
+    stage.order(Admit(node=dismissed, signer=address_of(stage.key_of[dismissed]), group=2))
 
-    stage.anvil.pass_time(UNBONDING_S + 1)
-    _execute(stage, leaver)
-    stage.registry("withdraw", leaver)
-    last = stage.open_round(task)
-    stage.play(task, last, Acts(), until=Phase.COMMITTING)
-    stage.tasks("cancel", task)
+    paused = stage.play(task, stage.open_round(task), Acts(), until=Phase.REVEALING)
+    assert dismissed not in stage.view(task, paused).seats, "it has to wait out the notice"
+    stage.answer(task, paused, Acts(hiding_voters=frozenset({rotating})))
+    stage.order(Pause(task=task))
+    stage.order(Unpause(task=task))
+    _abort_four_times(stage, other_task)
+
+    last = stage.play(task, stage.open_round(task), Acts(), until=Phase.COMMITTING)
+    assert dismissed in stage.view(task, last).seats
+    stage.order(Cancel(task=task))
     stage.play(task, last, Acts())
-    stage.tasks("claim", stage.view(task, last).voters[0])
-    stage.tasks("refund", task, GIVER)
-    rotating = stage.nodes[1]
-    message = (rotating, GIVER, stage.nonce("Registry", rotating), LATER_UNIX_S)
-    stage.registry("rotate", message, b"", sender=rotating)
-    return Story(
-        stage=stage,
-        task=task,
-        other_task=other_task,
-        final=final,
-        faulty=faulty,
-        refused=refused,
-        unattested=unattested,
-        aborted=aborted,
-        paused=paused,
-        lost=lost,
-        last=last,
-    )
+    _book(stage, task)
+    stage.order(Unpause(task=other_task))
+    stage.answer(other_task, stage.open_round(other_task), Acts())
+    stage.order(NameHelper(helper=GIVER))
+    stage.rpc("evm_increaseTime", IDLE_S + APPEAL_S)
+    stage.send("Tasks", "expire", other_task)
+    stage.send("Treasury", "claim", task, 5)
+    stage.send("Treasury", "refund", task, GIVER)
+    return Story(stage, task, other_task, final, faulty, refused, aborted, paused, last)
 
 
 def _faulty_round(stage: Stage, task: int) -> int:
     number = stage.open_round(task)
-    view = stage.view(task, number)
-    # The broken adapter is another's than the silent proposer's and than the hiding voter's.
-    silent = view.proposers[0]
-    broken = next(node for node in view.proposers if stage.group_of[node] != stage.group_of[silent])
-    # Who may not judge the broken adapter hides first: of three who may, two might hold less than two thirds.
-    group = stage.group_of[broken]
-    others = [voter for voter in view.voters if voter not in (silent, broken)]
-    hiding, dissenting = sorted(others, key=lambda voter: stage.group_of[voter] != group)[:2]
+    silent, unopened, broken, hiding, dissenting = stage.view(task, number).proposers
     acts = Acts(
         silent_proposers=frozenset({silent}),
+        unopened=frozenset({unopened}),
         broken=frozenset({broken}),
         hiding_voters=frozenset({hiding}),
         attested={dissenting: sha256_digest(b"another aggregate")},
     )
-    stage.play(task, number, acts)
-    assert stage.view(task, number).phase is Phase.FINAL
+    standings = {each.standing for each in stage.view(task, stage.play(task, number, acts)).proposals}
+    assert standings == {Standing.ACCEPTED, Standing.BROKEN, Standing.FORFEITED}
+    assert stage.views.read(int, "Rounds", "pointsOf", task, stage.views.node(broken).group) < 0
     return number
 
 
-def _execute(stage: Stage, node: str | None) -> None:
-    """Execute the pending slashes of one node, or of all."""
-    for number in range(int(stage.ask(int, "Registry", "slashCount"))):
-        slash: SlashView = stage.ask(SlashView, "Registry", "slashOf", number)
-        if slash.status is SlashStatus.PENDING and node in (None, slash.node):
-            stage.registry("execute", number)
+def _book(stage: Stage, task: int) -> None:
+    for _ in range(
+        stage.views.read(int, "Treasury", "roundsBooked", task), stage.views.task(task).rounds_closed
+    ):
+        stage.send("Treasury", "book", task)
 
 
-def _membership_changes(stage: Stage, task: int) -> None:
-    """An approval is taken back, a node dismissed and admitted again in another group."""
-    revoking, dismissed = stage.nodes[2:4]
-    stage.tasks(
-        "revoke", (revoking, task, stage.nonce("Tasks", revoking), LATER_UNIX_S), b"", sender=revoking
-    )
-    stage.registry("dismiss", dismissed)
-    stage.play(task, stage.open_round(task), Acts())
-    stage.registry("admit", dismissed, dismissed, 77)
-    stage.registry("deposit", dismissed, 5 * TOKEN, sender=COUNCIL)
+def _replace_member(stage: Stage) -> None:
+    key = keccak(text="a later member")
+    stage.order(SetMember(member=address_of(key), is_member=True, threshold=3))
+    leaving = next(iter(stage.council))
+    stage.council[address_of(key)] = key
+    stage.order(SetMember(member=leaving, is_member=False, threshold=2))
+    del stage.council[leaving]
 
 
-def _absent_until_out(stage: Stage, task: int) -> None:
-    """Rounds in which nobody proposes, until some node may not be drawn any more; then it returns."""
+def _abort_four_times(stage: Stage, task: int) -> None:
+    """The seed is lost; the draw comes too late; nobody proposes; nobody opens."""
+    for delay in (("anvil_mine", hex(257)), ("evm_increaseTime", PHASE_S + 1)):
+        stage.request_round(task)
+        stage.rpc(*delay)
+        stage.rounds("advance", task)
     everybody = frozenset(stage.nodes)
-    while not (out := [node for node in stage.nodes if stage.absences(node) >= 2]):
-        stage.play(task, stage.open_round(task), Acts(silent_proposers=everybody))
-    for node in out[1:]:
-        stage.come_back(node)
-    number = stage.open_round(task)
-    assert out[0] not in stage.view(task, number).eligible
-    stage.play(task, number, Acts())
-    stage.come_back(out[0])
+    for acts in (Acts(silent_proposers=everybody), Acts(unopened=everybody)):
+        stage.play(task, stage.open_round(task), acts)

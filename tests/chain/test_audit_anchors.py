@@ -2,7 +2,7 @@
 
 import json
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,20 +14,21 @@ from contracts.api.ledger import IntentStatus
 from contracts.audit import AuditEntry, epoch_root
 from contracts.verify.anchors import read_anchors
 from contracts.verify.errors import ChainUnavailable
+from orchestrator.access.attempts import ANONYMOUS, NO_ROLE
+from orchestrator.audit.anchoring import AuditAnchoring
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.chain.ports import AnchorEpoch, CallRefused, OutboxRules
 from orchestrator.cli import app
 from orchestrator.commands import audit as commands
 from orchestrator.database import DatabaseRecords
-from orchestrator.domain.chain import AnchorEpoch, CallRefused
-from orchestrator.domain.outbox import OutboxRules
-from orchestrator.services.anchoring import AuditAnchoring
-from orchestrator.services.audit import ANONYMOUS, NO_ROLE
-from orchestrator.services.outbox import OutboxProcessor
-from tests.chain.anvil import RICH_KEYS
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.service import OutboxProcessor
+from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.chain.world import World, wait_until
 from tests.integration.databases import new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import ClockDouble
 
-COUNCIL = str(Account.from_key(RICH_KEYS[0]).address)
+RELAYER = str(Account.from_key(RICH_KEYS[1]).address)
 ENTRY = AuditEntry(
     time_unix_s=1_000, principal="a", role="admin", operation="o", outcome="done", correlation_id="c"
 )
@@ -52,14 +53,14 @@ class Log:
     def new_outbox(self) -> OutboxProcessor:
         """The outbox of a worker that has just been started."""
         return OutboxProcessor(
-            self.records, self.world.lanes, self.world.reader, self.clock, OutboxRules(confirmations=1)
+            self.records, self.world.lane, self.world.reader, self.clock, OutboxRules(confirmations=1)
         )
 
     def write(self, count: int, entry: AuditEntry = ENTRY) -> None:
         """Append rows."""
         with self.records.write() as unit:
             for _ in range(count):
-                unit.audit.append(entry)
+                unit[AuditRepository].append(entry)
 
     def anchor(self) -> AnchorEpoch | None:
         """Let the worker anchor what is due, until it is on chain."""
@@ -71,7 +72,7 @@ class Log:
         def is_mined() -> bool:
             self.outbox.run_once()
             with self.records.read() as unit:
-                known = unit.outbox.by_id(intent.id)
+                known = unit[OutboxRepository].by_id(intent.id)
                 assert known is not None
                 return known.is_on_chain
 
@@ -99,10 +100,16 @@ class Log:
                 connection.execute(statement)
 
 
+@pytest.fixture(scope="module")
+def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
+    return World.build(anvil, tmp_path_factory.mktemp("anchors"), groups=())
+
+
 @pytest.fixture
-def log(make_world: Callable[..., World], tmp_path: Path) -> Iterator[Log]:
-    log = Log(make_world(groups=(1,)), tmp_path)
-    yield log
+def log(world: World, tmp_path: Path) -> Iterator[Log]:
+    log = Log(world, tmp_path)
+    with world.anvil.undone():
+        yield log
     log.records.close()
 
 
@@ -126,7 +133,7 @@ def test_epochs_end_by_time_or_earlier_when_full_and_only_with_rows(log: Log) ->
     assert log.anchor() is None
     log.write(3)
     with log.records.read() as unit:
-        rows = list(unit.audit.rows(1, 100))
+        rows = list(unit[AuditRepository].rows(1, 100))
     assert log.anchor() == AnchorEpoch(epoch_root(rows), 1, 7)
     log.write(2)
     log.clock.unix_s = 1_599
@@ -138,8 +145,8 @@ def test_epochs_end_by_time_or_earlier_when_full_and_only_with_rows(log: Log) ->
     assert log.anchor() is None
     found = read_anchors(log.world.anvil.rpc_url, log.world.deployment)
     assert [(each.sender, each.epoch, each.first, each.last) for each in found] == [
-        (COUNCIL, 1, 1, 7),
-        (COUNCIL, 2, 8, 9),
+        (RELAYER, 1, 1, 7),
+        (RELAYER, 2, 8, 9),
     ]
 
 
@@ -189,10 +196,8 @@ def test_the_contract_replaces_no_epoch(anchored: Log) -> None:
 
 def test_what_anybody_else_anchors_does_not_count(anchored: Log) -> None:
     world = anchored.world
-    stranger = world.lanes.relayer
-    transaction = stranger.sign(AnchorEpoch("0x" + "11" * 32, 1, 12), stranger.next_nonce())
-    stranger.broadcast(transaction)
-    assert world.receipt(transaction).succeeded
+    stranger = world.payer
+    stranger.send(AnchorEpoch("0x" + "11" * 32, 1, 12))
     assert anchored.verify()[0] == 0
     code, words = anchored.verify("--from-database", "--anchored-by", stranger.sender)
     assert (code, "rewritten" in words) == (1, True)
@@ -315,7 +320,7 @@ def _verify_nothing() -> tuple[int, str]:
 
 def test_another_contract_in_its_place_is_not_believed(anchored: Log) -> None:
     deployment = anchored.world.deployment
-    elsewhere = deployment.model_copy(update={"anchors": deployment.token})
+    elsewhere = deployment.model_copy(update={"anchors": deployment.lens})
     with pytest.raises(ChainUnavailable, match="not the Anchors contract"):
         read_anchors(anchored.world.anvil.rpc_url, elsewhere)
 
@@ -332,7 +337,7 @@ def test_a_database_from_before_an_anchor_is_noticed(anchored: Log) -> None:
     assert isinstance(intent.call, AnchorEpoch)
     anchored.outbox.run_once()
     with anchored.records.read() as unit:
-        refused = unit.outbox.by_id(intent.id)
+        refused = unit[OutboxRepository].by_id(intent.id)
     assert refused is not None
     assert (refused.status, refused.error) == (IntentStatus.REFUSED, "RowsOutOfOrder")
     code, said = anchored.verify()

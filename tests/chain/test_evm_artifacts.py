@@ -73,7 +73,7 @@ def test_the_rounds_contract_names_every_refusal() -> None:
     assert {
         "WrongPhase",
         "WrongContext",
-        "WrongParent",
+        "WrongSeal",
         "NotDrawn",
         "AlreadySent",
         "WrongSignature",

@@ -1,47 +1,84 @@
-"""The messages in Python and in Solidity are the same EIP-712 structs, and so are the hashes made of them."""
+"""Messages, events and views have the same fields in Python as in the ABI.
+
+They are filled by position, so only their names can show that two fields of one type are swapped. That the
+contracts take what Python signs is the differential test's to show.
+"""
 
 import re
-from pathlib import Path
+from typing import Any, get_args
 
 import pytest
 
-from contracts import abi, messages
-
-SOURCES = Path(abi.__file__).parent / "evm" / "src"
-SIGNED = [messages.Approval, messages.Proposal, messages.Commit, messages.Attestation]
-
-
-def fields_of(struct: str) -> list[tuple[str, str]]:
-    """(type, name) of a struct's fields in Messages.sol."""
-    source = (SOURCES / "Messages.sol").read_text()
-    body = re.search(rf"struct {struct} \{{(.*?)\}}", source, re.DOTALL)
-    assert body is not None
-    return [(kind, name) for kind, name in re.findall(r"(\S+) (\w+);", body[1])]
+from contracts import abi, messages, views
+from contracts.codec import field_types
+from contracts.events import EVENTS
+from contracts.terms import Terms
 
 
-@pytest.mark.parametrize("message", SIGNED, ids=lambda message: message.__name__)
-def test_signed_structs_have_the_same_fields(message: type[messages.Approval]) -> None:
-    assert fields_of(message.__name__) == [(kind, name) for _, kind, name in message.FIELDS]
+def entries(contract: abi.ContractName, kind: str) -> dict[str, Any]:
+    return {entry["name"]: entry for entry in abi.load(contract).abi if entry["type"] == kind}
 
 
-@pytest.mark.parametrize("message", SIGNED, ids=lambda message: message.__name__)
-def test_type_hashes_are_of_the_same_text(message: type[messages.Approval]) -> None:
-    fields = ",".join(f"{kind} {name}" for _, kind, name in message.FIELDS)
-    source = (SOURCES / "libraries" / "MessageHash.sol").read_text()
-    assert f'"{message.__name__}({fields})"' in source
+def stem(name: str) -> str:
+    """A name of either language without its unit."""
+    return re.sub(r"(_unix_s|_s|_micronats|At|Seconds|Micronats)$", "", name).replace("_", "").lower()
 
 
-def test_a_reveal_has_the_same_fields() -> None:
-    names = {"scores_micronats": "scores"}
-    python = [names.get(name, name) for name in messages.Reveal.model_fields]
-    assert [name for _, name in fields_of("Reveal")] == python
+def assert_same_fields(struct: type, parameters: list[dict[str, Any]]) -> None:
+    fields = field_types(struct)
+    assert [stem(name) for name in fields] == [stem(each["name"]) for each in parameters], struct
+    for kind, parameter in zip(fields.values(), parameters, strict=True):
+        of_one = get_args(kind)[0] if parameter["type"].endswith("[]") else kind
+        if "components" in parameter:
+            assert_same_fields(of_one, parameter["components"])
+        elif parameter["internalType"].startswith("enum"):
+            assert parameter["internalType"].removesuffix("[]") == f"enum {of_one.__name__}"
 
 
-def test_limits_are_the_same() -> None:
-    source = (SOURCES / "Types.sol").read_text()
-    assert f"SCORE_LIMIT_MICRONATS = {messages.SCORE_LIMIT_MICRONATS:_};" in source
-    assert f"MAX_PROPOSERS = {messages.MAX_PROPOSERS};" in source
-    assert "INVALID_SCORE = type(int32).min;" in source
-    assert messages.INVALID_SCORE == -(2**31)
-    assert "UNAVAILABLE_SCORE = type(int32).min + 1;" in source
-    assert messages.UNAVAILABLE_SCORE == messages.INVALID_SCORE + 1
+@pytest.mark.parametrize(
+    ("contract", "function", "message"),
+    [
+        ("Registry", "rotate", messages.Rotation),
+        ("Tasks", "approve", messages.Approval),
+        ("Tasks", "revoke", messages.Revocation),
+        ("Rounds", "propose", messages.Proposal),
+        ("Rounds", "open", messages.Opening),
+        ("Rounds", "commit", messages.Commit),
+        ("Rounds", "reveal", messages.Reveal),
+        ("Rounds", "attest", messages.Attestation),
+    ],
+)
+def test_a_message_has_the_fields_of_its_struct(
+    contract: abi.ContractName, function: str, message: Any
+) -> None:
+    struct, *signature = entries(contract, "function")[function]["inputs"]
+    assert_same_fields(message, struct["components"])
+    if signature:
+        parts = zip(message.model_fields, struct["components"], strict=True)
+        assert list(message.FIELDS) == [(name, part["type"], part["name"]) for name, part in parts]
+
+
+def test_terms_are_hashed_and_signed_as_the_struct_is() -> None:
+    (struct,) = entries("Tasks", "function")["createTask"]["inputs"]
+    assert Terms.STRUCT.split(",") == [f"{part['type']} {part['name']}" for part in struct["components"]]
+
+
+@pytest.mark.parametrize("contract", EVENTS)
+def test_every_event_of_a_contract_is_here_with_its_fields(contract: abi.ContractName) -> None:
+    there = entries(contract, "event")
+    for event in EVENTS[contract]:
+        assert_same_fields(event, there.pop(event.__name__)["inputs"])
+    assert [name for name in there if not name.startswith(("EIP712", "ERC7913"))] == []
+
+
+@pytest.mark.parametrize(
+    ("contract", "function", "view"),
+    [
+        ("Registry", "nodeOf", views.NodeView),
+        ("Lens", "taskOf", views.TaskView),
+        ("Lens", "roundOf", views.RoundView),
+    ],
+)
+def test_a_view_has_the_fields_of_its_struct(contract: abi.ContractName, function: str, view: type) -> None:
+    (struct,) = entries(contract, "function")[function]["outputs"]
+    assert_same_fields(view, struct["components"])

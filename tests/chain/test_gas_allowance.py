@@ -7,16 +7,16 @@ from eth_account import Account
 
 from contracts.api.ledger import IntentStatus
 from contracts.messages import Rotation
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.composition import SystemClock
-from orchestrator.domain.chain import RelayRotation
-from orchestrator.domain.outbox import OutboxRules
-from orchestrator.services.gas_allowance import GasAllowance, GasAllowanceUsed
-from orchestrator.services.indexer import Indexer
-from orchestrator.services.messages import MessageService
-from orchestrator.services.outbox import OutboxProcessor
-from orchestrator.services.signatures import SignatureService
-from orchestrator.services.throttle import Throttle
+from orchestrator.access.throttle import Throttle
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.chain.ports import OutboxRules, RelayRotation
+from orchestrator.chain.signatures import SignatureService
+from orchestrator.common.clock import SystemClock
+from orchestrator.messages.service import MessageService
+from orchestrator.outbox.gas_allowance import GasAllowance, GasAllowanceUsed
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.service import OutboxProcessor
+from orchestrator.worker.indexer import Indexer
 from tests.chain.world import NO_EXPIRY_UNIX_S, ScriptedNode, World, wait_until
 from tests.integration.databases import new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import NO_LIMITS
@@ -33,7 +33,7 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
     node, other = world.nodes.values()
     records = open_quick_records(new_database(tmp_path))
     indexer = Indexer(records, world.reader, clock, world.deployment.block, 0)
-    outbox = OutboxProcessor(records, world.lanes, world.reader, clock, OutboxRules(confirmations=0))
+    outbox = OutboxProcessor(records, world.lane, world.reader, clock, OutboxRules(confirmations=0))
     service = MessageService(
         records,
         FolderArtifactStore(tmp_path / "stored", 1),
@@ -53,18 +53,18 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
         def is_settled() -> bool:
             outbox.run_once()
             with records.read() as unit:
-                found = unit.outbox.by_id(intent.id)
+                found = unit[OutboxRepository].by_id(intent.id)
             return found is not None and found.status is IntentStatus.FINAL
 
         wait_until(is_settled, "the rotation")
 
     spent = []
     for _ in range(10):
-        before = world.web3.eth.get_transaction_count(world.lanes.relayer.sender)
+        before = world.web3.eth.get_transaction_count(world.lane.sender)
         try:
             rotate(node, str(Account.create().address))
         except GasAllowanceUsed:
-            assert world.web3.eth.get_transaction_count(world.lanes.relayer.sender) == before
+            assert world.web3.eth.get_transaction_count(world.lane.sender) == before
         else:
             block = world.web3.eth.get_block("latest")
             spent.append(block["gasUsed"])

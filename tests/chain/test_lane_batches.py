@@ -1,28 +1,29 @@
-"""What the sending accounts do for the outbox: batches, replacements, limits."""
+"""What the sending account does for the outbox: batches, replacements, limits."""
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from contracts.events import Committed
 from contracts.messages import Commit
-from orchestrator.adapters.chain import LaneTerms, open_lanes
-from orchestrator.adapters.chain.calls import CallData
-from orchestrator.adapters.chain.connection import Connection
-from orchestrator.domain.chain import (
+from contracts.orders import CreateTask
+from orchestrator.chain.calls import CallData
+from orchestrator.chain.connection import Connection
+from orchestrator.chain.factory import open_lane
+from orchestrator.chain.ports import (
     Advance,
     ChainError,
-    CreateTask,
+    ExecuteOrder,
     NonceUsed,
+    OutboxRules,
     RelayCommit,
     RequestRound,
     TransactionLane,
 )
-from orchestrator.domain.outbox import replacement_fees
+from orchestrator.outbox.rules import replacement_fees
 from tests.chain.anvil import Anvil
-from tests.chain.world import DEFAULT_CONFIG, Script, World
+from tests.chain.world import DEFAULT_TERMS, Script, World
 
 
 @pytest.fixture(scope="module")
@@ -47,12 +48,14 @@ def test_a_batch_takes_what_fits_and_leaves_out_what_is_refused(
     number = world.open_round(task)
     world.propose_all(task, number, Script())
     world.close_phase(task)
+    world.open_all(task, number, Script())
+    world.close_phase(task)
     domain = world.deployment.rounds_domain
     commits = [reveal.commit() for reveal in world.reveals(task, number, Script())]
     signed = [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
     wrong = RelayCommit(commits[0], signed[1].signature)
     world.anvil.ask("evm_setAutomine", False)
-    lane = world.lanes.relayer
+    lane = world.lane
     calls = [wrong, *signed, signed[0]]
     batch = lane.sign_batch(calls, lane.next_nonce())
     assert batch.refused == {0: "WrongSignature"}
@@ -73,6 +76,8 @@ def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
     number = world.open_round(task)
     world.propose_all(task, number, Script())
     world.close_phase(task)
+    world.open_all(task, number, Script())
+    world.close_phase(task)
     domain = world.deployment.rounds_domain
     commits = [reveal.commit() for reveal in world.reveals(task, number, Script())]
     signed = [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
@@ -80,13 +85,9 @@ def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
     key.touch(mode=0o600)
     key.write_text("0x" + "13" * 32)
     for most_batch_gas, count in ((1, 1), (170_000, 2), (8_000_000, len(signed))):
-        lane = open_lanes(
-            world.anvil.rpc_url,
-            world.deployment,
-            relayer_key_file=key,
-            council_key_file=key,
-            terms=LaneTerms(most_batch_gas=most_batch_gas),
-        ).relayer
+        lane = open_lane(
+            world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(most_batch_gas=most_batch_gas)
+        )
         batch = lane.sign_batch(signed, 0)
         assert (batch.taken, batch.refused) == (tuple(range(count)), {})
 
@@ -101,7 +102,7 @@ def test_a_batch_of_long_signatures_is_one_that_nodes_take(
     commit = Commit(
         node="0x" + "11" * 20, task=1, round=1, context="0x" + "22" * 16, commitment="0x" + "33" * 32
     )
-    batch = world.lanes.relayer.sign_batch([RelayCommit(commit, "0x" + "00" * 1024)] * 100, 0)
+    batch = world.lane.sign_batch([RelayCommit(commit, "0x" + "00" * 1024)] * 100, 0)
     assert batch.transaction is not None
     assert 90 < len(batch.taken) < 100
     # Geth's pool refuses more, and every later nonce would wait for this one for ever.
@@ -109,11 +110,10 @@ def test_a_batch_of_long_signatures_is_one_that_nodes_take(
 
 
 def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining: Callable[[], None]) -> None:
-    lane, anvil = world.lanes.council, world.anvil
-    config = replace(DEFAULT_CONFIG, spec_digest="0x" + "66" * 32, genesis_digest="0x" + "77" * 32)
+    lane, anvil = world.lane, world.anvil
     before = world.tasks.functions.taskCount().call()
     nonce = lane.next_nonce()
-    first = lane.sign(CreateTask(config), nonce)
+    first = lane.sign(ExecuteOrder(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
     lane.broadcast(first)
     anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.most_wei))
     paused_mining()
@@ -142,12 +142,12 @@ def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path)
     task = world.create_task()
     world.send(RequestRound(task))
     world.anvil.mine(2)
-    base_fee_wei = world.lanes.council.market().base_fee_wei
+    base_fee_wei = world.lane.market().base_fee_wei
 
     def lane_up_to(most_fee_wei: int) -> TransactionLane:
-        terms = LaneTerms(most_fee_wei=most_fee_wei)
-        url, files = world.anvil.rpc_url, {"relayer_key_file": key, "council_key_file": key}
-        return open_lanes(url, world.deployment, **files, terms=terms).relayer
+        return open_lane(
+            world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(most_fee_wei=most_fee_wei)
+        )
 
     with pytest.raises(ChainError, match="above the limit"):
         lane_up_to(base_fee_wei - 1).sign(Advance(task), 0)

@@ -1,266 +1,123 @@
-"""The projection, made of events alone, says of every node, slash, task and round what the contracts say."""
+"""The projection, made of events alone, says of council, nodes, tasks and rounds what the contracts say."""
 
 from collections.abc import Callable
-from dataclasses import fields
-from typing import Any
 
-import pytest
-
-from contracts.api.ledger import SlashStatus
-from contracts.messages import INVALID_SCORE, Exit, Migration, Return, Revocation, Rotation
+from contracts import orders
+from contracts.digests import ZERO_DIGEST
+from contracts.messages import BROKEN_SCORE, Revocation, Rotation
 from contracts.phase import Phase
-from contracts.settlement import Fault, Standing
-from orchestrator.adapters.chain.deploy import deploy
-from orchestrator.domain import chain
-from orchestrator.domain.projection import Ledger, step
-from orchestrator.domain.state import RegistryState
-from tests.chain.anvil import RICH_KEYS
-from tests.chain.world import NO_EXPIRY_UNIX_S, TOKEN, Script, ScriptedNode, World
-
-TERMS = chain.StakeTerms(unbonding_s=20_000, appeal_s=2_000, most_absences=2)
-STATUS = {0: SlashStatus.PENDING, 1: SlashStatus.WAIVED, 2: SlashStatus.EXECUTED}
+from contracts.settlement import Fault
+from orchestrator.chain import ports as chain
+from orchestrator.projection.rules import Ledger
+from orchestrator.projection.state import CouncilState, NodeState, ResultState, RoundState, TaskState
+from orchestrator.reconciler.rules import payments
+from tests.chain.world import NO_EXPIRY_UNIX_S, Script, World
 
 
 def projected(world: World) -> Ledger:
     """Everything that was ever said, read from the beginning."""
-    reader = world.reader
-    ledger = Ledger(RegistryState(reader.stake_terms()))
-    times: dict[int, int] = {}
-    for indexed in reader.events(world.deployment.block, reader.head().number):
-        number = indexed.block_number
-        times[number] = times.get(number) or reader.block(number).timestamp_unix_s
-        ledger, _ = step(ledger, indexed, times[number])
+    ledger, span = Ledger(), (world.deployment.block, world.reader.head().number)
+    times = {block.number: block.timestamp_unix_s for block in world.reader.blocks(*span)}
+    for indexed in world.reader.events(*span):
+        ledger.apply(indexed, times[indexed.block_number])
     return ledger
+
+
+def require_same(state: object, view: object, but: tuple[str, ...] = ()) -> None:
+    """Every field of a view is the state's; where the state has None, the chain has zero."""
+    for name, value in vars(view).items():
+        if name not in but:
+            ours = getattr(state, name)
+            assert ours == value or (ours is None and value in (0, ZERO_DIGEST)), name
 
 
 def require_equal(world: World) -> Ledger:
-    """Compare the projection with every view of the contracts."""
-    ledger = projected(world)
-    _require_registry(world, ledger)
-    _require_tasks(world, ledger)
-    for (task, number), state in ledger.rounds.items():
-        view = world.view(task, number)
-        assert state.phase == view.phase
-        assert (state.context, state.reward) == ("0x" + view.context.hex(), view.reward)
-        assert state.deadline_unix_s == view.deadline
-        assert (state.proposers, state.voters) == (tuple(view.proposers), tuple(view.voters))
-        assert [each.standing for each in state.proposals] == [each.standing for each in view.proposals]
-        assert [each.proven_invalid for each in state.proposals] == [
-            each.provenInvalid for each in view.proposals
-        ]
-        assert [each.median_improvement_micronats or 0 for each in state.proposals] == [
-            each.medianMicronats for each in view.proposals
-        ]
-        groups = {each.node: each.group for each in (*view.proposals, *view.votes)}
-        assert {node: state.group_of(node) for node in groups} == groups
+    """Compare the projection with the contracts' views."""
+    ledger, read = projected(world), world.views.read
+    council, task = ledger.get(CouncilState), ledger.get(TaskState, 1)
+    assert council.members == read(tuple[str, ...], "Council", "members")
+    assert council.threshold == read(int, "Council", "threshold")
+    assert council.helper == read(str, "Registry", "helper")
+    require_same(task, world.views.task(1))
+    for address in world.nodes:
+        node = ledger.get(NodeState, address)
+        require_same(node, world.views.node(address))
+        assert node.tasks_nonce == read(int, "Tasks", "nonces", address)
+        assert node.registry_nonce == read(int, "Registry", "nonces", address)
+        assert task.points.get(node.group, 0) == read(int, "Rounds", "pointsOf", 1, node.group)
+        if task.terms.has_money:
+            assert task.treasury.collateral[address] == read(int, "Treasury", "collateralOf", 1, address)
+    for number in range(1, task.rounds_requested + 1):
+        state, view = ledger.get(RoundState, 1, number), world.views.round(1, number)
+        require_same(
+            state, view, ("seed", "seed_block", "seals", "proposals", "votes", "attestations", "results")
+        )
+        for pair in zip((*state.proposals, *state.results), (*view.proposals, *view.results), strict=True):
+            require_same(*pair)
+        unopened = {node: state.seals[node] for node in state.missing(Phase.OPENING)}
+        assert unopened == {each.node: each.seal for each in view.seals}
+        scores = {each.node: each.scores_micronats or () for each in state.votes}
+        assert scores == {each.node: each.scores_micronats for each in view.votes if each.committed}
+        assert state.answered(Phase.ATTESTING) == {each.node for each in view.attestations if each.attested}
     return ledger
 
 
-def _require_registry(world: World, ledger: Ledger) -> None:
-    registry = world.registry.functions
-    assert (ledger.registry.successor or "0x" + "00" * 20) == registry.successor().call()
-    assert set(ledger.nodes) == set(registry.nodes().call())
-    for node in ledger.nodes.values():
-        view = registry.nodeOf(node.node).call()
-        assert (node.signer, node.group, node.admitted) == (view.signer, view.group, view.admitted)
-        assert (node.stake, node.eligible_stake(TERMS)) == (view.stake, view.eligibleStake)
-        assert (node.open_rounds, node.pending_slashes) == (view.openRounds, view.pendingSlashes)
-        assert (node.absences, node.unbonding_total) == (view.absences, view.unbonding)
-        assert [(each.matures_unix_s, each.amount) for each in node.unbonding] == [
-            (each.maturesAt, each.amount) for each in registry.unbondingOf(node.node).call()
-        ]
-        assert node.claimable == world.tasks.functions.claimableOf(node.node).call()
-        assert node.tasks_nonce == world.tasks.functions.nonces(node.node).call()
-        assert node.registry_nonce == registry.nonces(node.node).call()
-    assert len(ledger.slashes) == registry.slashCount().call()
-    for slash in ledger.slashes.values():
-        view = registry.slashOf(slash.slash).call()
-        assert (slash.node, slash.task, slash.round) == (view.node, view.task, view.round)
-        assert (slash.fault, slash.status) == (view.fault, STATUS[view.status])
-        assert (slash.amount, slash.executable_unix_s) == (view.amount, view.executableAt)
+def pay(world: World) -> None:
+    """Send what the reconciler finds due, until it finds nothing; the contracts must take all of it."""
+    now_unix_s = world.reader.head().timestamp_unix_s
+    while due := list(payments(projected(world).get(TaskState, 1), None, now_unix_s)):
+        for send in due:
+            world.send(send.call)
 
 
-def _require_tasks(world: World, ledger: Ledger) -> None:
-    for task in ledger.tasks.values():
-        view = world.lens.functions.taskOf(task.task).call()
-        assert (task.rounds_requested, task.rounds_closed) == (view.roundsRequested, view.roundsClosed)
-        assert task.parent_digest == "0x" + view.parentDigest.hex()
-        assert task.approved == tuple(view.approved)
-        money = view.money
-        assert (task.pool, task.open_reward) == (money.pool, money.openReward)
-        assert (task.contributed, task.refunded) == (money.contributed, money.refunded)
-        assert (task.is_paused, task.is_cancelled, task.is_over) == (
-            money.isPaused,
-            money.isCancelled,
-            money.isOver,
-        )
-        assert len(fields(task.config)) == len(view.config)
-
-
-class Speaker:
-    """Relays what nodes sign for the registry and the tasks."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
-
-    def header(self, node: ScriptedNode) -> dict[str, Any]:
-        nonce = self.world.registry.functions.nonces(node.address).call()
-        return {"node": node.address, "nonce": nonce, "expiry_unix_s": NO_EXPIRY_UNIX_S}
-
-    def exit(self, node: ScriptedNode, amount: int) -> None:
-        message = Exit(**self.header(node), amount=amount)
-        self.send(chain.RelayExit(message, self.sign(message, node)))
-
-    def come_back(self, node: ScriptedNode) -> None:
-        message = Return(**self.header(node))
-        self.send(chain.RelayReturn(message, self.sign(message, node)))
-
-    def rotate(self, node: ScriptedNode, signer: str) -> None:
-        message = Rotation(**self.header(node), signer=signer)
-        self.send(chain.RelayRotation(message, self.sign(message, node)))
-
-    def migrate(self, node: ScriptedNode, successor: str) -> None:
-        message = Migration(**self.header(node), successor=successor)
-        self.send(chain.RelayMigration(message, self.sign(message, node)))
-
-    def revoke(self, node: ScriptedNode, task: int) -> None:
-        nonce = self.world.tasks.functions.nonces(node.address).call()
-        message = Revocation(node=node.address, task=task, nonce=nonce, expiry_unix_s=NO_EXPIRY_UNIX_S)
-        signature = message.sign(self.world.deployment.tasks_domain, node.key)
-        self.send(chain.RelayRevocation(message, signature))
-
-    def sign(self, message: Exit | Return | Rotation | Migration, node: ScriptedNode) -> str:
-        return message.sign(self.world.deployment.registry_domain, node.key)
-
-    def send(self, call: chain.Call) -> None:
-        self.world.send(call)
-
-
-@pytest.fixture
-def world(make_world: Callable[..., World]) -> World:
-    return make_world(terms=TERMS, groups=(1, 2, 3, 4))
-
-
-def test_faults_slashes_and_absences(world: World) -> None:
-    task = world.create_task(rounds=6)
-    voter, *_ = world.nodes
-    speaker = Speaker(world)
-    # One voter is silent twice, then one hides its vote while its stake leaves: the slash follows it.
-    world.play_round(task, Script(silent_voters=frozenset([voter])))
-    world.play_round(task, Script(silent_voters=frozenset([voter])))
+def test_faults_points_and_money(make_world: Callable[..., World]) -> None:
+    world = make_world(collateral=10_000)
+    world.create_task(pool=10**9, rounds=2, proposers=4)
+    bad, hider, unopened, _ = world.nodes
+    broken = {(voter, bad): BROKEN_SCORE for voter in world.nodes}
+    world.play_round(
+        1, Script(scores=broken, hiding_voters=frozenset([hider]), unopened=frozenset([unopened]))
+    )
+    pay(world)
+    world.order(orders.Waive(task=1, round=1, node=hider))
     ledger = require_equal(world)
-    assert (ledger.nodes[voter].absences, ledger.nodes[voter].eligible_stake(TERMS)) == (2, 0)
-    speaker.come_back(world.nodes[voter])
+    results = [ledger.get(ResultState, 1, 1, node) for node in (bad, hider, unopened)]
+    assert [(each.fault, each.fine.amount, each.fine.is_waived) for each in results if each.fine] == [
+        (Fault.BROKEN, 2_000, False),
+        (Fault.UNREVEALED, 500, True),
+        (Fault.SILENT, 100, False),
+    ]
 
-    number = world.open_round(task)
-    drawn = world.view(task, number)
-    hider = drawn.voters[0]
-    for amount in (300 * TOKEN, 600 * TOKEN, 95 * TOKEN):
-        leaves = min(amount, world.registry.functions.nodeOf(hider).call().stake)
-        speaker.exit(world.nodes[hider], leaves)
-    script = Script(hiding_voters=frozenset([hider]))
-    world.propose_all(task, number, script)
-    world.close_phase(task)
-    world.commit_all(task, number, script)
-    world.close_phase(task)
-    world.reveal_all(task, number, script)
-    world.close_phase(task)
-    world.attest_all(task, number, script)
-    world.close_phase(task)
-    ledger = require_equal(world)
-    last = max(ledger.slashes)
-    assert ledger.slashes[last].fault is Fault.UNREVEALED
-    assert ledger.nodes[hider].unbonding_total < 995 * TOKEN
-
-    world.send(chain.WaiveSlash(last))
-    world.anvil.pass_time(TERMS.appeal_s)
-    for slash in range(last):
-        world.send(chain.ExecuteSlash(slash))
-    ledger = require_equal(world)
-    assert {each.status for each in ledger.slashes.values()} == {SlashStatus.WAIVED, SlashStatus.EXECUTED}
+    world.play_round(1)
+    world.order(orders.VoidRound(task=1, round=2))
+    world.anvil.pass_time(1_000)
+    pay(world)
+    money = require_equal(world).get(TaskState, 1).treasury
+    assert money.claimed
+    assert sum(money.claimed.values()) + money.refunded == money.funded == 10**9
+    assert world.views.read(int, "Treasury", "totalOwed") == 0
 
 
-def test_an_invalid_adapter_and_the_pay_of_those_who_attest(world: World) -> None:
-    task = world.create_task(rounds=1)
-    number = world.open_round(task)
-    bad = world.view(task, number).proposers[0]
-    scores = {(voter, bad): INVALID_SCORE for voter in world.nodes if voter != bad}
-    script = Script(scores=scores, silent_attesters=frozenset(list(world.nodes)[:1]))
-    world.propose_all(task, number, script)
-    world.close_phase(task)
-    world.commit_all(task, number, script)
-    world.close_phase(task)
-    world.reveal_all(task, number, script)
-    world.close_phase(task)
-    world.attest_all(task, number, script)
-    world.close_phase(task)
-    ledger = require_equal(world)
-    state = ledger.rounds[task, number]
-    assert state.phase is Phase.FINAL
-    (proposal,) = [each for each in state.proposals if each.node == bad]
-    assert (proposal.standing, proposal.proven_invalid) == (Standing.UNSCORED, True)
-    assert ledger.tasks[task].is_over
-    for reward in state.rewards:
-        world.send(chain.Claim(reward.node))
-    assert all(node.claimable == 0 for node in require_equal(world).nodes.values())
+def test_pauses_members_and_keys(make_world: Callable[..., World]) -> None:
+    world = make_world(groups=(1, 1, 2, 3))
+    world.create_task()
+    world.open_round(1)
+    world.order(orders.Pause(task=1))
+    node, other, *_ = world.nodes.values()
+    header = {"node": node.address, "expiry_unix_s": NO_EXPIRY_UNIX_S}
+    revocation = Revocation(**header, task=1, nonce=1)
+    world.send(chain.RelayRevocation(revocation, revocation.sign(world.deployment.tasks_domain, node.key)))
+    rotation = Rotation(**header, signer=other.address, nonce=0)
+    world.send(chain.RelayRotation(rotation, rotation.sign(world.deployment.registry_domain, node.key)))
+    world.order(orders.Dismiss(node=node.address))
+    assert require_equal(world).get(RoundState, 1, 1).phase is Phase.ABORTED
 
-
-def test_pause_cancel_refund_and_revocation(world: World) -> None:
-    task = world.create_task(rounds=3)
-    number = world.open_round(task)
-    world.send(chain.PauseTask(task))
-    ledger = require_equal(world)
-    assert ledger.rounds[task, number].phase is Phase.ABORTED
-    assert ledger.tasks[task].is_paused
-    assert {node.absences for node in ledger.nodes.values()} == {0}
-    world.send(chain.UnpauseTask(task))
-    world.open_round(task)
-    world.send(chain.CancelTask(task))
-    assert not require_equal(world).tasks[task].is_over
-    world.anvil.pass_time(1_001)
-    world.close_phase(task)
-    ledger = require_equal(world)
-    assert ledger.tasks[task].is_over
-    assert len(ledger.slashes) == 3, "three proposers stayed silent"
-    world.send(chain.Refund(task, world.lanes.council.sender))
-    Speaker(world).revoke(next(iter(world.nodes.values())), task)
-    ledger = require_equal(world)
-    assert ledger.tasks[task].refunded > 0
-    assert len(ledger.tasks[task].approved) == 3
-
-
-def test_exits_keys_and_the_move_to_a_successor(world: World) -> None:
-    first, second, third, _ = world.nodes.values()
-    speaker = Speaker(world)
-    speaker.exit(first, 10 * TOKEN)
-    world.anvil.pass_time(100)
-    speaker.exit(first, 20 * TOKEN)
-    speaker.exit(second, 1_000 * TOKEN)
-    speaker.rotate(third, second.address)
-    require_equal(world)
-    world.anvil.pass_time(TERMS.unbonding_s - 50)
-    world.send(chain.Withdraw(first.address))
-    ledger = require_equal(world)
-    assert [each.amount for each in ledger.nodes[first.address].unbonding] == [20 * TOKEN]
-    for amount in (3, 4, 5, 6, 7):
-        speaker.exit(first, amount * TOKEN)
-    ledger = require_equal(world)
-    amounts = [each.amount for each in ledger.nodes[first.address].unbonding]
-    assert amounts == [20 * TOKEN, 3 * TOKEN, 4 * TOKEN, 18 * TOKEN], "the last two join the fourth"
-
-    council = world.lanes.council.sender
-    later = deploy(world.anvil.rpc_url, RICH_KEYS[0], council, token=world.deployment.token)
-    successor = world.web3.eth.contract(address=later.registry, abi=world.registry.abi)
-    for call in (
-        world.registry.functions.nameSuccessor(later.registry),
-        successor.functions.admit(second.address, second.address, 2),
-        world.registry.functions.dismiss(third.address),
-        world.registry.functions.admit(third.address, third.address, 7),
-    ):
-        world.web3.eth.wait_for_transaction_receipt(call.transact({"from": council}))
-    world.anvil.pass_time(100)
-    speaker.migrate(second, later.registry)
-    ledger = require_equal(world)
-    assert ledger.registry.successor == later.registry
-    assert ledger.nodes[second.address].withdrawn == 1_000 * TOKEN
-    assert ledger.nodes[third.address].group == 7
+    world.order(orders.Admit(node=node.address, signer=other.address, group=1))
+    world.order(orders.Unpause(task=1))
+    world.open_round(1)
+    world.order(orders.Cancel(task=1))
+    world.order(orders.NameHelper(helper=other.address))
+    world.order(orders.SetMember(member=other.address, is_member=True, threshold=3))
+    assert not require_equal(world).get(TaskState, 1).is_over
+    world.close_phase(1)
+    assert require_equal(world).get(TaskState, 1).is_over

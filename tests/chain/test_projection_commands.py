@@ -10,9 +10,11 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from orchestrator.audit.queries import AuditRepository
 from orchestrator.cli import app
 from orchestrator.database import DatabaseRecords
-from orchestrator.services.indexer import Indexer
+from orchestrator.lease.tables import ONLY_ROW, Lease
+from orchestrator.worker.indexer import Indexer
 from tests.chain.world import World
 from tests.integration.databases import new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import ClockDouble
@@ -55,7 +57,7 @@ class Hub:
     def audited(self) -> list[str]:
         """The operations in the audit log."""
         with self.records.read() as unit:
-            return [row.operation for row in unit.audit.rows(1, 100)]
+            return [row.operation for row in unit[AuditRepository].rows(1, 100)]
 
 
 @pytest.fixture
@@ -68,11 +70,13 @@ def hub(played: World, tmp_path: Path) -> Iterator[Hub]:
 def test_a_difference_is_found_and_mended(hub: Hub) -> None:
     code, envelope = hub.run("check")
     assert (code, envelope["ok"]) == (0, True)
-    hub.execute("UPDATE chain_documents SET body = json_set(body, '$.reward', 1) WHERE kind = 'round'")
+    hub.execute(
+        "UPDATE chain_documents SET body = json_set(body, '$.deadline_unix_s', 1) WHERE kind = 'round'"
+    )
     code, envelope = hub.run("check")
     assert (code, envelope["error"]["code"]) == (1, "projection_differs")
     assert envelope["error"]["message"].startswith("chain_documents, kind round, key 0000000001/0000000001, ")
-    assert ": reward is 1, and " in envelope["error"]["message"]
+    assert ": deadline_unix_s is 1, and " in envelope["error"]["message"]
     assert "collegium projection rebuild" in envelope["error"]["message"]
     code, envelope = hub.run("rebuild", "--scratch", str(hub.scratch))
     assert (code, envelope["ok"]) == (0, True)
@@ -80,7 +84,7 @@ def test_a_difference_is_found_and_mended(hub: Hub) -> None:
     assert hub.run("check")[0] == 0
     assert hub.audited() == ["check_projection", "check_projection", "rebuild_projection", "check_projection"]
     with hub.records.read() as unit:
-        lease = unit.lease.current()
+        lease = unit.get(Lease, ONLY_ROW)
     assert lease is not None
     assert lease.expires_unix_s == 0, "a worker takes over at once"
 

@@ -1,877 +1,428 @@
-"""The contracts and the Python reference, given the same calls: answers, refusals and observables agree.
+"""The contracts and the Python reference, given the same calls: refusals, events and views agree.
 
-A state machine makes random sequences of sensible and of senseless calls. ``make test`` plays 80 sequences
-of 50 calls, ``make check-deep`` (COLLEGIUM_DEEP=1) 2,000 of 200.
+Random sequences of sensible and of senseless calls, with real signatures. A sequence follows from its seed,
+which a failure names: ``play(seed)`` repeats it. ``make check-deep`` (COLLEGIUM_DEEP=1) plays 2,000.
 """
 
 import os
+import re
 from collections import Counter
-from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import Any, get_args
 
-from eth_utils.crypto import keccak
-from hypothesis import HealthCheck, settings
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
-
-from contracts import settlement
-from contracts.digests import ZERO_DIGEST
-from contracts.messages import INVALID_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE, Reveal
+from contracts import abi, messages, orders, views
+from contracts.digests import ZERO_DIGEST, digest_text
+from contracts.events import Event
+from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, ZERO_ADDRESS
+from contracts.messages import SCORE_LIMIT_MICRONATS as LIMIT
 from contracts.phase import Phase
-from contracts.settlement import Fault, Rules, Standing
-from tests.chain.evm import (
-    ANY_SIGNATURE,
-    APPEAL_SECONDS,
-    CHAIN_ID,
-    COUNCIL,
-    MOST_ABSENCES,
-    SECOND_FUNDER,
-    UNBONDING_SECONDS,
-    YES_SIGNER,
-    EvmChain,
-    EvmContract,
-    Reverted,
-    Struct,
-)
-from tests.chain.reference import Config, Reference, Refused, Round, Terms
-
-DEEP = os.environ.get("COLLEGIUM_DEEP") == "1"
-SEQUENCES, CALLS = (2_000, 200) if DEEP else (80, 50)
-MINTED = 1 << 120
-FIRST_BLOCK = 5_000
-PHASE_SECONDS = 100
-STRANGER = "0x00000000000000000000000000000000c0000003"
-COUNCIL_LOWER = COUNCIL.lower()
-KEY_WITHOUT_CODE = "0x00000000000000000000000000000000c0000005"
-SPEC_DIGEST = "0x" + "51" * 32
-GENESIS_DIGEST = "0x" + "52" * 32
-FOREVER = 1 << 60
-
-SCORES = st.one_of(
-    st.sampled_from([0, 1, -1, 100, SCORE_LIMIT_MICRONATS, -SCORE_LIMIT_MICRONATS]),
-    st.integers(-300_000, 300_000),
-    st.sampled_from([INVALID_SCORE, INVALID_SCORE, UNAVAILABLE_SCORE]),
-)
-AMOUNTS = st.one_of(st.integers(0, 5), st.integers(1, 1 << 90))
-MOSTLY = st.sampled_from([True] * 14 + [False])
-# So that a shrunk example is a short one, nothing is drawn that a call does not use.
-
-reached: Counter[str] = Counter()
-"""What the generated sequences came to: a generator that never gets there would prove nothing."""
-
-
-@st.composite
-def make_rules(draw: st.DrawFn, nodes: int) -> Rules:
-    """A configuration that the contracts accept; mostly one for which there are enough nodes."""
-    proposers, voters = draw(st.integers(1, min(nodes, 3))), draw(st.integers(1, nodes))
-    min_reveals = draw(st.integers(1, max(1, voters // 2)))
-    absent_bps = draw(st.integers(0, 3_000))
-    unrevealed_bps = draw(st.integers(absent_bps, 6_000))
-    return Rules(
-        rounds=draw(st.sampled_from([1, 2, 5, 9, 9])),
-        proposers=proposers,
-        voters=voters,
-        min_proposals=draw(st.integers(1, max(1, proposers // 2))),
-        min_reveals=min_reveals,
-        min_scorers=draw(st.integers(1, min_reveals)),
-        attestation_quorum_bps=draw(st.one_of(st.just(5_000), st.integers(5_000, 9_999))),
-        proposer_share_bps=draw(st.integers(0, 10_000)),
-        absent_bps=absent_bps,
-        unrevealed_bps=unrevealed_bps,
-        invalid_bps=draw(st.integers(unrevealed_bps, 10_000)),
-        acceptance_threshold_micronats=draw(
-            st.one_of(st.sampled_from([0, -SCORE_LIMIT_MICRONATS]), st.integers(-300_000, 100_000))
-        ),
-        closeness_range_micronats=draw(st.one_of(st.integers(0, 2_000_000), st.just((1 << 32) - 1))),
-        stake_cap=draw(st.one_of(st.integers(1, 1 << 95), st.just((1 << 96) - 1))),
-    )
-
-
-class ConsortiumMachine(RuleBasedStateMachine):
-    """One consortium on the EVM and the same one in Python."""
-
-    chain: EvmChain
-    reference: Reference
-
-    @initialize(data=st.data())
-    def set_up(self, data: st.DataObject) -> None:
-        """Nodes with stakes, and one funded task that all approve."""
-        self.chain = EvmChain(FIRST_BLOCK, minted=MINTED)
-        seed = data.draw(st.integers(0, 1 << 16))
-        count = data.draw(st.integers(3, 6))
-        self.nodes = ["0x" + keccak(text=f"{seed}/{n}")[:20].hex() for n in range(count)]
-        # The first node's own account is a key that nobody has: it must send for itself.
-        self.yes = {*self.nodes[1:], YES_SIGNER.lower()}
-        for node in self.nodes[1:]:
-            self.chain.say_yes(node)
-        self.reference = Reference(
-            self.chain,
-            council=COUNCIL_LOWER,
-            terms=Terms(UNBONDING_SECONDS, APPEAL_SECONDS, MOST_ABSENCES),
-            chain_id=CHAIN_ID,
-            rounds_contract=self.chain.rounds.address,
-            says_yes=lambda account: account in self.yes,
-        )
-        groups = st.integers(1, count + 1)
-        stakes = data.draw(st.sampled_from([st.just(1_000), st.integers(1, 3), st.integers(1, 1 << 88)]))
-        for node in self.nodes:
-            self.admit(node, data.draw(groups))
-            self.deposit(node, data.draw(stakes))
-        self.create_task(data.draw(make_rules(count)), PHASE_SECONDS)
-        self.fund(1, data.draw(st.one_of(st.integers(1, 1_000), st.integers(1, 1 << 100))), COUNCIL_LOWER)
-        for node in self.nodes:
-            self.approve(node, 1)
-
-    # --- one call on both sides
-
-    def both(
-        self,
-        contract: EvmContract,
-        function: str,
-        arguments: tuple[object, ...],
-        mirror: Callable[[], object],
-        sender: str = COUNCIL_LOWER,
-    ) -> object:
-        """Call both; the answer is the same, or the refusal is."""
-        expected = _answer_or_refusal(mirror)
-        found = _answer_or_refusal(lambda: contract.call(function, *arguments, caller=sender))
-        agree = found == expected if expected is not None else not isinstance(found, Refused)
-        assert agree, f"{function}: the contract says {found!r}, the reference {expected!r}"
-        reached[expected.name if isinstance(expected, Refused) else function] += 1
-        return expected
-
-    def nonce(self, nonces: dict[str, int], node: str) -> int:
-        return nonces.get(node, 0)
-
-    # --- the calls
-
-    def admit(self, node: str, group: int, sender: str = COUNCIL_LOWER) -> None:
-        signer = YES_SIGNER.lower()
-        arguments = (node, signer, group)
-        self.both(
-            self.chain.registry,
-            "admit",
-            arguments,
-            lambda: self.reference.admit(sender, node, signer, group),
-            sender,
-        )
-
-    def deposit(self, node: str, amount: int) -> None:
-        self.both(
-            self.chain.registry, "deposit", (node, amount), lambda: self.reference.deposit(node, amount)
-        )
-
-    def create_task(self, rules: Rules, phase_s: int, sender: str = COUNCIL_LOWER) -> None:
-        config = (
-            *(_bytes(SPEC_DIGEST), _bytes(GENESIS_DIGEST), rules.rounds, rules.proposers, rules.voters),
-            *(rules.min_proposals, rules.min_reveals, rules.min_scorers, rules.attestation_quorum_bps),
-            *(rules.proposer_share_bps, rules.absent_bps, rules.unrevealed_bps, rules.invalid_bps),
-            *(rules.acceptance_threshold_micronats, rules.closeness_range_micronats),
-            *([phase_s] * 4),
-            rules.stake_cap,
-        )
-        mirror = Config(SPEC_DIGEST, GENESIS_DIGEST, rules, phase_s)
-        self.both(
-            self.chain.tasks,
-            "createTask",
-            (config,),
-            lambda: self.reference.create_task(sender, mirror),
-            sender,
-        )
-
-    def fund(self, task: int, amount: int, funder: str) -> None:
-        self.both(
-            self.chain.tasks,
-            "fund",
-            (task, amount),
-            lambda: self.reference.fund(funder, task, amount),
-            funder,
-        )
-
-    def approve(self, node: str, task: int, spec_digest: str = SPEC_DIGEST, wrong: int = 0) -> None:
-        nonce = self.nonce(self.reference.tasks_nonces, node) + wrong
-        message = (node, task, _bytes(spec_digest), bytes(32), nonce, FOREVER)
-        self.both(
-            self.chain.tasks,
-            "approve",
-            (message, ANY_SIGNATURE),
-            lambda: self.reference.approve(STRANGER, node, task, spec_digest, nonce, FOREVER),
-            STRANGER,
-        )
-
-    # --- one call after the other
-
-    @rule(data=st.data())
-    def make_a_call(self, data: st.DataObject) -> None:
-        """Mostly what moves a round on; the rest is spread over everything that there is."""
-        kinds: dict[Callable[[st.DataObject], None], int] = {
-            self._next_step: 30,
-            self._say_something_wrong: 6,
-            self._commit_to_bad_scores: 3,
-            self._relay_a_batch: 2,
-            self._council_on_a_task: 2,
-            self._council_on_the_consortium: 1,
-            self._speak_on_a_task: 1,
-            self._speak_for_oneself: 3,
-            self._money_of_a_node: 3,
-            self._money_of_a_task: 2,
-            self._settle_a_slash: 4,
-            self._let_time_pass: 1,
-            self._push: 1,
-            self._leave_whatever_happens: 1,
-        }
-        weighted = [kind for kind, weight in kinds.items() for _ in range(weight)]
-        weighted[data.draw(st.integers(0, len(weighted) - 1), label="kind")](data)
-
-    def _next_step(self, data: st.DataObject) -> None:
-        going = [number for number, task in self.reference.tasks.items() if not task.over]
-        if not going:
-            self._begin_another_task(data)
-            return
-        task = data.draw(st.sampled_from(going))
-        round_ = self.reference.tasks[task].open_round
-        if round_ is None:
-            self._request(task)
-        elif round_.phase is Phase.REQUESTED:
-            self.chain.mine(2)
-            self._advance(task)
-        elif self.reference.is_due(task):
-            self._advance(task)
-        else:
-            self._speak(data, task, round_)
-
-    def _begin_another_task(self, data: st.DataObject) -> None:
-        for task in self.reference.tasks:
-            self._refund(task, data.draw(st.sampled_from([COUNCIL_LOWER, SECOND_FUNDER.lower()])))
-        self.create_task(data.draw(make_rules(len(self.nodes))), PHASE_SECONDS)
-        number = max(self.reference.tasks)
-        self.fund(number, data.draw(AMOUNTS), SECOND_FUNDER.lower())
-        for node in self.nodes:
-            self.approve(node, number)
-
-    def _speak(self, data: st.DataObject, task: int, round_: Round) -> None:
-        what, nodes = {
-            Phase.TRAINING: ("adapter_digest", round_.proposers),
-            Phase.COMMITTING: ("commitment", round_.voters),
-            Phase.REVEALING: ("scores", tuple(round_.said("commitment", round_.voters))),
-            Phase.ATTESTING: ("attested", round_.voters),
-        }[round_.phase]
-        missing = [node for node in nodes if node not in round_.said(what, nodes)]
-        if not data.draw(MOSTLY, label="speaks"):
-            self.chain.mine(seconds=data.draw(st.sampled_from([PHASE_SECONDS, PHASE_SECONDS + 1])))
-            self._advance(task)
-            return
-        node = data.draw(st.sampled_from(missing))
-        self._send(data, task, round_, node)
-
-    def _send(self, data: st.DataObject, task: int, round_: Round, node: str) -> None:
-        number = len(self.reference.tasks[task].rounds)
-        match round_.phase:
-            case Phase.TRAINING:
-                digest = data.draw(
-                    st.sampled_from([_digest(data.draw(st.integers(0, 9))), round_.parent, ZERO_DIGEST])
-                    if not data.draw(MOSTLY, label="fresh")
-                    else st.just(_digest(data.draw(st.integers(0, 1 << 20))))
-                )
-                self._propose(node, task, number, round_.context, round_.parent, digest)
-            case Phase.COMMITTING:
-                reveal = self._reveal_of(task, node)
-                if data.draw(st.integers(0, 29), label="binds to scores that fit") == 0:
-                    reveal = reveal.model_copy(update={"scores_micronats": self._bad_scores(node, round_)})
-                self._commit(node, task, number, round_.context, reveal.commitment)
-            case Phase.REVEALING:
-                self._reveal(self._reveal_of(task, node))
-                self._reveal(self._reveal_of(task, node), self._bad_scores(node, round_))
-                committed = round_.said("commitment", round_.voters)
-                for silent in [voter for voter in round_.voters if voter not in committed]:
-                    self._reveal(self._reveal_of(task, silent))
-            case Phase.ATTESTING:
-                digest = _digest(100 if data.draw(MOSTLY, label="agrees") else 101)
-                self._attest(node, task, number, round_.context, digest, data.draw(st.integers(-20, 100)))
-
-    # --- senseless messages
-
-    def _say_something_wrong(self, data: st.DataObject) -> None:
-        """A message of any kind, with most fields right and one that may not be."""
-        task = data.draw(self._any_task())
-        state = self.reference.tasks.get(task)
-        round_ = state.rounds[-1] if state and state.rounds else None
-        number = len(state.rounds) if state else 0
-        context = round_.context if round_ else settlement.NO_CONTEXT
-        kind = data.draw(st.sampled_from(["propose", "commit", "reveal", "attest"]))
-        node = data.draw(st.sampled_from([*self.nodes, STRANGER]))
-        if round_ is not None and round_.phase in EXPECTED and data.draw(st.integers(0, 3), label="fits"):
-            kind = EXPECTED[round_.phase]
-            drawn = round_.proposers if kind == "propose" else round_.voters
-            node = data.draw(st.sampled_from([*drawn, *self.nodes]))
-        wrong = data.draw(st.sampled_from(["nothing", "round", "context", "parent", "digest", "scores"]))
-        number += wrong == "round"
-        context = "0x" + "77" * 16 if wrong == "context" else context
-        match kind:
-            case "propose":
-                parent = _digest(7) if wrong == "parent" or round_ is None else round_.parent
-                digest = (
-                    ZERO_DIGEST if wrong == "digest" else data.draw(st.sampled_from([_digest(3), parent]))
-                )
-                self._propose(node, task, number, context, parent, digest)
-            case "commit":
-                self._commit(node, task, number, context, ZERO_DIGEST if wrong == "digest" else _digest(5))
-            case "reveal" if round_ is not None and number > 0:
-                reveal = self._reveal_of(task, node, number=number, context=context)
-                scores = reveal.scores_micronats
-                if wrong == "scores":
-                    scores = data.draw(st.sampled_from([scores[1:], (*scores, 1), tuple(9 for _ in scores)]))
-                self._reveal(reveal, scores)
-            case _:
-                digest = ZERO_DIGEST if wrong == "digest" else _digest(100)
-                score = SCORE_LIMIT_MICRONATS + 1 if wrong == "scores" else 5
-                self._attest(node, task, number, context, digest, score)
-
-    def _commit_to_bad_scores(self, data: st.DataObject) -> None:
-        """A commitment binds to anything; what it opens to is refused by length or range."""
-        for task, state in self.reference.tasks.items():
-            round_ = state.open_round
-            if round_ is None or round_.phase not in (Phase.COMMITTING, Phase.REVEALING):
-                continue
-            node = data.draw(st.sampled_from(round_.voters))
-            bad = self._bad_scores(node, round_)
-            reveal = self._reveal_of(task, node).model_copy(update={"scores_micronats": bad})
-            number = len(state.rounds)
-            self._commit(node, task, number, round_.context, reveal.commitment)
-            self._reveal(reveal, bad)
-
-    def _bad_scores(self, node: str, round_: Round) -> tuple[int, ...]:
-        """Too many scores, or too high ones; the same whenever it is asked."""
-        count = len(round_.proposals())
-        return (1,) * (count + 1) if int(node, 16) % 2 else (SCORE_LIMIT_MICRONATS + 1,) * count
-
-    def _relay_a_batch(self, data: st.DataObject) -> None:
-        """Several messages at once: what is refused is skipped."""
-        for task, state in self.reference.tasks.items():
-            round_ = state.open_round
-            if round_ is None or round_.phase not in (Phase.REVEALING, Phase.COMMITTING):
-                continue
-            calls: list[bytes] = []
-            for node in [*round_.voters, data.draw(st.sampled_from(self.nodes))]:
-                reveal = self._reveal_of(task, node)
-                number = len(state.rounds)
-                if round_.phase is Phase.REVEALING:
-                    calls.append(self.chain.rounds.encoded("reveal", _reveal_tuple(reveal)))
-                    _ignoring_refusal(
-                        lambda reveal=reveal: self.reference.reveal(reveal, reveal.scores_micronats)
-                    )
-                else:
-                    message = (node, task, number, _bytes(round_.context), _bytes(reveal.commitment))
-                    calls.append(self.chain.rounds.encoded("commit", message, ANY_SIGNATURE))
-                    _ignoring_refusal(
-                        lambda node=node, task=task, number=number, round_=round_, reveal=reveal: (
-                            self.reference.commit(
-                                self.chain.rounds.address.lower(),
-                                node,
-                                task,
-                                number,
-                                round_.context,
-                                reveal.commitment,
-                            )
-                        )
-                    )
-            self.chain.rounds.call("relay", calls, caller=STRANGER)
-            reached["relay"] += 1
-
-    # --- council, stakes, money, time
-
-    def _council_on_a_task(self, data: st.DataObject) -> None:
-        verb = data.draw(st.sampled_from(["pause", "unpause", "cancel", "unpause"]))
-        task = data.draw(self._any_task())
-        sender = COUNCIL_LOWER if data.draw(MOSTLY, label="council") else STRANGER
-        if verb == "cancel" and data.draw(MOSTLY, label="no"):
-            return
-        mirror = getattr(self.reference, verb)
-        self.both(self.chain.tasks, verb, (task,), lambda: mirror(sender, task), sender)
-
-    def _council_on_the_consortium(self, data: st.DataObject) -> None:
-        verb = data.draw(st.sampled_from(["admit", "dismiss", "create"]))
-        sender = COUNCIL_LOWER if data.draw(MOSTLY, label="council") else STRANGER
-        node = data.draw(st.sampled_from(self.nodes))
-        match verb:
-            case "admit":
-                self.admit(node, data.draw(st.integers(0, 4)), sender)
-            case "dismiss":
-                self.both(
-                    self.chain.registry,
-                    "dismiss",
-                    (node,),
-                    lambda: self.reference.dismiss(sender, node),
-                    sender,
-                )
-                # A dismissed node takes no more stake.
-                self.deposit(node, 1)
-            case _ if len(self.reference.tasks) < 3:
-                phase_s = PHASE_SECONDS if data.draw(MOSTLY, label="short") else UNBONDING_SECONDS
-                self.create_task(data.draw(make_rules(len(self.nodes))), phase_s, sender)
-
-    def _speak_on_a_task(self, data: st.DataObject) -> None:
-        verb = data.draw(st.sampled_from(["approve", "approve", "revoke"]))
-        task = data.draw(self._any_task())
-        node = data.draw(st.sampled_from([*self.nodes, STRANGER]))
-        wrong = 0 if data.draw(MOSTLY, label="nonce") else 1
-        if verb == "approve":
-            spec = SPEC_DIGEST if data.draw(MOSTLY, label="spec") else _digest(1)
-            self.approve(node, task, spec, wrong)
-            return
-        nonce = self.nonce(self.reference.tasks_nonces, node) + wrong
-        expiry = FOREVER if data.draw(MOSTLY, label="in time") else self.chain.time_unix_s - 1
-        self.both(
-            self.chain.tasks,
-            "revoke",
-            ((node, task, nonce, expiry), ANY_SIGNATURE),
-            lambda: self.reference.revoke(STRANGER, node, task, nonce, expiry),
-            STRANGER,
-        )
-
-    def _speak_for_oneself(self, data: st.DataObject) -> None:
-        verb = data.draw(st.sampled_from(["exit", "rotate", "comeBack", "comeBack"]))
-        node = data.draw(st.sampled_from([*self.nodes, STRANGER]))
-        # An account with code sends no transactions (EIP-3607), so only the first node can send for itself.
-        itself = node == self.nodes[0] and data.draw(MOSTLY, label="sends itself")
-        sender = node if itself else STRANGER
-        nonce = self.nonce(self.reference.registry_nonces, node)
-        nonce += 0 if data.draw(MOSTLY, label="nonce") else 1
-        expiry = FOREVER if data.draw(MOSTLY, label="in time") else self.chain.time_unix_s - 1
-        reference, registry = self.reference, self.chain.registry
-        match verb:
-            case "exit":
-                known = reference.nodes.get(node)
-                most = known.stake if known else 5
-                amount = data.draw(st.one_of(st.integers(0, 2), st.just(most), st.integers(0, most + 1)))
-                self.both(
-                    registry,
-                    "exit",
-                    ((node, amount, nonce, expiry), ANY_SIGNATURE),
-                    lambda: reference.exit(sender, node, amount, nonce, expiry),
-                    sender,
-                )
-            case "rotate":
-                signer = data.draw(st.sampled_from([YES_SIGNER.lower(), KEY_WITHOUT_CODE, node]))
-                self.both(
-                    registry,
-                    "rotate",
-                    ((node, signer, nonce, expiry), ANY_SIGNATURE),
-                    lambda: reference.rotate(sender, node, signer, nonce, expiry),
-                    sender,
-                )
-            case _:
-                self.both(
-                    registry,
-                    "comeBack",
-                    ((node, nonce, expiry), ANY_SIGNATURE),
-                    lambda: reference.come_back(sender, node, nonce, expiry),
-                    sender,
-                )
-
-    def _money_of_a_node(self, data: st.DataObject) -> None:
-        verb = data.draw(st.sampled_from(["deposit", "withdraw", "claim", "withdraw"]))
-        node = data.draw(st.sampled_from([*self.nodes, STRANGER]))
-        match verb:
-            case "deposit":
-                known = self.reference.nodes.get(node)
-                amount = data.draw(AMOUNTS)
-                if known is None or known.stake + amount < 1 << 92:
-                    self.deposit(node, amount)
-            case "withdraw":
-                leaving = [each for each, known in self.reference.nodes.items() if known.exits]
-                if leaving:
-                    node = data.draw(st.sampled_from(leaving))
-                    if data.draw(st.booleans(), label="waits"):
-                        self.chain.mine(seconds=UNBONDING_SECONDS)
-                self.both(
-                    self.chain.registry,
-                    "withdraw",
-                    (node,),
-                    lambda: self.reference.withdraw(node),
-                    STRANGER,
-                )
-            case _:
-                self.both(self.chain.tasks, "claim", (node,), lambda: self.reference.claim(node), STRANGER)
-
-    def _leave_whatever_happens(self, data: st.DataObject) -> None:
-        """Exit in bounded time, by calls that need nobody else's consent."""
-        node = data.draw(st.sampled_from(self.nodes))
-        known = self.reference.nodes[node]
-        if not known.stake:
-            return
-        sender = node if node == self.nodes[0] else STRANGER
-        message = (node, known.stake, self.reference.registry_nonces.get(node, 0), FOREVER)
-        self.both(
-            self.chain.registry,
-            "exit",
-            (message, ANY_SIGNATURE),
-            lambda: self.reference.exit(sender, *message),
-            sender,
-        )
-        for task, state in self.reference.tasks.items():
-            while state.open_round is not None:
-                self.chain.mine(2, seconds=PHASE_SECONDS + 1)
-                self._advance(task)
-        self.chain.mine(seconds=UNBONDING_SECONDS)
-        for number, slash in enumerate(self.reference.slashes):
-            if slash.node == node and slash.status == "pending":
-                self._execute(number)
-        if known.exits:
-            self.both(
-                self.chain.registry, "withdraw", (node,), lambda: self.reference.withdraw(node), STRANGER
-            )
-            assert not known.exits
-
-    def _money_of_a_task(self, data: st.DataObject) -> None:
-        verb = data.draw(st.sampled_from(["fund", "topUp", "refund"]))
-        task = data.draw(self._any_task())
-        funder = data.draw(st.sampled_from([COUNCIL_LOWER, SECOND_FUNDER.lower()]))
-        match verb:
-            case "fund":
-                self.fund(task, data.draw(AMOUNTS), funder)
-            case "topUp":
-                amount = data.draw(AMOUNTS)
-                self.both(
-                    self.chain.tasks,
-                    "topUp",
-                    (task, amount),
-                    lambda: self.reference.top_up(task, amount),
-                    funder,
-                )
-            case _:
-                self._refund(task, funder)
-
-    def _refund(self, task: int, funder: str) -> None:
-        self.both(
-            self.chain.tasks,
-            "refund",
-            (task, funder),
-            lambda: self.reference.refund(task, funder),
-            STRANGER,
-        )
-
-    def _settle_a_slash(self, data: st.DataObject) -> None:
-        verb = data.draw(st.sampled_from(["waive", "execute", "execute"]))
-        slash = data.draw(st.integers(0, len(self.reference.slashes)))
-        if data.draw(st.booleans(), label="waits"):
-            self.chain.mine(seconds=APPEAL_SECONDS)
-        if verb == "execute":
-            self._execute(slash)
-            return
-        sender = COUNCIL_LOWER if data.draw(MOSTLY, label="council") else STRANGER
-        self.both(
-            self.chain.registry,
-            "waive",
-            (slash,),
-            lambda: self.reference.waive(sender, slash),
-            sender,
-        )
-
-    def _execute(self, slash: int) -> None:
-        self.both(self.chain.registry, "execute", (slash,), lambda: self.reference.execute(slash), STRANGER)
-
-    def _let_time_pass(self, data: st.DataObject) -> None:
-        blocks = data.draw(st.sampled_from([1, 1, 2, 256, 300]))
-        self.chain.mine(blocks, seconds=data.draw(st.sampled_from([1, 50, APPEAL_SECONDS + 1])))
-
-    def _push(self, data: st.DataObject) -> None:
-        """Whether it is time or not."""
-        verb = data.draw(st.sampled_from(["request", "advance"]))
-        task = data.draw(self._any_task())
-        if verb == "request":
-            self._request(task)
-        else:
-            self._advance(task)
-
-    def _any_task(self) -> st.SearchStrategy[int]:
-        """The numbers of tasks, and now and then one that there is not."""
-        return st.sampled_from([*sorted(self.reference.tasks) * 4, 99])
-
-    # --- messages
-
-    def _request(self, task: int) -> None:
-        self.both(
-            self.chain.rounds,
-            "requestRound",
-            (task,),
-            lambda: self.reference.request_round(task),
-            STRANGER,
-        )
-
-    def _advance(self, task: int) -> None:
-        answer = self.both(
-            self.chain.rounds, "advance", (task,), lambda: self.reference.advance(task), STRANGER
-        )
-        if isinstance(answer, Phase):
-            reached[answer.label] += 1
-
-    def _propose(self, node: str, task: int, number: int, context: str, parent: str, digest: str) -> None:
-        message = (node, task, number, _bytes(context), _bytes(parent), _bytes(digest), bytes(32))
-        self.both(
-            self.chain.rounds,
-            "propose",
-            (message, ANY_SIGNATURE),
-            lambda: self.reference.propose(STRANGER, node, task, number, context, parent, digest),
-            STRANGER,
-        )
-
-    def _commit(self, node: str, task: int, number: int, context: str, commitment: str) -> None:
-        message = (node, task, number, _bytes(context), _bytes(commitment))
-        self.both(
-            self.chain.rounds,
-            "commit",
-            (message, ANY_SIGNATURE),
-            lambda: self.reference.commit(STRANGER, node, task, number, context, commitment),
-            STRANGER,
-        )
-
-    def _reveal(self, reveal: Reveal, scores: tuple[int, ...] | None = None) -> None:
-        scores = reveal.scores_micronats if scores is None else scores
-        message = _reveal_tuple(reveal.model_copy(update={"scores_micronats": scores}))
-        self.both(
-            self.chain.rounds,
-            "reveal",
-            (message,),
-            lambda: self.reference.reveal(reveal, scores),
-            STRANGER,
-        )
-
-    def _attest(self, node: str, task: int, number: int, context: str, digest: str, score: int) -> None:
-        message = (node, task, number, _bytes(context), _bytes(digest), score)
-        self.both(
-            self.chain.rounds,
-            "attest",
-            (message, ANY_SIGNATURE),
-            lambda: self.reference.attest(STRANGER, node, task, number, context, digest, score),
-            STRANGER,
-        )
-
-    def _reveal_of(
-        self, task: int, node: str, *, number: int | None = None, context: str | None = None
-    ) -> Reveal:
-        """What a voter reveals in the task's newest round: the same whenever it is asked."""
-        state = self.reference.tasks[task]
-        round_ = state.rounds[-1]
-        scores = []
-        for proposal in round_.proposals():
-            word = keccak(text=f"{node}/{round_.context}/{proposal.node}")
-            pick = word[0] % 16
-            near = int.from_bytes(word[1:5], "big") % 400_001 - 150_000
-            odd = {0: INVALID_SCORE, 1: UNAVAILABLE_SCORE, 2: 0, 3: SCORE_LIMIT_MICRONATS}
-            scores.append(odd.get(pick, near))
-        if keccak(text=round_.context)[0] % 4 == 0 and scores:
-            # Now and then everybody holds bytes that break the manifest.
-            scores[0] = INVALID_SCORE
-        return Reveal.model_construct(
-            node=node,
-            task=task,
-            round=number or len(state.rounds),
-            context=context or round_.context,
-            scores_micronats=tuple(scores),
-            salt="0x" + keccak(text=node).hex(),
-        )
-
-    # --- every observable
-
-    @invariant()
-    def nodes_agree(self) -> None:
-        registry, reference = self.chain.registry, self.reference
-        for address, node in reference.nodes.items():
-            view = registry.call("nodeOf", address)
-            found = (
-                *(view.signer, view.group, view.admitted, view.stake, view.eligibleStake, view.unbonding),
-                *(view.openRounds, view.pendingSlashes, view.absences),
-            )
-            assert found == (
-                *(node.signer, node.group, node.admitted, node.stake, reference.eligible_stake(address)),
-                *(sum(amount for _, amount in node.exits), node.open_rounds),
-                *(node.pending_slashes, node.absences),
-            )
-            exits = [(e.maturesAt, e.amount) for e in registry.call("unbondingOf", address)]
-            assert exits == node.exits
-        assert registry.call("slashCount") == len(reference.slashes)
-        for number, slash in enumerate(reference.slashes):
-            view = registry.call("slashOf", number)
-            found = (view.node, view.task, view.round, view.fault, view.executableAt, view.amount)
-            expected = (slash.node, slash.task, slash.round, int(slash.fault))
-            assert found == (*expected, slash.executable_at, slash.amount)
-            assert ("pending", "waived", "executed")[view.status] == slash.status
-
-    @invariant()
-    def money_agrees(self) -> None:
-        chain, reference = self.chain, self.reference
-        assert chain.registry.call("totalOwed") == reference.registry_owed
-        assert chain.tasks.call("totalOwed") == reference.tasks_owed
-        held = chain.token.call("balanceOf", chain.registry.address)
-        assert held == reference.registry_owed
-        assert chain.token.call("balanceOf", chain.tasks.address) == reference.tasks_owed
-        for node in self.nodes:
-            assert chain.tasks.call("claimableOf", node) == reference.claimable.get(node, 0)
-            assert chain.token.call("balanceOf", node) == reference.paid.get(node, 0)
-        for task in reference.tasks:
-            for funder in (COUNCIL_LOWER, SECOND_FUNDER.lower()):
-                expected = reference.refundable(task, funder)
-                assert chain.tasks.call("refundableOf", task, funder) == expected
-
-    @invariant()
-    def tasks_agree(self) -> None:
-        for number, task in self.reference.tasks.items():
-            view = self.chain.lens.call("taskOf", number)
-            money = view.money
-            found = (view.roundsRequested, view.roundsClosed, view.parentDigest, view.approved)
-            expected = (len(task.rounds), task.closed, _bytes(task.parent))
-            assert found == (*expected, settlement.ascending(list(task.approved)))
-            found = (money.pool, money.openReward, money.contributed, money.refunded)
-            assert found == (task.pool, task.open_reward, task.contributed, task.refunded)
-            flags = (money.isPaused, money.isCancelled, money.isOver)
-            assert flags == (task.paused, task.cancelled, task.over)
-            assert self.chain.rounds.call("isDue", number) == self.reference.is_due(number)
-
-    @invariant()
-    def rounds_agree(self) -> None:
-        for number, task in self.reference.tasks.items():
-            # A closed round never changes: it is compared until the next one is open, and then once more.
-            for index in range(max(0, len(task.rounds) - 2), len(task.rounds)):
-                self._compare_round(self.chain.lens.call("roundOf", number, index + 1), task.rounds[index])
-
-    def _compare_round(self, view: Struct, round_: Round) -> None:
-        header = (view.phase, view.parentDigest, view.aggregateDigest, view.requestBlock, view.seedBlock)
-        assert header == (
-            *(round_.phase, _bytes(round_.parent), _bytes(round_.aggregate)),
-            *(round_.request_block, round_.seed_block),
-        )
-        assert (view.seed, view.context) == (_bytes(round_.seed), _bytes(round_.context))
-        assert (view.deadline, view.reward) == (round_.deadline, round_.reward)
-        assert tuple(zip(view.eligible, view.stakes, strict=True)) == round_.members
-        assert (view.proposers, view.voters) == (round_.proposers, round_.voters)
-        tallies = {tally.node: tally for tally in round_.tallies}
-        proposals = []
-        for proposal in round_.proposals():
-            tally = tallies.get(proposal.node)
-            verdict = (
-                (tally.standing, tally.median_micronats, tally.proven_invalid)
-                if tally
-                else (Standing.NONE, 0, False)
-            )
-            proposals.append((proposal.node, proposal.group, _bytes(proposal.digest), *verdict))
-            if tally and tally.proven_invalid:
-                reached["proven invalid"] += 1
-        assert [
-            (p.node, p.group, p.adapterDigest, p.standing, p.medianMicronats, p.provenInvalid)
-            for p in view.proposals
-        ] == proposals
-        for voter, vote, attestation in zip(round_.voters, view.votes, view.attestations, strict=True):
-            seat = round_.seats[voter]
-            commitment = _bytes(seat.commitment or ZERO_DIGEST)
-            assert (vote.node, vote.group, vote.stake, vote.commitment) == (
-                voter,
-                seat.group,
-                seat.stake,
-                commitment,
-            )
-            assert (vote.revealed, vote.scores) == (seat.scores is not None, seat.scores or ())
-            digest, score = seat.attested or (ZERO_DIGEST, 0)
-            found = (attestation.node, attestation.attested, attestation.aggregateDigest, attestation.score)
-            assert found == (voter, seat.attested is not None, _bytes(digest), score)
-
-    def teardown(self) -> None:
-        """Count what the sequence came to."""
-        if hasattr(self, "reference"):
-            for slash in self.reference.slashes:
-                reached[f"{slash.fault.name.lower()} {slash.status}"] += 1
-                reached[f"slash: {slash.fault.name.lower()}"] += 1
-
-
-def _answer_or_refusal(call: Callable[[], object]) -> object:
-    try:
-        return call()
-    except (Refused, Reverted) as error:
-        return Refused(error.name)
-
-
-def _ignoring_refusal(step: Callable[[], object]) -> None:
-    try:
-        step()
-    except Refused:
-        reached["skipped"] += 1
-
-
-def _reveal_tuple(reveal: Reveal) -> tuple[object, ...]:
-    return (
-        *(reveal.node, reveal.task, reveal.round, _bytes(reveal.context)),
-        *(reveal.scores_micronats, _bytes(reveal.salt)),
-    )
-
-
-def _digest(number: int) -> str:
-    return "0x" + number.to_bytes(31, "big").hex() + "a0"
-
-
-def _bytes(text: str) -> bytes:
-    return bytes.fromhex(text[2:])
-
-
-OFTEN = (
-    "final",
-    "rejected",
-    "aborted",
-    "withdraw",
-    "refund",
-    "claim",
-    "relay",
-    "skipped",
-    "waive",
-    "execute",
-)
-EXPECTED = {
+from contracts.settlement import Fault, Standing, ascending
+from contracts.signatures import address_of, sign
+from contracts.terms import DAY_S, Terms
+from tests.chain.evm import FUNDERS, HELPER, LEAST_PHASE_S, YES_WALLET
+from tests.chain.reference import Task
+from tests.chain.twins import Twins
+from tests.unit.protocol_examples import digest, terms_with
+
+SEQUENCES, STEPS = (2_000 if os.environ.get("COLLEGIUM_DEEP") == "1" else 20), 200
+KEYS = {address_of(digest(number)): digest(number) for number in range(1, 100)}
+FUNCTIONS = {
     Phase.TRAINING: "propose",
+    Phase.OPENING: "open",
     Phase.COMMITTING: "commit",
     Phase.REVEALING: "reveal",
     Phase.ATTESTING: "attest",
 }
-"""The message that a phase takes."""
-REFUSALS = (
-    *("NotDue", "WrongPhase", "DeadlinePassed", "WrongContext", "WrongParent", "NotDrawn", "AlreadySent"),
-    *("RepeatsParent", "ZeroDigest", "WrongCommitment", "WrongScoreCount", "ScoreOutOfRange", "NotCommitted"),
-    *(
-        "NotEnoughEligible",
-        "RoundOpen",
-        "NoRoundsLeft",
-        "NoOpenRound",
-        "TaskPaused",
-        "TaskOver",
-        "TaskNotOver",
-    ),
-    *("InOpenRounds", "SlashesPending", "NothingMature", "AppealOpen", "AppealOver", "SlashSettled"),
-    *("InvalidAccountNonce", "Expired", "WrongSignature", "NodeUnknown", "NodeKnown", "NodeDismissed"),
-)
+LEFT_TO_SOLIDITY = {
+    "WrongWiring",
+    "RowsOutOfOrder",
+    "TooManyMembers",
+    "TooManyApproved",
+    "GateStarved",
+    "InexactTransfer",
+    "ZeroGroup",
+}
+"""Errors that only the contracts' own tests come to."""
 
 
-MOST_RUNS = 4
-"""Whether rare outcomes come up is chance; what does not in so many runs does not come up any more."""
+class Players:
+    """Everybody in a consortium. ``sloppiness`` is how often each part of a call is wrong."""
+
+    def __init__(self, seed: int, *, networks: int | None = None) -> None:
+        self.random = Random(seed)
+        self.sloppiness = 0.0
+        accounts = self.random.sample(list(KEYS), 4 + (networks or self.pick(2, 3, 3, 4, 5, 7, 11)))
+        self.people, self.nodes = [*accounts[:3], YES_WALLET], accounts[3:]
+        self.twins = Twins(self.people[1:], 2, self.pick(0, 7, 1_099, 1_099, 1 << 80))
+        self.chain, self.reference = self.twins.chain, self.twins.reference
+        self.at = self.chain.deployment
+        self.secrets: dict[str, Any] = {}
+        """Openings and reveals, by seal and commitment."""
+        for group, node in enumerate(self.nodes[1:], 1):
+            is_sister = networks is None and group > 3 and self.chance(0.3)
+            self.order(orders.Admit(node=node, signer=self.any_key(), group=1 if is_sister else group))
+
+    def pick(self, *values: Any) -> Any:
+        return self.random.choice(values)
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def mostly(self, right: Any, *wrong: Any) -> Any:
+        return self.pick(*wrong) if self.chance(self.sloppiness) else right
+
+    def any_digest(self) -> str:
+        return digest_text(self.random.randbytes(32))
+
+    def any_key(self) -> str:
+        return self.mostly(YES_WALLET if self.chance(0.2) else self.pick(*KEYS), ZERO_ADDRESS)
+
+    def signer_of(self, node: str) -> str:
+        return self.reference.nodes[node].signer if node in self.reference.nodes else node
+
+    def signature(self, account: str, signed: bytes) -> str:
+        if account not in KEYS:
+            return "0x" + "ab" * self.mostly(self.pick(0, 0, 1024), 1025)
+        return self.mostly(sign(signed, KEYS[account]), "0x", "0x" + "1b" * 65)
+
+    def sender(self, account: str) -> str:
+        return account if account in KEYS and self.chance(0.2) else HELPER
+
+    def wait_until(self, unix_s: int) -> None:
+        self.chain.mine(seconds=max(0, unix_s - self.chain.now_unix_s))
+
+    # The council
+
+    def order(self, action: orders.Action) -> bool:
+        lasts_s = self.mostly(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
+        order = orders.Order.draft(
+            action, self.at, expiry_unix_s=self.chain.now_unix_s + lasts_s, salt=self.any_digest()
+        )
+        enough = ascending(self.random.sample(self.reference.members, self.reference.threshold))
+        signers = self.mostly(enough, enough[1:], enough[:1] * 2, enough[::-1], ascending(self.people))
+        signatures = tuple(self.signature(signer, bytes.fromhex(order.digest[2:])) for signer in signers)
+        is_taken = self.twins.execute(order, signers, signatures)
+        if self.chance(0.1):
+            self.twins.execute(order, signers, signatures)
+            self.twins.refused(action.CONTRACT, action.calldata, "OnlyCouncil")
+        return is_taken
+
+    def govern(self, task: Task) -> None:
+        node, number = self.pick(*self.nodes), self.mostly(task.number, 99)
+        dismissed = [each for each in self.reference.nodes.values() if not each.admitted]
+        back = [orders.Admit(node=each.node, signer=each.signer, group=each.group) for each in dismissed]
+        self.order(
+            self.pick(
+                *back * 4,
+                orders.Admit(node=node, signer=self.any_key(), group=self.pick(1, 2, (1 << 64) - 1)),
+                orders.Dismiss(node=node),
+                orders.CreateTask(terms=terms_with(training_s=1)),
+                orders.NameHelper(helper=self.pick(HELPER, FUNDERS[1])),
+                orders.SetMember(
+                    member=self.pick(*self.people), is_member=self.chance(0.5), threshold=self.pick(1, 2, 3)
+                ),
+                self.pick(orders.Pause, orders.Pause, orders.Unpause, orders.Cancel)(task=number),
+            )
+        )
+
+    def appeal(self, task: Task) -> None:
+        if task.terms.has_money and self.chance(0.5):
+            round_number, node = self.pick(*task.fines, (1, self.nodes[1]))
+            self.order(orders.Waive(task=task.number, round=round_number, node=node))
+        else:
+            self.order(orders.VoidRound(task=task.number, round=max(1, task.closed)))
+
+    def any_terms(self) -> Terms:
+        appeal_s = self.pick(LEAST_PHASE_S, 900)
+        return terms_with(
+            rounds=self.pick(1, 3, 9, 1_000),
+            proposers=self.pick(2, 3, 16),
+            voters=self.pick(3, 4, 64),
+            min_seats=self.pick(2, min(3, len(self.reference.owners))),
+            tolerance_micronats=self.pick(0, 1, 50_000, 2_000_000),
+            training_s=100,
+            committing_s=90,
+            revealing_s=80,
+            attesting_s=70,
+            appeal_s=appeal_s,
+            notice_s=appeal_s + 1,
+            not_before_unix_s=self.pick(0, self.chain.now_unix_s + 3),
+            gate=self.pick(ZERO_ADDRESS, self.at.treasury, self.at.treasury),
+        )
+
+    def begin_task(self, terms: Terms) -> Task:
+        while not self.order(orders.CreateTask(terms=terms)):
+            continue
+        task = self.reference.tasks[len(self.reference.tasks)]
+        for funder in FUNDERS:
+            self.twins.send("Treasury", "fund", task.number, self.pick(0, 999, 3**50), sender=funder)
+        for node in self.nodes:
+            self.join(task, node)
+        return task
+
+    # Nodes outside of rounds
+
+    def say(self, function: str, kind: Any, node: str, **fields: object) -> None:
+        contract, domain, speaker = "Tasks", self.at.tasks_domain, self.signer_of(node)
+        if kind is messages.Rotation:
+            contract, domain, speaker = "Registry", self.at.registry_domain, self.mostly(node, speaker)
+        nonce = self.reference.nonces[domain, node] + self.mostly(0, 1)
+        message = kind(
+            node=node, nonce=nonce, expiry_unix_s=self.chain.now_unix_s - self.mostly(0, 1), **fields
+        )
+        signature = self.signature(speaker, message.digest(domain))
+        self.twins.send(contract, function, message, signature, sender=self.sender(speaker))
+
+    def join(self, task: Task, node: str | None = None) -> None:
+        node = node or self.pick(*self.nodes)
+        digests = {
+            "terms_digest": self.mostly(task.terms.digest, task.terms.spec_digest),
+            "policy_digest": digest(3),
+        }
+        self.say("approve", messages.Approval, node, task=self.mostly(task.number, 99), **digests)
+        self.twins.send("Treasury", "deposit", task.number, node)
+
+    def leave(self, task: Task) -> None:
+        node = self.pick(*self.nodes)
+        self.say("revoke", messages.Revocation, node, task=task.number)
+        self.twins.send("Treasury", "withdraw", task.number, node)
+
+    def rotate(self, _: Task) -> None:
+        self.say("rotate", messages.Rotation, self.pick(*self.nodes), signer=self.any_key())
+
+    # Rounds
+
+    def go_on(self, task: Task) -> None:
+        """The next thing that a task needs: mostly, a phase from its beginning to its end."""
+        state = task.latest
+        if task.is_paused:
+            self.order(orders.Unpause(task=task.number))
+        elif not state.is_open:
+            if not self.twins.send("Rounds", "requestRound", task.number, sender=self.reference.helper):
+                self.join(task)
+            self.chain.mine(self.mostly(2, 1, 257, 258))
+        else:
+            drawn = state.proposers if state.phase <= Phase.OPENING else state.voters
+            turnout = self.mostly(self.pick(1, 1, 1, 0.8), 0, 0.5)
+            self.answer(task, state.phase, [node for node in drawn if self.chance(turnout)])
+            if not self.twins.send("Rounds", "advance", task.number):
+                self.wait_until(state.deadline_unix_s + self.pick(0, 1, 1))
+
+    def stray(self, task: Task) -> None:
+        """Anybody's message, as a rule of the present phase."""
+        phase = task.latest.phase if task.latest.phase in FUNCTIONS else self.pick(*FUNCTIONS)
+        self.answer(task, self.mostly(phase, *FUNCTIONS), self.random.choices(self.nodes, k=2))
+
+    def answer(self, task: Task, phase: Phase, nodes: list[str]) -> None:
+        calls = []
+        for node in nodes:
+            message = self.message(task, phase, node)
+            call = (FUNCTIONS[phase], message)
+            if phase not in (Phase.OPENING, Phase.REVEALING):
+                call += (self.signature(self.signer_of(node), message.digest(self.at.rounds_domain)),)
+            if self.chance(0.3):
+                calls.append(call)
+            else:
+                self.twins.send("Rounds", *call, sender=self.sender(self.signer_of(node)))
+        if calls:
+            self.twins.relay(calls)
+
+    def message(self, task: Task, phase: Phase, node: str) -> Any:
+        state = task.latest
+        context = self.mostly(state.context, digest(9)[:34])
+        place = {"node": node, "task": task.number, "round": max(1, len(task.rounds)), "context": context}
+        if phase is Phase.ATTESTING:
+            aggregate = state.seed if self.chance(0.85) else self.mostly(digest(4), ZERO_DIGEST, digest(5))
+            score = self.mostly(self.pick(-LIMIT, -1, 0, 0, 1, 7, LIMIT), LIMIT + 1, BROKEN_SCORE)
+            return messages.Attestation.model_construct(
+                **place, aggregate_digest=aggregate, score_micronats=score
+            )
+        if phase <= Phase.OPENING:
+            adapter = self.mostly(self.any_digest(), ZERO_DIGEST, state.parent_digest, digest(6))
+            secret = messages.Opening(**place, adapter_digest=adapter, report_digest=digest(7))
+            hidden, sent, message = (
+                secret.seal(state.parent_digest),
+                state.seals,
+                secret.proposal(state.parent_digest),
+            )
+        else:
+            scores = tuple(self.score(state.opened[each]) for each in ascending(state.opened))
+            scores = self.mostly(scores, (*scores, 0), (-LIMIT - 1, *scores[1:]))
+            secret = messages.Reveal.model_construct(**place, scores_micronats=scores, salt=self.any_digest())
+            hidden, sent, message = secret.commitment, state.commitments, secret.commit()
+        if phase in (Phase.OPENING, Phase.REVEALING):
+            return self.mostly(self.secrets.get(sent.get(node), secret), secret)
+        self.secrets[hidden] = secret
+        return message
+
+    def score(self, adapter_digest: str) -> int:
+        """Voters agree by and large, for an adapter's digest decides how good it is. Ties are frequent."""
+        worth = (BROKEN_SCORE, UNAVAILABLE_SCORE, -50_000, -1, 0, 2, 2, 900, 70_001, 70_001)[
+            int(adapter_digest, 16) % 10
+        ]
+        if self.chance(0.15):
+            return self.pick(
+                BROKEN_SCORE, UNAVAILABLE_SCORE, LIMIT, -LIMIT, self.random.randint(-LIMIT, LIMIT)
+            )
+        return worth if worth < -LIMIT else worth + self.pick(-1, 0, 1)
+
+    # Anybody
+
+    def poke(self, task: Task) -> None:
+        """A call that needs no signature, whether its time has come or not."""
+        node, number = self.pick(*self.nodes), self.mostly(task.number, 99)
+        self.twins.send(
+            "Rounds", "requestRound", number, sender=self.pick(node, self.sender(self.signer_of(node)))
+        )
+        contract, function, *more = self.pick(
+            ("Rounds", "advance"),
+            ("Tasks", "expire"),
+            ("Treasury", "fund", 5),
+            ("Treasury", "withdraw", node),
+            ("Treasury", "claim", 1),
+            ("Treasury", "refund", FUNDERS[0]),
+        )
+        self.twins.send(contract, function, number, *more)
+
+    def book(self, task: Task) -> None:
+        while self.twins.send("Treasury", "book", task.number):
+            continue
+
+    def wait(self, task: Task) -> None:
+        """Until a second before, at or after the next time at which something changes."""
+        times = [task.latest.deadline_unix_s, task.ended_unix_s + task.terms.appeal_s]
+        times += [state.closed_unix_s + task.terms.appeal_s for state in task.rounds]
+        times += [fine.appeal_until_unix_s for fine in task.fines.values()]
+        times += [each.admitted_unix_s + task.terms.notice_s for each in self.reference.nodes.values()]
+        self.wait_until(
+            min((each for each in times if each > self.chain.now_unix_s), default=0) + self.pick(-1, 0, 1)
+        )
+        self.appeal(task)
+
+    def wind_up(self) -> None:
+        """From any state, a stranger alone can get everybody their money."""
+        for number, task in self.reference.tasks.items():
+            for late_s in (0, 1):
+                self.wait_until(task.lives_until_unix_s + late_s)
+                self.twins.send("Tasks", "expire", number)
+            self.book(task)
+            for late_s in (-1, 0):
+                self.wait_until(task.ended_unix_s + task.terms.appeal_s + late_s)
+                for function, whom in (("withdraw", task.held), ("claim", task.points), ("refund", FUNDERS)):
+                    for each in list(whom):
+                        self.twins.send("Treasury", function, number, each)
+        self.twins.compare_everything()
+        assert (
+            0 <= self.reference.total_owed() <= len(self.reference.tasks) * (len(self.nodes) + len(FUNDERS))
+        )
+
+
+def play(seed: int) -> Counter[str]:
+    """One sequence, and what it came to."""
+    players = Players(seed)
+    task = players.begin_task(players.any_terms())
+    players.sloppiness = players.pick(0.005, 0.02, 0.02, 0.1)
+    moves = {
+        players.go_on: 60,
+        players.stray: 6,
+        players.poke: 6,
+        players.govern: 5,
+        players.book: 4,
+        players.appeal: 4,
+        players.join: 3,
+        players.leave: 2,
+        players.wait: 2,
+        players.rotate: 2,
+    }
+    for move in players.random.choices(list(moves), list(moves.values()), k=STEPS):
+        if players.chance(0.3 if task.ended_unix_s else 0.005):
+            task = players.begin_task(players.any_terms())
+        chosen = players.pick(*players.reference.tasks.values()) if players.chance(0.1) else task
+        move(chosen)
+        players.twins.compare_task(chosen)
+    players.twins.compare_everything()
+    players.wind_up()
+    for contract, call, error in (
+        ("Rounds", ("abort", 1), "OnlyTasks"),
+        ("Tasks", ("countRound", 1, True), "OnlyRounds"),
+        ("Rounds", ("relay", [views.calldata("Rounds", "advance", 1)]), "NotRelayable"),
+        ("Council", ("execute", HELPER, bytes(36), ZERO_DIGEST, 0, [], []), "UnknownOrder"),
+    ):
+        players.twins.refused(contract, views.calldata(contract, *call), error)
+    for state in (state for task in players.reference.tasks.values() for state in task.rounds):
+        found = (
+            state.phase,
+            *(each.standing for each in state.tallies),
+            *(each.fault for each in state.results),
+        )
+        players.twins.reached.update(map(repr, found))
+        players.twins.reached["two seats"] += state.phase is Phase.FINAL and len(state.balances) == 2
+        players.twins.reached["a seat below zero"] += min(state.balances.values()) < 0
+    return players.twins.reached
 
 
 def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
-    reached.clear()
-    for run in range(MOST_RUNS):
-        run_state_machine_as_test(
-            ConsortiumMachine,
-            settings=settings(
-                max_examples=SEQUENCES,
-                stateful_step_count=CALLS,
-                deadline=None,
-                derandomize=run == 0,
-                database=None,
-                print_blob=True,
-                suppress_health_check=list(HealthCheck),
-            ),
-        )
-        if not never_reached():
+    errors = re.findall(r"^error (\w+)", (Path(abi.__file__).parent / "evm/src/Errors.sol").read_text(), re.M)
+    # Where no sequence comes to, nothing is compared.
+    missing = {
+        *errors,
+        "two seats",
+        "a seat below zero",
+        *(event.__name__ for event in get_args(Event)),
+    } - LEFT_TO_SOLIDITY
+    missing |= {
+        repr(each) for each in (Phase.FINAL, Phase.REJECTED, Phase.ABORTED, *Standing, *Fault) if each
+    }
+    for seed in range(4 * SEQUENCES):
+        try:
+            missing -= set(play(seed).elements())
+        except AssertionError as error:
+            error.add_note(f"the seed is {seed}")
+            raise
+        if seed + 1 >= SEQUENCES and not missing:
             return
-    raise AssertionError(f"no sequence came to {never_reached()}: {dict(reached)}")
+    raise AssertionError(f"no sequence came to {sorted(missing)}")
 
 
-def never_reached() -> list[str]:
-    """Outcomes, refusals and faults that no sequence came to, so that nothing was compared there."""
-    faults = [f"slash: {fault.name.lower()}" for fault in Fault if fault is not Fault.NONE]
-    return [what for what in (*OFTEN, *REFUSALS, *faults) if reached[what] == 0]
+def test_they_agree_on_a_round_with_the_most_proposers_and_voters() -> None:
+    players = Players(0, networks=85)
+    task = players.begin_task(terms_with(proposers=16, voters=64, gate=players.at.treasury))
+    players.go_on(task)
+    players.go_on(task)
+    for phase in FUNCTIONS:
+        players.answer(task, phase, list(task.latest.asked_and_answered()[0]))
+        assert players.twins.send("Rounds", "advance", task.number)
+    assert (task.latest.phase, len(task.latest.opened), len(task.latest.reveals)) == (Phase.FINAL, 16, 64)
+    players.wind_up()
+
+
+def test_they_agree_that_every_fourth_abort_in_a_row_pauses_a_task() -> None:
+    players = Players(0, networks=3)
+    task = players.begin_task(terms_with(rounds=1))
+    for count in range(1, 9):
+        while not task.latest.is_open:
+            players.go_on(task)
+        players.wait_until(task.latest.deadline_unix_s + 1)
+        assert players.twins.send("Rounds", "advance", task.number)
+        assert task.is_paused == (count % 4 == 0)
+
+
+def test_they_agree_on_the_bounds_of_the_terms() -> None:
+    players = Players(0)
+    phases = ("training_s", "committing_s", "revealing_s", "attesting_s")
+    bounds = dict.fromkeys(phases, (LEAST_PHASE_S, 7 * DAY_S)) | {
+        "rounds": (1, 1_000),
+        "proposers": (2, 16),
+        "voters": (3, 64),
+        "min_seats": (2, 256),
+        "tolerance_micronats": (0, 2_000_000),
+        "appeal_s": (LEAST_PHASE_S, 30 * DAY_S),
+        "notice_s": (DAY_S, 30 * DAY_S),
+        "not_before_unix_s": (0, players.chain.now_unix_s + 90 * DAY_S),
+    }
+    terms = terms_with(gate=players.at.treasury, appeal_s=DAY_S, notice_s=30 * DAY_S)
+    for name, (least, most) in bounds.items():
+        for value in (max(0, least - 1), least, most, most + 1):
+            action = orders.CreateTask(terms=terms.model_copy(update={name: value}))
+            assert players.order(action) == (least <= value <= most), (name, value)

@@ -1,7 +1,6 @@
 """The chain reader: every event typed and in order, a lagging endpoint never silently empty."""
 
 from collections.abc import Callable
-from dataclasses import astuple
 from typing import Any
 
 import pytest
@@ -10,8 +9,8 @@ from eth_utils.crypto import keccak
 from contracts import events
 from contracts.events import EventDecoder
 from contracts.phase import Phase
-from orchestrator.adapters.chain import open_reader
-from orchestrator.domain import chain
+from orchestrator.chain import ports as chain
+from orchestrator.chain.factory import open_reader
 from tests.chain.stage import GIVER, Stage
 from tests.chain.tampering import AnswerWithError, tampering_proxy
 from tests.chain.world import World
@@ -30,12 +29,17 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
     positions = [(e.block_number, e.log_index) for e in found]
     assert positions == sorted(positions)
     assert len(set(zip(positions, [e.transaction_hash for e in found], strict=True))) == len(found)
-    counts = {kind: len(of_type(found, kind)) for kind in (events.NodeAdmitted, events.StakeDeposited)}
-    assert counts == {events.NodeAdmitted: 4, events.StakeDeposited: 4}
+    expected = {
+        events.CouncilChanged: 1,
+        events.HelperNamed: 1,
+        events.OrderExecuted: 5,
+        events.NodeAdmitted: 4,
+    }
+    assert {kind: len(of_type(found, kind)) for kind in expected} == expected
 
     view = played.view(1, 1)
     (requested, *_), (drawn, *_) = of_type(found, events.RoundRequested), of_type(found, events.Drawn)
-    assert (requested.eligible, requested.stakes) == (tuple(view.eligible), tuple(view.stakes))
+    assert requested.seats == tuple(view.seats)
     assert (drawn.proposers, drawn.voters) == (tuple(view.proposers), tuple(view.voters))
     assert drawn.seed == "0x" + view.seed.hex()
     assert played.reader.block(requested.seed_block).hash == drawn.seed
@@ -45,21 +49,14 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
     assert revealed.scores_micronats == tuple(vote.scores)
     tallied = of_type(found, events.Tallied)[0]
     assert tallied.nodes == tuple(p.node for p in view.proposals)
-    assert tallied.medians_micronats == tuple(p.medianMicronats for p in view.proposals)
+    assert tallied.effects_micronats == tuple(p.effectMicronats for p in view.proposals)
     assert [e.phase for e in of_type(found, events.RoundClosed)] == [
         Phase.FINAL,
         Phase.REJECTED,
         Phase.ABORTED,
     ]
-    rewarded = of_type(found, events.Rewarded)[0]
-    assert sum(rewarded.amounts) + rewarded.returned == view.reward
-
-
-def test_the_task_config_comes_back_as_it_was_sent(played: World) -> None:
-    (created,) = of_type(all_events(played), events.TaskCreated)
-    config = played.tasks.functions.configOf(1).call()
-    spec_digest, genesis_digest, *rest = config
-    assert astuple(created.config) == ("0x" + spec_digest.hex(), "0x" + genesis_digest.hex(), *rest)
+    assert of_type(found, events.Settled)[0].points == tuple(each.points for each in view.results)
+    assert of_type(found, events.TaskCreated)[0].terms == played.views.task(1).terms
 
 
 def test_what_anybody_can_cause_without_end_is_not_read(make_stage: Callable[[], Stage]) -> None:
@@ -120,11 +117,10 @@ def test_a_chain_that_changes_while_it_is_read_is_an_error(played: World) -> Non
             reader.events(played.deployment.block, played.reader.head().number)
 
 
-def test_is_due_and_stake_terms_follow_the_chain(make_world: Callable[..., World]) -> None:
-    terms = chain.StakeTerms(unbonding_s=9_000, appeal_s=7, most_absences=5)
-    world = make_world(terms=terms)
-    assert world.reader.stake_terms() == terms
+def test_is_due_and_seats_follow_the_chain(make_world: Callable[..., World]) -> None:
+    world = make_world(groups=(1, 2, 2))
     task = world.create_task()
+    assert sorted(world.nodes[node].group for node in world.reader.seats(task)) == [1, 2]
     assert not world.reader.is_due(task)
     number = world.open_round(task)
     assert not world.reader.is_due(task)

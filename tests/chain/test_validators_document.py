@@ -3,10 +3,12 @@
 import os
 import re
 import subprocess
-from collections import Counter
 from pathlib import Path
 
-from contracts.verify.chain_source import ChainSource
+from eth_utils.crypto import keccak
+
+from contracts.signatures import address_of
+from tests.chain.stage import FOUNDERS
 from tests.chain.story import Story
 
 ROOT = Path(__file__).parents[2]
@@ -17,17 +19,21 @@ FOUNDRY = ROOT / "contracts" / "evm" / "node_modules" / ".bin"
 def test_every_command_of_the_document_works(story: Story) -> None:
     blocks = re.findall(r"^```sh\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
     at = story.stage.deployment
+    # The program itself: npm's launcher starts Node for every call, and ends with 0 whatever happens.
+    (cast,) = FOUNDRY.parent.glob("@foundry-rs/cast-*/bin/cast")
     environment = {
         **os.environ,
-        "PATH": f"{FOUNDRY}:{os.environ['PATH']}",
+        "PATH": f"{cast.parent}:{os.environ['PATH']}",
         "ETH_RPC_URL": story.stage.anvil.rpc_url,
+        "COUNCIL": at.council,
         "REGISTRY": at.registry,
         "TASKS": at.tasks,
         "ROUNDS": at.rounds,
         "LENS": at.lens,
         "FROM_BLOCK": str(at.block),
         "TASK": str(story.task),
-        "ROUND": str(story.final),
+        # One of its seats is in debt.
+        "ROUND": str(story.refused),
     }
     done = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", "\n".join(blocks)],
@@ -38,20 +44,18 @@ def test_every_command_of_the_document_works(story: Story) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout[-2_000:] + done.stderr
-    view = story.stage.view(story.task, story.final)
-    assert view.aggregate_digest in done.stdout
-    proposers = [proposal.node.lower() for proposal in view.proposals]
-    signed = re.findall(r"^(0x\w{40}) proposed, signed by (0x\w{40})$", done.stdout, re.MULTILINE)
-    assert signed in [[(node, node)] for node in proposers]
+    view = story.stage.view(story.task, story.refused)
+    proposer = view.proposers[0]
+    first_key = keccak(story.stage.account_key_of[proposer])
     for sentence in (
+        view.proposals[0].adapter_digest,
         "the contracts name each other",
         f"the seed is the hash of block {view.seed_block}",
         "the draw follows from the seed",
-        *(f"{voter} revealed what it had committed to" for voter in view.voters),
+        f"{proposer} opened what it had sealed",
+        f"{view.voters[0]} revealed what it had committed to",
         "the context of Training binds the draw",
+        f"{proposer} proposed, signed by {address_of(first_key)}".lower(),
+        *(f"{story.stage.nodes[0]} was admitted by {address_of(key)}".lower() for key in FOUNDERS[:2]),
     ):
         assert sentence in done.stdout
-    events = ChainSource(story.stage.anvil.rpc_url, at).task(story.task).events
-    kinds = Counter(type(logged.event).__name__ for logged in events)
-    counted = {name: int(count) for count, name in re.findall(r"^(\d+) (\w+)$", done.stdout, re.MULTILINE)}
-    assert {name: count for name, count in counted.items() if count} == dict(kinds)

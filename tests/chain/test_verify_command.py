@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 
 from contracts.verify import checks
 from contracts.verify.cli import app
+from tests.chain.stage import COUNCIL_LINE
 from tests.chain.story import Story
 from tests.chain.tampering import tampering_proxy
 from tests.chain.test_verify import changed, flip_one_byte
@@ -66,41 +67,38 @@ def test_it_says_ok(story: Story, command: Callable[..., Any]) -> None:
     assert datetime.fromisoformat(f"{sealed}+00:00").timestamp() == int(block["timestamp"], 16)
     model = story.stage.view(story.task, story.last).aggregate_digest
     assert f"{story.last}  {model[2:]}" in result.stdout
-    assert "by the keys in the endpoint's registry (see --signers)" in result.stdout
+    assert "pinned: nothing, so all keys are the endpoint's word (see --signers)" in result.stdout
     rows = result.stdout.splitlines()
     assert max(map(len, rows)) <= 80
-    assert ["round", "phase", "accepted", "votes", "faults", "paid"] in [row.split() for row in rows]
-    assert [row.split()[0] for row in rows if "paused" in row] == [str(story.paused)]
+    assert ["round", "phase", "accepted", "votes", "faults", "points"] in [row.split() for row in rows]
+    assert [row.split()[0] for row in rows if "voided" in row] == [str(story.faulty)]
     envelope = json.loads(command("--json", "--facts").stdout)
     assert len(envelope["data"]["facts"]) == envelope["data"]["facts_compared"]
-    assert f"round {story.last}: the aggregate is {model}" in envelope["data"]["facts"]
+    assert (
+        f"round {story.last}: the aggregate that the quorum attested is {model}" in envelope["data"]["facts"]
+    )
     assert envelope["ok"] is True
     assert envelope["data"]["facts_unchecked"] == 0
-    paused = envelope["data"]["rounds"][story.paused - 1]
-    assert (paused["phase"], paused["was_paused"]) == ("aborted", True)
+    assert envelope["data"]["rounds"][story.last - 1]["aggregate_digest"] == model
 
 
 def test_it_takes_keys_and_several_endpoints(
     story: Story, command: Callable[..., Any], tmp_path: Path
 ) -> None:
     signers = tmp_path / "signers"
-    signers.write_text("\n".join(f"{node} {node}  # Clínica" for node in story.stage.nodes))
+    signers.write_text(f"{COUNCIL_LINE}  # Clínica")
     result = command("--rpc-url", story.stage.anvil.rpc_url, signers=signers)
     assert result.exit_code == 0, result.output
-    assert "by the keys in your signers file" in result.stdout
+    assert "pinned: council" in result.stdout
 
 
 def test_it_counts_what_could_not_be_checked(story: Story, command: Callable[..., Any]) -> None:
-    def forget(request: dict[str, Any], result: Any) -> Any:
-        block = hex(story.stage.view(story.task, story.final).seed_block)
-        is_asked = request["method"] == "eth_getBlockByNumber" and request["params"][0] == block
-        return None if is_asked else result
-
-    with tampering_proxy(story.stage.anvil.rpc_url, forget) as url:
-        result = command(rpc_url=url)
+    refused = story.stage.view(story.task, story.refused).proposals[0]
+    with changed(story.stage.path(refused.adapter_digest), None):
+        result = command()
     assert result.exit_code == 0
     assert "facts agree, 1 could not be checked" in result.stdout
-    assert "not checked: round 1: the endpoint no longer serves block" in result.stdout
+    assert "not checked: round 3: the adapter that was not accepted" in result.stdout
 
 
 def test_it_names_the_wrong_fact(story: Story, command: Callable[..., Any]) -> None:
@@ -110,7 +108,7 @@ def test_it_names_the_wrong_fact(story: Story, command: Callable[..., Any]) -> N
         words, result = command("--facts"), command("--json")
     assert (words.exit_code, result.exit_code) == (1, 1)
     assert f"WRONG: round 1: the digest of the accepted adapter of {proposal.node}" in words.stdout
-    assert "agrees: round 1: the seed is 0x" in words.stdout
+    assert "agrees: round 1: the event Drawn.seed is 0x" in words.stdout
     assert "suspect the artifact store, no partner" in words.stdout
     envelope = json.loads(result.stdout)
     assert envelope["ok"] is False

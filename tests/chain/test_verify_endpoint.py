@@ -12,8 +12,8 @@ from eth_abi.abi import decode, encode
 from eth_utils.crypto import keccak
 
 from contracts import abi
+from contracts.codec import abi_type
 from contracts.deployment import Deployment
-from contracts.events import abi_type
 from contracts.verify import Verdict, verify_task
 from contracts.verify.artifact_source import FolderSource
 from contracts.verify.errors import CannotVerify, ChainUnavailable, TaskUnknown
@@ -25,6 +25,7 @@ from tests.chain.tampering import AnswerWithError, tampering_proxy
 
 OTHER_HASH = "0x" + "77" * 32
 MOST_LOGS = 30
+CONTRACTS: tuple[abi.ContractName, ...] = ("Council", "Registry", "Tasks", "Rounds", "Lens", "Treasury")
 
 
 def verify(
@@ -97,7 +98,7 @@ def flip(at: int) -> Callable[[bytearray], object]:
     return change
 
 
-@pytest.mark.parametrize("contract", ["Registry", "Tasks", "Rounds", "Lens"])
+@pytest.mark.parametrize("contract", CONTRACTS)
 def test_other_code_is_named(story: Story, contract: abi.ContractName) -> None:
     address: str = getattr(story.stage.deployment, contract.lower())
     for change in (flip(40), flip(-1), bytearray.clear, lambda code: code.append(0)):
@@ -112,7 +113,7 @@ def test_another_library_or_source_of_seeds_is_named(story: Story) -> None:
 
     def relink(code: bytearray) -> None:
         for start in reference.offsets_bytes:
-            code[start : start + 20] = bytes.fromhex(story.stage.deployment.token[2:])
+            code[start : start + 20] = bytes.fromhex(story.stage.deployment.anchors[2:])
 
     wrong = lied_to(story, code_changed(rounds, relink)).wrong
     assert wrong is not None
@@ -120,14 +121,14 @@ def test_another_library_or_source_of_seeds_is_named(story: Story) -> None:
     wrong = lied_to(story, code_changed(rounds, flip(reference.offsets_bytes[0]))).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.expected) == ("the code of Rounds", "one value in all places of each")
-    randomness = story.stage.ask(str, "Rounds", "randomness")
+    randomness = story.stage.views.read(str, "Rounds", "randomness")
     wrong = lied_to(story, code_changed(randomness, flip(20))).wrong
     assert wrong is not None
     assert wrong.fact == "the code of BlockhashRandomness"
 
 
 def test_a_value_that_the_constructor_fixed_is_named(story: Story) -> None:
-    for contract in ("Registry", "Tasks", "Rounds", "Lens"):
+    for contract in CONTRACTS:
         address: str = getattr(story.stage.deployment, contract.lower())
         for offsets_bytes in abi.load(contract).runtime.immutables_bytes:
 
@@ -144,22 +145,24 @@ def test_a_value_that_the_constructor_fixed_is_named(story: Story) -> None:
                 assert (wrong.fact, wrong.found[:4]) == (f"the code of {contract}", "2 at")
 
 
-def test_contracts_of_different_deployments_are_named(story: Story, make_stage: Callable[[], Stage]) -> None:
+def test_contracts_of_different_deployments_are_named(story: Story, make_stage: Callable[..., Stage]) -> None:
     deployment = story.stage.deployment
     with tampering_proxy(story.stage.anvil.rpc_url, lambda request, result: result) as url:
-        for name in ("registry", "tasks", "rounds", "lens"):
+        for name in map(str.lower, CONTRACTS):
             # An address without a contract of that kind.
-            elsewhere = deployment.model_copy(update={name: deployment.token})
+            elsewhere = deployment.model_copy(update={name: deployment.anchors})
             wrong = verify(story, rpc_url=url, deployment=elsewhere).wrong
             assert wrong is not None
             assert wrong.fact == f"the code of {name.capitalize()}"
             assert wrong.suspect is Suspect.DEPLOYMENT
-    one, other = make_stage(), make_stage()
+    one, other = (make_stage(groups=(), collateral=1) for _ in range(2))
     for name, fact in (
         ("lens", "Lens.rounds()"),
         ("registry", "Rounds.registry()"),
         ("tasks", "Rounds.tasks()"),
-        ("rounds", "Rounds.registry()"),
+        ("rounds", "Rounds.council()"),
+        ("council", "Rounds.council()"),
+        ("treasury", "Treasury.council()"),
     ):
         mixed = one.deployment.model_copy(update={name: getattr(other.deployment, name)})
         wrong = verify_task([one.anvil.rpc_url], FolderSource(one.artifacts), mixed, 1).wrong
@@ -171,7 +174,7 @@ def selector(function: str) -> str:
     return "0x" + keccak(text=f"{function}()")[:4].hex()
 
 
-@pytest.mark.parametrize("getter", ["registry", "tasks", "rounds", "token"])
+@pytest.mark.parametrize("getter", ["registry", "tasks", "rounds", "council"])
 def test_a_wrong_wire_is_named(story: Story, getter: str) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
         is_asked = request["method"] == "eth_call" and request["params"][0]["data"] == selector(getter)
@@ -214,7 +217,7 @@ def test_a_changed_score_in_the_logs_is_named(story: Story) -> None:
     assert (wrong.round, wrong.fact) == (story.final, "the revealed scores' commitment")
 
 
-def test_another_seed_block_is_named_and_an_unserved_one_counted(story: Story) -> None:
+def test_another_seed_block_is_named_and_an_unserved_one_is_no_verdict(story: Story) -> None:
     seed_block = hex(story.stage.view(story.task, story.final).seed_block)
 
     def another(request: dict[str, Any], result: Any) -> Any:
@@ -228,11 +231,9 @@ def test_another_seed_block_is_named_and_an_unserved_one_counted(story: Story) -
 
     wrong = lied_to(story, another).wrong
     assert wrong is not None
-    assert (wrong.round, wrong.fact, wrong.expected) == (story.final, "the seed", OTHER_HASH)
-    verdict = lied_to(story, forgotten)
-    assert verdict.ok
-    assert verdict.facts_unchecked == 1
-    assert str(int(seed_block, 16)) in verdict.notes[0]
+    assert (wrong.round, wrong.fact, wrong.expected) == (story.final, "the event Drawn.seed", OTHER_HASH)
+    with pytest.raises(ChainUnavailable, match=f"does not serve block {int(seed_block, 16)}"):
+        lied_to(story, forgotten)
 
 
 def test_an_endpoint_without_batches_will_do(story: Story) -> None:
@@ -278,10 +279,7 @@ def is_not_ok(story: Story, alter: Callable[[dict[str, Any], Any], Any]) -> bool
         return str(error).isprintable()
 
 
-METHODS = (
-    *("eth_chainId", "eth_blockNumber", "eth_getBlockByNumber", "eth_getCode", "eth_call", "eth_getLogs"),
-    "eth_getTransactionByBlockNumberAndIndex",
-)
+METHODS = ("eth_chainId", "eth_blockNumber", "eth_getBlockByNumber", "eth_getCode", "eth_call", "eth_getLogs")
 HOSTILE_RESULTS: tuple[Any, ...] = (
     *(None, 7, -1.5, True, "", "0x", "0xzz", "0x1", "words \x1b[31m", "0x" + "ff" * 64, "0x" + "00" * 640),
     *([], {}, [None], [[]], [{}], {"number": None}, [{"topics": 7}], [{"address": "0xzz", "topics": []}]),
@@ -298,10 +296,9 @@ def test_hostile_answers_are_no_verdict_or_a_wrong_fact(story: Story, method: st
         assert is_not_ok(story, alter), hostile
 
 
-@pytest.mark.parametrize("function", ["taskOf", "roundOf", "nodeOf", "unbondingOf", "slashOf", "totalOwed"])
+@pytest.mark.parametrize("function", ["taskOf", "roundOf", "nodeOf", "members", "totalOwed"])
 def test_hostile_views_are_no_verdict_or_a_wrong_fact(story: Story, function: str) -> None:
-    contracts: tuple[abi.ContractName, ...] = ("Lens", "Registry", "Tasks")
-    entries = [e for name in contracts for e in abi.load(name).abi if e.get("name") == function]
+    entries = [e for name in CONTRACTS for e in abi.load(name).abi if e.get("name") == function]
     signature = f"{function}({','.join(abi_type(each) for each in entries[0]['inputs'])})"
     prefix = "0x" + keccak(text=signature)[:4].hex()
     for change in (
@@ -346,7 +343,7 @@ def test_doubled_foreign_and_removed_logs_are_no_verdict(story: Story) -> None:
 
 
 def test_stated_counts_are_not_followed(story: Story) -> None:
-    """Rounds, slashes and blocks are asked for by what was logged, not by what a view states."""
+    """Rounds and blocks are asked for by what was logged, not by what a view states."""
     asked = 0
 
     def many_blocks(request: dict[str, Any], result: Any) -> Any:
@@ -355,8 +352,6 @@ def test_stated_counts_are_not_followed(story: Story) -> None:
     with pytest.raises(ChainUnavailable, match="which no chain has"):
         lied_to(story, many_blocks)
 
-    count = next(e for e in abi.load("Registry").abi if e.get("name") == "slashCount")
-    assert not count["inputs"]
     task_of = "0x" + keccak(text="taskOf(uint64)")[:4].hex()
 
     def many(request: dict[str, Any], result: Any) -> Any:
@@ -364,16 +359,14 @@ def test_stated_counts_are_not_followed(story: Story) -> None:
         asked += 1
         if request["method"] == "eth_call":
             data = request["params"][0]["data"]
-            if data == selector("slashCount"):
-                return "0x" + "ff" * 32
             if data.startswith(task_of):
-                # roundsRequested follows the 20 words of the configuration and the head's offset.
-                return result[: 2 + 64 * 21] + "00" * 28 + "ffffffff" + result[2 + 64 * 22 :]
+                # roundsRequested follows the 15 words of the terms, two times and the head's offset.
+                return result[: 2 + 64 * 18] + "00" * 28 + "ffffffff" + result[2 + 64 * 19 :]
         return result
 
     wrong = lied_to(story, many).wrong
     assert wrong is not None
-    assert (wrong.fact, wrong.expected) == ("the number of requested rounds", str(story.last))
+    assert (wrong.fact, wrong.expected) == ("Lens.taskOf.rounds_requested", str(story.last))
     assert asked < 500
 
 

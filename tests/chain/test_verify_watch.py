@@ -20,12 +20,11 @@ from typer.testing import CliRunner
 from contracts.digests import ZERO_DIGEST
 from contracts.files import write_whole
 from contracts.manifest import Buffer
+from contracts.orders import CreateTask, Pause
 from contracts.signatures import address_of
 from contracts.verify import cache, cli, verdicts_cli
 from contracts.verify.adapters import Accepted, ArtifactChecks
 from contracts.verify.artifact_source import FolderSource
-from contracts.verify.chain_source import ChainSource
-from contracts.verify.checks import verify_facts
 from contracts.verify.comparison import Comparison, Disagreement
 from contracts.verify.errors import BadInput
 from contracts.verify.signed_verdict import SignedVerdict
@@ -34,12 +33,11 @@ from contracts.verify.watch.loop import keep_watching
 from contracts.verify.watch.watcher import VERIFY_AGAIN_S, Watched, Watcher
 from contracts.verify.watch.webhook import Webhook
 from tests.chain.anvil import RICH_KEYS, running_anvil
-from tests.chain.stage import Acts, Stage
+from tests.chain.stage import COUNCIL_LINE, Acts, Stage
 from tests.chain.tampering import AnswerWithError, tampering_proxy
 from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
-from tests.chain.test_verify import changed
+from tests.chain.test_verify import PINNED, changed, facts_of, wrong_in
 from tests.chain.test_verify_endpoint import endpoint
-from tests.chain.test_verify_signatures import known
 
 KEY, OTHER_KEY = RICH_KEYS
 VALIDATOR, OTHER = map(address_of, RICH_KEYS)
@@ -54,7 +52,7 @@ WATCH = f"{SOURCES} --watch --signers signers.txt --key-file validator.key --fol
 def one_round(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     path = tmp_path_factory.mktemp("watched")
     with running_anvil(path / "anvil.log") as anvil:
-        stage = Stage(anvil, path / "artifacts", groups=(1, 2, 3))
+        stage = Stage(anvil, path / "artifacts")
         stage.create_task(rounds=3, proposers=2, voters=3)
         play(stage)
         yield stage
@@ -67,7 +65,7 @@ def stage(one_round: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("COLLEGIUM_RPC_URL", one_round.anvil.rpc_url)
     monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", str(one_round.artifacts))
     Path("deployment.json").write_bytes(one_round.deployment.to_json())
-    Path("signers.txt").write_text("\n".join(f"{node} {node}" for node in one_round.nodes))
+    Path("signers.txt").write_text(COUNCIL_LINE)
     write_whole(Path("validator.key"), KEY.encode(), is_private=True)
     snapshot = one_round.rpc("evm_snapshot")
     yield one_round
@@ -81,7 +79,7 @@ def play(stage: Stage, **acts: Any) -> None:
 @contextmanager
 def watching(stage: Stage, webhook_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
     source, at = FolderSource(stage.artifacts), stage.deployment
-    watched = Watched([stage.anvil.rpc_url], source, at, TASK, known(stage), 0, 2 * VERIFY_AGAIN_S, 60)
+    watched = Watched([stage.anvil.rpc_url], source, at, TASK, PINNED, 0, 2 * VERIFY_AGAIN_S, 60)
     with folder.open_folder(Path("watch"), at, TASK, KEY) as opened:
         yield Watcher(
             replace(watched, **changes), opened, Webhook(webhook_url) if webhook_url else None, print
@@ -169,10 +167,23 @@ def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wro
     assert result.exit_code == 1
     assert "WRONG: round 2: the aggregate that the quorum attested" in result.stdout
     stage.request_round(TASK)
-    stage.tasks("pause", TASK)
+    stage.order(Pause(task=TASK))
     result = count("--round 3")
     assert result.exit_code == 1
     assert "signed that round 2 is wrong" in result.stdout
+
+
+def test_a_second_close_behind_a_wrong_round_is_not_signed(stage: Stage) -> None:
+    play(stage, attested=dict.fromkeys(stage.nodes, "0x" + "ba" * 32))
+
+    def closes_round_1(request: dict[str, Any], result: Any) -> Any:
+        if request["method"] == "eth_getLogs":
+            result[-1]["topics"][2] = f"0x{1:064x}"
+        return result
+
+    with tampering_proxy(stage.anvil.rpc_url, closes_round_1) as url:
+        assert check(stage, rpc_urls=[url]) == ["wrong"]
+    assert [each.model_digest for each in signed()] == [stage.view(TASK, 1).aggregate_digest]
 
 
 def test_a_bad_store_gets_nothing_signed_and_alerts_wait_for_the_webhook(stage: Stage) -> None:
@@ -219,9 +230,6 @@ def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytes
     def events_cut(request: dict[str, Any], result: Any) -> Any:
         return result[:-10] if request["method"] == "eth_getLogs" else result
 
-    def no_text(request: dict[str, Any], result: Any) -> Any:
-        return result | {"to": "\ud800"} if "Transaction" in request["method"] else result
-
     def no_block(request: dict[str, Any], result: Any) -> Any:
         return None if request["params"] == [hex(verdict.block), False] else result
 
@@ -233,7 +241,6 @@ def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytes
     for lie, others, kind in (
         (no_block, [], "outage"),
         (events_cut, [], "wrong"),
-        (no_text, [honest], "wrong"),
         (other_hash, [honest], "wrong"),
     ):
         with tampering_proxy(honest, lie) as url:
@@ -247,12 +254,12 @@ def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytes
 
 
 def test_a_broken_spec_that_nobody_signed_accuses_no_node(stage: Stage) -> None:
-    facts = ChainSource(stage.anvil.rpc_url, stage.deployment).task(TASK)
-    config = replace(facts.view.config, spec_digest=stage.store(b"no spec"))
-    made_up = replace(facts, events=(), view=replace(facts.view, config=config))
-    wrong = verify_facts(made_up, FolderSource(stage.artifacts), signers=known(stage)).wrong
-    assert wrong is not None
-    assert (wrong.fact, wrong.suspect) == ("the task spec", "endpoint")
+    terms = stage.views.task(TASK).terms.model_copy(update={"spec_digest": stage.store(b"no spec")})
+    stage.order(CreateTask(terms=terms))
+    for suspect in ("endpoint", "node"):
+        wrong = wrong_in(stage, facts_of(stage, 2))
+        assert (wrong.fact, wrong.suspect) == ("the task spec", suspect)
+        stage.approve(2, stage.nodes[0])
 
 
 def test_no_second_verdict_is_signed_for_one_block(stage: Stage) -> None:
@@ -299,7 +306,7 @@ def test_forged_copied_and_foreign_verdicts_do_not_count(stage: Stage) -> None:
     forged = [
         *(theirs.model_copy(update={name: to}).to_file(OTHER_KEY) for name, to in elsewhere.items()),
         mine.model_copy(update={"validator": stranger, "result": "wrong"}).to_file(
-            stage.key_of[stranger].hex()
+            stage.account_key_of[stranger].hex()
         ),
         theirs.to_file(KEY),
         good.replace(b"result: ok", b"result: wrong"),

@@ -7,11 +7,14 @@ from typing import Any
 
 import pytest
 
-from orchestrator.adapters.chain import open_endpoints, open_reader, open_witnesses
+from orchestrator.chain.endpoints import Endpoints
+from orchestrator.chain.factory import open_reader
+from orchestrator.chain.ports import ChainError
 from orchestrator.database import DatabaseRecords
-from orchestrator.domain.chain import ChainError
-from orchestrator.domain.witnesses import Sighting, Verdict, judge
-from orchestrator.services.witnesses import CHECKED_EVERY_S, Witnesses, sentences
+from orchestrator.witnesses.endpoint import open_witnesses
+from orchestrator.witnesses.service import CHECKED_EVERY_S, Witnesses
+from orchestrator.witnesses.tables import Verdict, last_verdicts
+from orchestrator.witnesses.verdicts import Sighting, judge, sentences
 from tests.chain.tampering import AnswerWithError, tampering_proxy
 from tests.chain.world import World
 from tests.integration.databases import Databases, open_quick_records
@@ -47,7 +50,7 @@ class Watch:
         self.clock.unix_s += CHECKED_EVERY_S
         self.service.run_once()
         with self.records.read() as unit:
-            return unit.witnesses.all()
+            return last_verdicts(unit)
 
 
 @pytest.fixture
@@ -60,7 +63,7 @@ def records(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
 @pytest.fixture(autouse=True)
 def _all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """The world is shared: other tests may have made many empty blocks after its events."""
-    monkeypatch.setattr("orchestrator.services.witnesses._MOST_BLOCKS", 100_000)
+    monkeypatch.setattr("orchestrator.witnesses.service._MOST_BLOCKS", 100_000)
 
 
 def watch_over(records: DatabaseRecords, world: World, *urls: str) -> Watch:
@@ -69,7 +72,7 @@ def watch_over(records: DatabaseRecords, world: World, *urls: str) -> Watch:
     def avoid(names: Any) -> None:
         avoided[:] = names
 
-    witnesses = open_witnesses(open_endpoints(urls), world.deployment, timeout_s=5)
+    witnesses = open_witnesses(Endpoints(urls), world.deployment, timeout_s=5)
     chain_id = world.deployment.chain_id
     service = Witnesses(records, clock, witnesses, chain_id, CONFIRMATIONS, avoid)
     return Watch(service, records, clock, avoided)
@@ -183,9 +186,9 @@ def test_it_looks_now_and_then_only(played: World, records: DatabaseRecords) -> 
 def test_a_node_that_answers_null_is_replaced_by_the_other(played: World) -> None:
     url, head = played.anvil.rpc_url, played.reader.head().number
     with tampering_proxy(url, null_logs) as tampered:
-        events = open_reader(open_endpoints((tampered, url)), played.deployment).events(0, head)
+        events = open_reader(Endpoints((tampered, url)), played.deployment).events(0, head)
         assert events == played.reader.events(0, head)
-        for alone in (tampered, open_endpoints((tampered,))):
+        for alone in (tampered, Endpoints((tampered,))):
             with pytest.raises(ChainError):
                 open_reader(alone, played.deployment).events(0, head)
 
@@ -195,12 +198,12 @@ def test_a_node_that_fails_is_replaced_by_the_other(played: World, alter: Alter)
     url = played.anvil.rpc_url
     with tampering_proxy(url, alter) as tampered:
         for urls in ((NOWHERE, url), (url, NOWHERE)):
-            reader = open_reader(open_endpoints(urls), played.deployment)
+            reader = open_reader(Endpoints(urls), played.deployment)
             assert reader.head() == played.reader.head()
         if alter is other_chain:
-            assert open_reader(open_endpoints((tampered, url)), played.deployment).head().number > 0
+            assert open_reader(Endpoints((tampered, url)), played.deployment).head().number > 0
         with pytest.raises(ChainError):
-            open_reader(open_endpoints((tampered, NOWHERE)), played.deployment).head()
+            open_reader(Endpoints((tampered, NOWHERE)), played.deployment).head()
 
 
 def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
@@ -211,7 +214,7 @@ def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
         return result
 
     with tampering_proxy(played.anvil.rpc_url, count) as url:
-        endpoints = open_endpoints((url, played.anvil.rpc_url))
+        endpoints = Endpoints((url, played.anvil.rpc_url))
         endpoints.avoid(["first RPC endpoint"])
         reader = open_reader(endpoints, played.deployment)
         reader.head()

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any, Self
 
 import numpy as np
-from eth_account import Account
 from eth_utils.crypto import keccak
 from web3 import HTTPProvider, Web3
 
@@ -20,31 +19,31 @@ from contracts.aggregation import Contribution
 from contracts.deployment import Deployment
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
-from contracts.messages import Approval, Attestation, Proposal, Reveal
+from contracts.messages import ZERO_ADDRESS, Approval, Attestation, Opening, Reveal
+from contracts.orders import Action, Admit, CreateTask, Order, OrderFile
 from contracts.parent import next_parent, read_parent
 from contracts.phase import Phase
 from contracts.settlement import Standing, aggregation_weights
+from contracts.signatures import address_of
 from contracts.task import TaskSpec
-from contracts.task_config import TaskConfig
-from deploy.local.chain_setup import set_up_demo_accounts
-from orchestrator.adapters.chain import open_lanes, open_reader
-from orchestrator.adapters.chain.deploy import deploy
-from orchestrator.domain.chain import (
-    AdmitNode,
+from contracts.terms import Terms
+from orchestrator.chain.deploy import deploy
+from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.ports import (
     Advance,
     Call,
-    CreateTask,
-    FundTask,
+    ExecuteOrder,
     Receipt,
     RelayApproval,
     RelayAttestation,
     RelayCommit,
+    RelayOpening,
     RelayProposal,
     RelayReveal,
     RequestRound,
     SignedTransaction,
-    StakeTerms,
 )
+from orchestrator.council.payer import Payer
 from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.task_specs import task_spec
 
@@ -60,27 +59,26 @@ MANIFEST = Manifest(
 GENESIS = MANIFEST.encode(
     {"layer.a": np.zeros((2, 3), dtype=np.float32), "layer.b": np.zeros(4, dtype=np.float16)}
 )
-DEFAULT_CONFIG = TaskConfig(
-    spec_digest=ZERO_DIGEST,
-    genesis_digest=ZERO_DIGEST,
+COUNCIL_KEYS = tuple("0x" + keccak(text=f"scripted member {index}").hex() for index in range(3))
+MEMBERS = tuple(address_of(key) for key in COUNCIL_KEYS)
+THRESHOLD = 2
+PAYER_KEY, RELAYER_KEY = RICH_KEYS
+DEFAULT_TERMS = Terms(
+    spec_digest=sha256_digest(b"no spec"),
+    genesis_digest=sha256_digest(GENESIS),
     rounds=3,
     proposers=3,
     voters=4,
-    min_proposals=2,
-    min_reveals=2,
-    min_scorers=2,
-    attestation_quorum_bps=5_000,
-    proposer_share_bps=6_000,
-    absent_bps=100,
-    unrevealed_bps=500,
-    invalid_bps=2_000,
-    acceptance_threshold_micronats=-250_000,
-    closeness_range_micronats=1_000_000,
+    min_seats=2,
+    tolerance_micronats=250_000,
     training_s=1_000,
     committing_s=1_000,
     revealing_s=1_000,
     attesting_s=1_000,
-    stake_cap=1_000_000 * TOKEN,
+    appeal_s=1_000,
+    notice_s=1_000,
+    not_before_unix_s=0,
+    gate=ZERO_ADDRESS,
 )
 
 
@@ -102,6 +100,8 @@ class Script:
     scores: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """(voter, proposer) → score, where it is not the usual one."""
     silent_proposers: frozenset[str] = frozenset()
+    unopened: frozenset[str] = frozenset()
+    """Proposers whose seals nobody opens."""
     silent_voters: frozenset[str] = frozenset()
     """Voters that never commit."""
     hiding_voters: frozenset[str] = frozenset()
@@ -140,8 +140,15 @@ def make_spec(genesis_digest: str, name: str = "scripted", **changes: object) ->
     return task_spec(MANIFEST, name=name, genesis_digest=genesis_digest, **changes)
 
 
+def write_key(file: Path, key: str) -> Path:
+    """A key file as the commands take it."""
+    file.touch(mode=0o600)
+    file.write_text(key)
+    return file
+
+
 class World:
-    """A deployment with admitted and staked nodes, and the means to play rounds on it."""
+    """A deployment with admitted nodes, and the means to play rounds on it."""
 
     def __init__(
         self, anvil: Anvil, folder: Path, deployment: Deployment, nodes: Sequence[ScriptedNode]
@@ -152,12 +159,10 @@ class World:
         self.specs: dict[int, TaskSpec] = {}
         self.artifacts = folder / "artifacts"
         self.artifacts.mkdir(exist_ok=True)
-        keys = []
-        for name, key in (("council", RICH_KEYS[0]), ("relayer", RICH_KEYS[1])):
-            keys.append(folder / name)
-            keys[-1].touch(mode=0o600)
-            keys[-1].write_text(key)
-        self.lanes = open_lanes(anvil.rpc_url, deployment, council_key_file=keys[0], relayer_key_file=keys[1])
+        self.lane = open_lane(anvil.rpc_url, deployment, write_key(folder / "relayer", RELAYER_KEY))
+        self.payer = Payer(anvil.rpc_url, deployment, PAYER_KEY)
+        self.views = self.payer.views
+        self.openings: dict[tuple[int, int, str], Opening] = {}
         self.reader = open_reader(anvil.rpc_url, deployment)
         self.web3 = Web3(HTTPProvider(anvil.rpc_url))
         self.rounds = self._contract("Rounds", deployment.rounds)
@@ -172,48 +177,61 @@ class World:
         folder: Path,
         *,
         groups: Sequence[int] = (1, 2, 3, 4),
-        stake: int = 1_000 * TOKEN,
-        pool: int = 1_000_000 * TOKEN,
-        terms: StakeTerms | None = None,
+        collateral: int | None = None,
     ) -> Self:
-        """Deploy the contracts, admit a node for each entry of ``groups``, and stake for all of them."""
-        council = str(Account.from_key(RICH_KEYS[0]).address)
-        deployment = deploy(anvil.rpc_url, RICH_KEYS[0], council, terms=terms)
+        """Deploy the contracts and admit a node for each entry of ``groups``.
+
+        With a ``collateral`` there is a treasury, and the payer holds its tokens.
+        """
+        deployment = deploy(
+            anvil.rpc_url,
+            PAYER_KEY,
+            MEMBERS,
+            THRESHOLD,
+            helper=address_of(RELAYER_KEY),
+            least_phase_s=1,
+            test_token_holder=None if collateral is None else address_of(PAYER_KEY),
+            collateral=collateral or 0,
+        )
         nodes = []
         for index, group in enumerate(groups):
             key = "0x" + keccak(text=f"scripted node {index}").hex()
-            nodes.append(ScriptedNode(str(Account.from_key(key).address), key, group))
+            nodes.append(ScriptedNode(address_of(key), key, group))
         world = cls(anvil, folder, deployment, nodes)
         for node in nodes:
-            world.send(AdmitNode(node.address, node.address, node.group))
-        set_up_demo_accounts(
-            anvil.rpc_url,
-            deployment,
-            council_key=RICH_KEYS[0],
-            nodes=[node.address for node in nodes],
-            stake=stake,
-            pool=pool,
-        )
+            world.order(Admit(node=node.address, signer=node.address, group=node.group))
         return world
 
     # --- sending and storing
 
+    def signed(self, action: Action, keys: Sequence[str] = COUNCIL_KEYS[:THRESHOLD]) -> OrderFile:
+        """A new order that lasts a day, signed by these keys."""
+        expiry_unix_s = self.reader.head().timestamp_unix_s + 24 * 3600
+        file = OrderFile(order=Order.draft(action, self.deployment, expiry_unix_s=expiry_unix_s))
+        for key in keys:
+            file = file.signed(key)
+        return file
+
+    def order(self, action: Action) -> Receipt:
+        """Have the council order something; it must succeed."""
+        return self.send(ExecuteOrder(self.signed(action)))
+
     def send(self, call: Call) -> Receipt:
-        """Send a call by its lane; it must succeed."""
+        """Send a call; it must succeed."""
         receipt = self.receipt(self.broadcast(call))
         assert receipt.succeeded, call
         return receipt
 
     def broadcast(self, call: Call) -> SignedTransaction:
         """Sign a call and hand it to the chain."""
-        lane = self.lanes.for_call(call)
+        lane = self.lane
         transaction = lane.sign(call, lane.next_nonce())
         lane.broadcast(transaction)
         return transaction
 
     def receipt(self, transaction: SignedTransaction) -> Receipt:
         """The receipt of a transaction; waits until it is mined."""
-        lane = self.lanes.relayer
+        lane = self.lane
         wait_until(lambda: lane.receipt(transaction.hash) is not None, "the transaction to be mined")
         receipt = lane.receipt(transaction.hash)
         assert receipt is not None
@@ -234,33 +252,35 @@ class World:
     # --- tasks and rounds
 
     def create_task(
-        self, *, pool: int = 9_000 * TOKEN, spec: Mapping[str, object] | None = None, **changes: int
+        self, *, pool: int = 0, spec: Mapping[str, object] | None = None, **changes: object
     ) -> int:
-        """Create and fund a task that all nodes approve.
+        """Create a task that all nodes approve; where there is a treasury, with pool and collaterals.
 
-        ``spec`` has fields of its spec, ``changes`` are fields of its configuration.
+        ``spec`` has fields of its spec, ``changes`` are fields of its terms.
         """
         genesis_digest = self.store(GENESIS)
         number = self.tasks.functions.taskCount().call() + 1
         self.specs[number] = make_spec(genesis_digest, name=f"scripted-{number}", **(spec or {}))
         spec_digest = self.store(self.specs[number].canonical_bytes())
-        config = replace(DEFAULT_CONFIG, spec_digest=spec_digest, genesis_digest=genesis_digest, **changes)
-        self.send(CreateTask(config))
-        self.send(FundTask(number, pool))
+        given = {"spec_digest": spec_digest, "gate": self.deployment.treasury or ZERO_ADDRESS}
+        terms = Terms.parse(DEFAULT_TERMS.model_dump() | given | changes)
+        self.order(CreateTask(terms=terms))
+        if pool:
+            self.payer.fund(number, pool)
         for node in self.nodes.values():
-            self.approve(number, spec_digest, node)
+            self.approve(number, node)
+            if terms.has_money:
+                self.payer.deposit(number, node.address)
         return int(number)
 
-    def approve(
-        self, task: int, spec_digest: str, node: ScriptedNode, policy_digest: str = ZERO_DIGEST
-    ) -> None:
+    def approve(self, task: int, node: ScriptedNode, policy_digest: str = ZERO_DIGEST) -> None:
         """Relay a node's approval of a task."""
         approval = Approval(
             node=node.address,
             task=task,
-            spec_digest=spec_digest,
+            terms_digest=self.views.task(task).terms.digest,
             policy_digest=policy_digest,
-            nonce=self.tasks.functions.nonces(node.address).call(),
+            nonce=self.views.read(int, "Tasks", "nonces", node.address),
             expiry_unix_s=NO_EXPIRY_UNIX_S,
         )
         self.send(RelayApproval(approval, approval.sign(self.deployment.tasks_domain, node.key)))
@@ -271,7 +291,7 @@ class World:
 
     def phase(self, task: int, round_number: int) -> Phase:
         """The round's phase."""
-        return Phase(self.view(task, round_number).phase)
+        return self.views.round(task, round_number).phase
 
     def open_round(self, task: int) -> int:
         """Request the task's next round and draw it."""
@@ -287,6 +307,7 @@ class World:
         number = self.open_round(task)
         steps = (
             (Phase.TRAINING, self.propose_all),
+            (Phase.OPENING, self.open_all),
             (Phase.COMMITTING, self.commit_all),
             (Phase.REVEALING, self.reveal_all),
             (Phase.ATTESTING, self.attest_all),
@@ -306,34 +327,42 @@ class World:
 
     def propose_all(self, task: int, number: int, script: Script) -> None:
         """Every drawn proposer proposes, the silent ones excepted."""
-        view = self.view(task, number)
+        view = self.views.round(task, number)
         for node in view.proposers:
             if node not in script.silent_proposers:
                 self.propose(task, number, node, script.adapters.get(node, usual_adapter(node, number)))
 
     def propose(self, task: int, number: int, node: str, adapter: bytes) -> None:
         """Store an adapter and a report, and relay the proposal of them."""
-        view = self.view(task, number)
-        proposal = Proposal(
+        view = self.views.round(task, number)
+        opening = Opening(
             node=node,
             task=task,
             round=number,
-            context="0x" + view.context.hex(),
-            parent_digest="0x" + view.parentDigest.hex(),
+            context=view.context,
             adapter_digest=self.store(adapter),
             report_digest=self.store(f"report of {node} for {task}/{number}".encode()),
         )
-        self.send(RelayProposal(proposal, proposal.sign(self.deployment.rounds_domain, self.nodes[node].key)))
+        self.openings[task, number, node] = opening
+        proposal = opening.proposal(view.parent_digest)
+        signature = proposal.sign(self.deployment.rounds_domain, self.nodes[node].key)
+        self.send(RelayProposal(proposal, signature, opening.adapter_digest, opening.report_digest))
+
+    def open_all(self, task: int, number: int, script: Script) -> None:
+        """Every seal is opened, the unopened ones excepted."""
+        for seal in self.views.round(task, number).seals:
+            if seal.node not in script.unopened:
+                self.send(RelayOpening(self.openings[task, number, seal.node]))
 
     def reveals(self, task: int, number: int, script: Script) -> list[Reveal]:
         """What every voter that takes part will reveal."""
-        view = self.view(task, number)
+        view = self.views.round(task, number)
         return [
             Reveal(
                 node=voter,
                 task=task,
                 round=number,
-                context="0x" + view.context.hex(),
+                context=view.context,
                 scores_micronats=tuple(
                     script.scores.get((voter, p.node), usual_score(voter, p.node)) for p in view.proposals
                 ),
@@ -358,23 +387,23 @@ class World:
 
     def aggregate_of_accepted(self, task: int, number: int) -> bytes:
         """The aggregate's file, from the stored adapters that the chain accepted."""
-        contributions, medians_micronats = [], []
-        view = self.view(task, number)
+        contributions, effects_micronats = [], []
+        view = self.views.round(task, number)
         for proposal in view.proposals:
             if proposal.standing == Standing.ACCEPTED:
-                digest = "0x" + proposal.adapterDigest.hex()
+                digest = proposal.adapter_digest
                 tensors = MANIFEST.decode(self.artifact_path(digest).read_bytes(), digest=digest)
                 contributions.append(Contribution(proposal.node, digest, tensors))
-                medians_micronats.append(proposal.medianMicronats)
-        spec, parent_digest = self.specs[task], "0x" + view.parentDigest.hex()
+                effects_micronats.append(proposal.effect_micronats)
+        spec, parent_digest = self.specs[task], view.parent_digest
         parent = read_parent(spec, parent_digest, self.artifact_path(parent_digest).read_bytes())
-        weights = aggregation_weights(medians_micronats, spec.aggregation)
+        weights = aggregation_weights(effects_micronats, spec.aggregation)
         weighted = [replace(each, weight=w) for each, w in zip(contributions, weights, strict=True)]
         return next_parent(spec, parent, weighted).data
 
     def attest_all(self, task: int, number: int, script: Script) -> None:
         """Every drawn voter attests, the silent ones excepted; the aggregate is stored."""
-        view = self.view(task, number)
+        view = self.views.round(task, number)
         data = self.aggregate_of_accepted(task, number)
         self.store(data)
         for voter in view.voters:
@@ -384,7 +413,7 @@ class World:
                 node=voter,
                 task=task,
                 round=number,
-                context="0x" + view.context.hex(),
+                context=view.context,
                 aggregate_digest=script.attested.get(voter, adapter_digest(data)),
                 score_micronats=script.attested_score_micronats,
             )

@@ -14,6 +14,7 @@ from typing import IO
 import psutil
 import pytest
 
+from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from deploy.local import random_llama
@@ -103,7 +104,7 @@ def processes_below(folder: Path) -> list[str]:
 
 
 @pytest.mark.timeout(1800)
-def test_a_round_is_final_verified_and_paid(
+def test_a_round_without_money_is_final_and_verified(
     tmp_path: Path, launch: Callable[..., "subprocess.Popen[bytes]"]
 ) -> None:
     random_llama.write(tmp_path / "model")
@@ -131,7 +132,7 @@ def test_a_round_is_final_verified_and_paid(
     assert [entry["phase"] for entry in rounds] == ["final"]
     assert [len(entry["proposals"]) for entry in rounds] == [PROPOSERS]
     # Of two small models trained for ten steps, the voters may refuse one.
-    assert any(proposal["accepted"] for entry in rounds for proposal in entry["proposals"])
+    assert any(proposal["standing"] == "accepted" for entry in rounds for proposal in entry["proposals"])
     spec = TaskSpec.parse((tmp_path / "run" / "task" / "task.json").read_bytes())
     assert rounds[0]["parent"] == spec.genesis_digest
     assert report["verified"] is True
@@ -143,9 +144,13 @@ def test_a_round_is_final_verified_and_paid(
     # adds on the test set is nobody's promise.
     assert len(report["test_set"]["rounds"]) == 1
 
-    # What is lost to rounding, and closeness that no voter earned, goes back to the pool.
-    paid = sum(report["rewards"].values())
-    assert 0.5 * 300 * 10**18 < paid <= 300 * 10**18
+    assert report["money"] is None
+    assert Deployment.parse(Layout(tmp_path / "run").deployment.read_bytes()).treasury is None
+    assert rounds[0]["faults"] == {}
+    assert [key.name for key in (tmp_path / "run" / "keys").iterdir()] == ["relayer"]
+    logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("council-*.log")]
+    assert len(logs) == 3
+    assert sum("signed: Create a task" in log for log in logs) >= 2
 
     # The processes that hold the nodes' keys signed what the nodes sent.
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("signer-*.log")]

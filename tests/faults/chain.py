@@ -9,9 +9,8 @@ from typing import Any
 
 import httpx
 import psutil
+from eth_utils.address import to_checksum_address
 
-from contracts.abi import ContractName
-from contracts.verify.views import view_call
 from tests.chain.anvil import Anvil, running_anvil, start_anvil
 
 CHAIN_DEADLINE_S = 30.0
@@ -46,21 +45,26 @@ class Chain:
         status = self.rpc("txpool_status")
         return int(status["pending"], 16) + int(status["queued"], 16)
 
-    def forget_waiting(self, sender: str) -> None:
-        """Lose what an account has waiting for a block."""
-        self.rpc("anvil_removePoolTransactions", sender)
+    @property
+    def outsider(self) -> str:
+        """An account with gas that is not the hub's."""
+        return to_checksum_address(self.rpc("eth_accounts")[0])
+
+    def send(self, address: str, data: bytes) -> None:
+        """The outsider calls a contract, past the hub, and the call gets a block."""
+        sent = self.rpc(
+            "eth_sendTransaction", {"from": self.outsider, "to": address, "data": "0x" + data.hex()}
+        )
+        self.seal()
+        assert self.rpc("eth_getTransactionReceipt", sent)["status"] == "0x1"
 
     def reorganise(self, depth: int) -> None:
         """Replace the newest blocks with empty ones."""
         self.rpc("anvil_reorg", depth, [])
 
-    def view(
-        self, kind: type, contract: ContractName, address: str, function: str, *arguments: object
-    ) -> Any:
+    def call(self, address: str, data: bytes) -> bytes:
         """What a contract's view answers."""
-        call = view_call(contract, address, function, *arguments)
-        answer = self.rpc("eth_call", {"to": address, "data": "0x" + call.data.hex()}, "latest")
-        return call.read(kind, bytes.fromhex(answer[2:]))
+        return bytes.fromhex(self.rpc("eth_call", {"to": address, "data": "0x" + data.hex()}, "latest")[2:])
 
     def transactions(self, first_block: int) -> list[tuple[dict[str, Any], dict[str, Any]]]:
         """Every transaction from a block on, with its receipt."""

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.faults.consortium import NODES
-from tests.faults.consortium import TERMS as TERMS_OF_TWO
 from tests.faults.hub import PHASES
 from tests.faults.scene import Scene, cases, opened_scene
 
@@ -47,9 +46,7 @@ def scene(request: pytest.FixtureRequest, opened: Scene) -> Iterator[Scene]:
 @pytest.fixture(scope="session")
 def two_networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     """Two networks, and a task that both propose and vote in."""
-    with opened_scene(
-        tmp_path_factory.mktemp("faults-flower"), None, networks=NODES, **TERMS_OF_TWO
-    ) as scene:
+    with opened_scene(tmp_path_factory.mktemp("faults-flower"), None, networks=NODES) as scene:
         yield scene
 
 

@@ -10,16 +10,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from orchestrator.composition import SystemClock
-from orchestrator.services.tokens import TokenService
+from orchestrator.common.clock import SystemClock
+from orchestrator.identity.tokens import TokenService
 from tests.faults.hub import Hub, eventually
 from tests.faults.scene import Scene
 from tests.integration.flower_rig import FlowerRig
 from tests.integration.orchestrator_rig import NETWORKS, Network
-from tier_global.bundle import APP_FOLDER, installed_bundle
+from tier_global.flower.bundle import APP_FOLDER, installed_bundle
 
 NODES = NETWORKS[:2]
-TERMS = {"proposers": 2, "voters": 2, "min_proposals": 2, "min_reveals": 2, "min_scorers": 1}
 ROUND_DEADLINE_S = 600.0
 JOB_S = 1.0
 """How long a node trains or evaluates."""
@@ -65,9 +64,13 @@ class Consortium:
 
         self.hub.play(look, ROUND_DEADLINE_S)
 
-    def require_conductor(self) -> None:
-        """Wait until a conductor runs, while the chain stands still."""
-        eventually(self.rig.conductor_pids, ROUND_DEADLINE_S, TICK_S)
+    def is_up(self) -> bool:
+        """Whether a conductor runs, and every node can answer it."""
+        return bool(self.rig.conductor_pids()) and all(self.rig.answering_pids(each.name) for each in NODES)
+
+    def wait(self, until: Callable[[], object]) -> None:
+        """Wait until something is so, while the chain stands still."""
+        eventually(lambda: self.revive() or until(), ROUND_DEADLINE_S, TICK_S)
 
 
 @contextmanager

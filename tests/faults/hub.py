@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -21,11 +22,15 @@ from fastapi.testclient import TestClient
 
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
+from contracts.terms import Terms
+from contracts.views import Views
 from orchestrator.app import create_app_from_environment
+from orchestrator.chain.ports import Block
+from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import open_records
-from orchestrator.domain.chain import Block
-from orchestrator.domain.idempotency import RUNNING_S
-from orchestrator.domain.records import RecordsUnavailable
+from orchestrator.idempotency.service import RUNNING_S
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.settings import Settings, load_settings
 from tests.faults.chain import Chain
 from tests.faults.mortal import Death, run_worker, serve_api
@@ -40,7 +45,7 @@ from tests.integration.orchestrator_rig import (
 
 TASK = 1
 ROUND = f"/v1/tasks/{TASK}/rounds/1"
-PHASES = ("requested", "training", "committing", "revealing", "attesting")
+PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 CLOSED = ("final", "rejected", "aborted")
 CASE_DEADLINE_S = 240.0
 """A step takes seconds; another program may have the processor for itself for minutes."""
@@ -59,10 +64,10 @@ _PROCESSES.set_forkserver_preload(
     [
         "pytest",
         "tests.faults.mortal",
-        "orchestrator.adapters.chain.lane",
-        "orchestrator.adapters.chain.reader",
-        "orchestrator.adapters.chain.witness",
-        "orchestrator.adapters.flower",
+        "orchestrator.chain.lane",
+        "orchestrator.chain.reader",
+        "orchestrator.witnesses.endpoint",
+        "orchestrator.flower.runs",
         "psycopg",
         "sqlalchemy.dialects.postgresql.psycopg",
         "sqlalchemy.dialects.sqlite",
@@ -102,6 +107,8 @@ class Hub:
     networks: Sequence[Network] = NETWORKS
     plays_nodes: bool = True
     """Whether the test sends what nodes would in a round; otherwise it sends their approvals alone."""
+    nodes_open: bool = False
+    """Whether nodes send their openings; otherwise all depends on those that the hub holds."""
     next_death: Death | None = None
     """When the worker that follows a killed one dies."""
     tick_s: float = TICK_S
@@ -124,7 +131,9 @@ class Hub:
     def __post_init__(self) -> None:
         with mock.patch.dict(os.environ, self.environment):
             self.settings: Settings = load_settings()
-        self.domain = self.settings.deployment().rounds_domain
+        self.deployment = self.settings.deployment()
+        self.domain = self.deployment.rounds_domain
+        self.views = Views(self.deployment, self.chain.call)
         self.records = open_records(self.settings.database_url)
         self._open.callback(self.records.close)
 
@@ -324,6 +333,8 @@ class Hub:
             return
         elif phase == "training":
             self._send_all(state, "proposers", "proposals", self._proposal)
+        elif phase == "opening" and self.nodes_open:
+            self._send_all(state, "sealed", "openings", self._opening)
         elif phase == "committing":
             self._send_all(state, "voters", "commits", lambda each, now: each.commit(self.domain, now))
         elif phase == "revealing":
@@ -331,17 +342,24 @@ class Hub:
         elif phase == "attesting":
             self._send_all(state, "voters", "attestations", self._attestation)
 
+    @cached_property
+    def _terms_digest(self) -> str:
+        # Not from the chain, which may be gone.
+        return Terms.parse(self.ask("GET", f"/v1/tasks/{TASK}").json()["terms"]).digest
+
     def _approve(self, network: Network) -> None:
         key = ("approvals", network.name)
         if key not in self._sent_s:
-            deployment = self.settings.deployment()
-            body = network.approval(deployment, TASK, task_spec().digest, FOREVER_UNIX_S)
+            body = network.approval(self.deployment, TASK, self._terms_digest, FOREVER_UNIX_S)
             if self.offer(f"/v1/tasks/{TASK}/approvals", body):
                 self._sent_s[key] = time.monotonic()
 
     def _proposal(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
         self.put(network.adapter(1))
         return network.proposal(self.domain, state)
+
+    def _opening(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
+        return {"message": network.opening(state).model_dump(mode="json")}
 
     def _attestation(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
         return network.attestation(self.domain, state, self.put(aggregate_of(self, state)))
@@ -363,13 +381,14 @@ class Hub:
 
     # --- a whole round
 
-    def tick(self) -> None:
+    def tick(self, read: int | None = None) -> None:
         """The nodes act, and what waits for a block gets one, once the worker has read the one before.
 
         A chain that lost blocks gets others: the worker waits until it is as high as it was.
+        ``read`` is the hub's last block when the caller looked at it.
         """
         self.act()
-        head, read = self.chain.head(), self.last_block()
+        head, read = self.chain.head(), self.last_block() if read is None else read
         if read > head or (read == head and (self.chain.waiting() or self._waits_for_its_seed())):
             self.chain.seal()
 
@@ -378,7 +397,7 @@ class Hub:
         with suppress(Later):
             state = self.round()
             if state is not None and state["phase"] == "requested":
-                return not self.chain.view(bool, "Rounds", self.settings.deployment().rounds, "isDue", TASK)
+                return not self.views.read(bool, "Rounds", "isDue", TASK)
         return False
 
     def play(self, until: Callable[[], Any], deadline_s: float = CASE_DEADLINE_S) -> None:
@@ -389,8 +408,9 @@ class Hub:
                 self.deaths += 1
                 self.start_worker(self.next_death)
             self.revive_api()
-            self.tick()
-            return until()
+            # No block is sealed before ``until`` has seen the last: Opening may take only one.
+            read = self.last_block()
+            return until() or self.tick(read)
 
         eventually(look, deadline_s, self.tick_s)
 
@@ -408,7 +428,7 @@ class Hub:
     def has_nothing_left(self) -> bool:
         """Whether everything that was recorded for the chain has come to its end."""
         with suppress(RecordsUnavailable), self.records.read() as unit:
-            return not unit.outbox.has_queued() and not unit.outbox.open_slots()
+            return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
         return False
 
     def is_up_to_date(self) -> bool:
@@ -422,7 +442,7 @@ class Hub:
 
     def _last_block(self) -> Block | None:
         with suppress(RecordsUnavailable), self.records.read() as unit:
-            return unit.projection.last_block()
+            return unit[ProjectionRepository].last_block()
         return None
 
 

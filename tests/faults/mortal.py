@@ -24,10 +24,10 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import Session
 
 import orchestrator.app  # noqa: F401 (imported once, before the children are forked)
-from orchestrator import worker
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.composition import SystemClock
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.common.clock import SystemClock
 from orchestrator.settings import Settings
+from orchestrator.worker import loop as worker
 
 _WRITE = re.compile(r"\s*(?:INSERT INTO|UPDATE|DELETE FROM)\s+\"?(\w+)", re.IGNORECASE)
 _NOT_COUNTED = re.compile("lease|witness")
@@ -179,7 +179,7 @@ def run_worker(
     move_clock(clock_offset_s)
     worker._LONGEST_PAUSE_S = LONGEST_PAUSE_S
     if rpc_timeout_s is not None:
-        for name in ("open_reader", "open_lanes"):
+        for name in ("open_reader", "open_lane"):
             setattr(worker, name, partial(getattr(worker, name), timeout_s=rpc_timeout_s))
     Commits(Steps("commit", death, folder / "commits")).watch()
     worker.run(settings)

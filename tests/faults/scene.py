@@ -3,7 +3,7 @@
 import shutil
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -12,27 +12,29 @@ from eth_account import Account
 from sqlalchemy import make_url
 
 from contracts.digests import sha256_digest
+from contracts.messages import ZERO_ADDRESS
+from contracts.orders import Action, Admit, CreateTask, Order, OrderFile
+from contracts.signatures import address_of
 from contracts.task import TaskSpec
-from contracts.verify.views import view_call
-from deploy.local.chain_setup import set_up_demo_accounts
-from orchestrator.adapters.chain.deploy import deploy
-from orchestrator.composition import SystemClock
+from contracts.terms import DAY_S, Terms
+from contracts.views import calldata
+from orchestrator.chain.deploy import deploy
+from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
-from orchestrator.database.migrate import migrate
-from orchestrator.database.projection_models import PROJECTION_TABLES
-from orchestrator.services.tokens import TokenService
-from orchestrator.worker import build_worker
+from orchestrator.identity.tokens import TokenService
+from orchestrator.migrations.migrate import migrate
+from orchestrator.projection.tables import PROJECTION_TABLES
+from orchestrator.settings import Settings
+from orchestrator.worker.loop import build_worker
 from tests.chain.anvil import Anvil
 from tests.faults.chain import Chain, snapshot_chain
 from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, aggregate_of, eventually
 from tests.integration.databases import all_rows, new_database
 from tests.integration.orchestrator_rig import (
+    COUNCIL_KEYS,
     GENESIS,
     NETWORKS,
-    POOL,
     REPORT,
-    STAKE,
-    TERMS,
     Network,
     task_spec,
     terms_of,
@@ -41,6 +43,8 @@ from tests.integration.postgresql import PostgresqlServer
 
 PHASE_S = 20_000
 """Longer than any reorganisation or jump of a clock in a test takes the chain."""
+PROPOSERS = 3
+THRESHOLD = 2
 _PROJECTION = [table.name for table in PROJECTION_TABLES]
 
 cases: Counter[str] = Counter()
@@ -100,7 +104,6 @@ class Scene:
     """The block after the one at which the nodes were ready."""
     phase: str = PHASES[0]
     networks: Sequence[Network] = NETWORKS
-    proposers: int = TERMS["proposers"]
     _copies: int = 0
 
     @contextmanager
@@ -159,7 +162,9 @@ class Scene:
         environment = self.environment | {"COLLEGIUM_DATABASE_URL": url}
         hub = Hub(self.chain, environment, folder, self.token, networks=self.networks)
         hub.silent_in = phase
-        if phase != PHASES[0]:
+        if phase == "opening":
+            _play_to_opening(hub)
+        elif phase != PHASES[0]:
             hub.start_worker()
             hub.play(lambda: hub.phase() == phase)
             eventually(hub.is_up_to_date)
@@ -182,15 +187,16 @@ class Scene:
         """After any fault: the round is final, nothing is lost or doubled, the projection is the chain's."""
         state = hub.get(ROUND)
         assert state["phase"] == "final"
-        assert len(state["proposals"]) == len(state["proposers"]) == self.proposers
+        assert len(state["proposals"]) == len(state["proposers"]) == min(PROPOSERS, len(self.networks))
         assert [vote["revealed"] for vote in state["votes"]] == [True] * len(self.networks)
+        assert state["faults"] == []
         assert state["aggregate_digest"] == sha256_digest(aggregate_of(hub, state))
         assert "unexpected error" not in (hub.folder / "worker.log").read_text()
         self._require_single_effects(hub)
         self.require_rebuilt_projection(hub)
 
     def _require_single_effects(self, hub: Hub) -> None:
-        advance = "0x" + view_call("Rounds", hub.settings.deployment().rounds, "advance", TASK).data.hex()
+        advance = "0x" + calldata("Rounds", "advance", TASK).hex()
         succeeded = Counter(
             transaction["input"]
             for transaction, receipt in self.chain.transactions(self.first_block)
@@ -200,13 +206,13 @@ class Scene:
         assert succeeded.pop(advance) == len(PHASES)
         assert set(succeeded.values()) == {1}
         state, task = hub.get(ROUND), hub.get(f"/v1/tasks/{TASK}")
-        tasks = hub.settings.deployment().tasks
-        rewards = {reward["node"]: int(reward["amount"]) for reward in state["rewards"]}
-        for node in hub.get("/v1/nodes")["items"]:
-            on_chain = self.chain.view(int, "Tasks", tasks, "claimableOf", node["node"])
-            assert int(node["earned"]) == rewards.get(node["node"], 0) == on_chain
-        assert sum(rewards.values()) > 0
-        assert sum(rewards.values()) + int(task["pool"]) == POOL
+        earned = {each["group"]: each["points"] for each in state["points"]}
+        for group in range(1, len(self.networks) + 1):
+            on_chain = hub.views.read(int, "Rounds", "pointsOf", TASK, group)
+            assert task["points"].get(str(group), 0) == earned.get(group, 0) == on_chain
+        # Of two seats each has one score, and that earns nothing.
+        assert (sum(earned.values()) > 0) == (len(self.networks) > 2)
+        assert task["rounds_requested"] == task["rounds_played"] == 1
 
     def require_rebuilt_projection(self, hub: Hub) -> None:
         """The projection is that of a hub that reads the chain from its first block, table by table."""
@@ -215,13 +221,34 @@ class Scene:
         url = new_database(folder)
         # From the chain itself, whatever the hub was told.
         settings = {"database_url": url, "rpc_url": self.chain.anvil.rpc_url, "second_rpc_url": None}
-        fresh = build_worker(hub.settings.model_copy(update=settings))
-        assert fresh.lease is not None
-        assert fresh.lease.hold()
-        fresh.indexer.run_once()
+        _index(hub.settings.model_copy(update=settings))
         found, rebuilt = all_rows(hub.settings.database_url), all_rows(url)
         for table in _PROJECTION:
             assert found[table] == rebuilt[table], table
+
+
+def _index(settings: Settings) -> None:
+    """Read the chain into a database, and do nothing else that a worker would."""
+    worker = build_worker(settings)
+    assert worker.lease is not None
+    assert worker.lease.hold()
+    worker.indexer.run_once()
+    worker.lease.release()
+
+
+def _play_to_opening(hub: Hub) -> None:
+    """No worker may see the phase begin: it would send the openings that it holds at once."""
+    hub.start_worker()
+    hub.play(lambda: hub.phase() == "training")
+    hub.stop_worker()
+    while hub.phase() == "training":
+        hub.act()
+        hub.start_worker()
+        eventually(hub.chain.waiting)
+        hub.stop_worker()
+        hub.chain.seal()
+        _index(hub.settings)
+    assert hub.phase() == "opening"
 
 
 @contextmanager
@@ -230,17 +257,21 @@ def opened_scene(
     server: PostgresqlServer | None,
     running_chain: Callable[[Path], AbstractContextManager[Chain]] = snapshot_chain,
     networks: Sequence[Network] = NETWORKS,
-    **terms: int,
+    pool: int = 0,
 ) -> Iterator[Scene]:
-    """A hub with nodes that are admitted and staked, and a task that is paid and that nobody approved yet.
-
-    ``terms`` are the task's, where they are not the usual ones.
-    """
+    """A hub with nodes that are admitted, and a task that nobody approved yet; with a pool it has money."""
     with running_chain(folder) as chain:
         anvil = chain.anvil
-        council_key = _write_key(folder / "council", anvil)
-        _write_key(folder / "relayer", anvil)
-        deployment = deploy(anvil.rpc_url, council_key, str(Account.from_key(council_key).address))
+        key = _write_key(folder / "relayer", anvil)
+        deployment = deploy(
+            anvil.rpc_url,
+            key,
+            [address_of(each) for each in COUNCIL_KEYS],
+            THRESHOLD,
+            helper=address_of(key),
+            least_phase_s=1,
+            test_token_holder=chain.outsider if pool else None,
+        )
         (folder / "deployment.json").write_bytes(deployment.to_json())
         databases = Databases(server)
         url = databases.new(folder)
@@ -250,7 +281,6 @@ def opened_scene(
             "COLLEGIUM_RPC_URL": anvil.rpc_url,
             "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
             "COLLEGIUM_RELAYER_KEY_FILE": str(folder / "relayer"),
-            "COLLEGIUM_COUNCIL_KEY_FILE": str(folder / "council"),
             "COLLEGIUM_POLL_S": "0.01",
             "COLLEGIUM_CONFIRMATIONS": "12",
         }
@@ -258,48 +288,54 @@ def opened_scene(
         token = TokenService(records, SystemClock()).issue("admin", "admin")
         records.close()
         hub = Hub(chain, environment, folder, token, networks=networks)
-        hub.start_worker()
-        _make_ready(hub, anvil, council_key, terms)
-        hub.stop_worker()
+        _make_ready(hub, pool)
         hub.close()
         mark = chain.mark()
         yield Scene(
             *(chain, databases, url, environment, folder, token, mark, chain.head() + 1),
             networks=networks,
-            proposers=terms.get("proposers", TERMS["proposers"]),
         )
 
 
-def _make_ready(hub: Hub, anvil: Anvil, council_key: str, terms: Mapping[str, int]) -> None:
-    for group, network in enumerate(hub.networks, start=1):
-        body = {"node": network.address, "signer": network.address, "group": group, "name": network.name}
-        hub.post("/v1/nodes", body)
-    eventually(lambda: len(hub.get("/v1/nodes")["items"]) == len(hub.networks))
-    set_up_demo_accounts(
-        anvil.rpc_url,
-        hub.settings.deployment(),
-        council_key=council_key,
-        nodes=[network.address for network in hub.networks],
-        stake=STAKE,
-        pool=POOL,
-    )
-    spec = task_spec()
+def _make_ready(hub: Hub, pool: int) -> None:
+    chain, spec = hub.chain, task_spec()
+    chain.rpc("evm_setAutomine", False)
     for data in (spec.canonical_bytes(), GENESIS, REPORT):
         hub.put(data)
-    order_task(hub, spec, POOL, terms)
-    eventually(lambda: [task["pool"] for task in hub.get("/v1/tasks")["items"]] == [str(POOL)])
+    for group, network in enumerate(hub.networks, start=1):
+        execute(hub, Admit(node=network.address, signer=network.address, group=group))
+    execute(hub, task_of_one_round(hub, spec))
+    if treasury := hub.deployment.treasury:
+        chain.send(hub.views.read(str, "Treasury", "token"), calldata("TestToken", "approve", treasury, pool))
+        chain.send(treasury, calldata("Treasury", "fund", TASK, pool))
     # What stands so far is deeper than any reorganisation that follows.
-    hub.chain.seal(DEEPEST_REORGANISATION)
-    eventually(hub.is_up_to_date)
-    hub.chain.rpc("evm_setAutomine", False)
+    chain.seal(DEEPEST_REORGANISATION)
+    _index(hub.settings)
 
 
-def order_task(hub: Hub, spec: TaskSpec, pool: int, terms: Mapping[str, int]) -> None:
-    """The council orders a task of one round."""
-    lengths = {f"{phase}_s": PHASE_S for phase in PHASES[1:]}
-    config = terms_of(spec, rounds=1, **lengths, **terms)
-    body = {"spec_digest": spec.digest, "name": spec.name, "config": config, "pool": str(pool)}
-    hub.post("/v1/tasks", body)
+def task_of_one_round(hub: Hub, spec: TaskSpec) -> CreateTask:
+    """A task that begins when all networks have approved it."""
+    lengths = {
+        f"{name}_s": PHASE_S
+        for name in ("training", "committing", "revealing", "attesting", "appeal", "notice")
+    }
+    own = {
+        "rounds": 1,
+        "proposers": PROPOSERS,
+        "min_seats": len(hub.networks),
+        "gate": hub.deployment.treasury or ZERO_ADDRESS,
+    }
+    return CreateTask(terms=Terms.parse(terms_of(spec, **lengths, **own)))
+
+
+def execute(hub: Hub, action: Action) -> None:
+    """The council signs an order, and it is sent past the hub."""
+    file = OrderFile(
+        order=Order.draft(action, hub.deployment, expiry_unix_s=SystemClock().now_unix_s() + DAY_S)
+    )
+    for key in COUNCIL_KEYS[:THRESHOLD]:
+        file = file.signed(key)
+    hub.chain.send(hub.deployment.council, file.calldata)
 
 
 def _write_key(path: Path, anvil: Anvil) -> str:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orchestrator.composition import SystemClock
+from orchestrator.common.clock import SystemClock
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.mortal import move_clock
 from tests.faults.scene import Scene

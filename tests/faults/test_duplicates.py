@@ -14,6 +14,7 @@ COPIES = 4
 
 def test_every_message_again_at_every_look(opened: Scene) -> None:
     with opened.case("each message delivered again and again", patience_s=0.0) as hub:
+        hub.nodes_open = True
         hub.start_worker()
         hub.play_to_the_end()
         opened.require_whole(hub)

@@ -43,6 +43,7 @@ def test_the_worker_cannot_write_its_database(scene: Scene) -> None:
 @ON_SQLITE
 def test_the_api_cannot_write_its_database(scene: Scene) -> None:
     with scene.case(f"full disk of the API, {scene.phase}") as hub:
+        hub.nodes_open = True
         # Opens the database, so that reading it goes on.
         hub.get("/v1/tasks")
         with full_disk():

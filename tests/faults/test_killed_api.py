@@ -7,20 +7,22 @@ import itertools
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
 import pytest
-from eth_account import Account
 from eth_utils.crypto import keccak
 
 from contracts.digests import sha256_digest
-from orchestrator.api.uploads import CHUNK_BYTES
+from contracts.orders import OrderFile
+from contracts.signatures import address_of
+from orchestrator.artifacts.uploads import CHUNK_BYTES
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, Hub, Later, eventually
 from tests.faults.mortal import Death
-from tests.faults.scene import Scene, cases
-from tests.integration.orchestrator_rig import NETWORKS
+from tests.faults.scene import PROPOSERS, THRESHOLD, Scene, cases
+from tests.integration.orchestrator_rig import COUNCIL_KEYS, NETWORKS
 
 Side = Literal["before", "after"]
 SIDES: tuple[Side, Side] = ("before", "after")
@@ -53,12 +55,20 @@ def play_on(scene: Scene, hub: Hub) -> None:
     scene.require_whole(hub)
 
 
+def start(scene: Scene, hub: Hub, death: Death | None = None) -> None:
+    """Start API and worker; in Opening the nodes come first, or the API would have nothing to commit."""
+    hub.start_api(death)
+    if scene.phase == "opening":
+        hub.nodes_open = True
+        insist(hub, lambda: hub.act() or hub.sent == PROPOSERS)
+    hub.start_worker()
+
+
 @pytest.fixture(scope="session")
 def commits(scene: Scene) -> int:
     """How many commits the API makes from here to the next phase when nobody disturbs it."""
     with scene.case("undisturbed") as hub:
-        hub.start_api()
-        hub.start_worker()
+        start(scene, hub)
         hub.play(lambda: hub.phase() not in ("", scene.phase))
         found = len(hub.journal("api-commits"))
         hub.play_to_the_end()
@@ -73,8 +83,7 @@ def test_an_api_killed_at_any_commit(scene: Scene, commits: int, side: Side) -> 
     assert commits >= 9
     for number in range(1, commits + 1):
         with scene.case(f"kill -9 of the API {side} a commit, {scene.phase}") as hub:
-            hub.start_api(Death(number, side))
-            hub.start_worker()
+            start(scene, hub, Death(number, side))
             hub.play_to_the_end()
             assert hub.api_deaths == 1
             scene.require_whole(hub)
@@ -95,30 +104,37 @@ def test_an_api_whose_every_life_ends_early(opened: Scene) -> None:
         opened.require_whole(hub)
 
 
-def admit_a_fifth(hub: Hub) -> Any:
-    """The council orders a node's admission."""
-    account = str(Account.from_key(keccak(text="a fifth network")).address)
-    return hub.post(
-        "/v1/nodes", {"node": account, "signer": account, "group": len(NETWORKS) + 1, "name": "eclipse"}
-    )
+def admit(hub: Hub, group: int) -> str:
+    """An admission is drafted, and signed by one member after the other; the order's digest."""
+    node = address_of(keccak(group))
+    order = hub.post("/v1/nodes", {"node": node, "signer": node, "group": group, "name": f"new-{group}"})
+    for key in COUNCIL_KEYS[:THRESHOLD]:
+        signature = OrderFile.model_validate(order["file"]).signed(key).signatures[address_of(key)]
+        hub.post(
+            f"/v1/orders/{order['order']}/signatures", {"member": address_of(key), "signature": signature}
+        )
+    return str(order["order"])
 
 
 @ON_BOTH_SIDES
 def test_an_order_whose_answer_was_lost_is_carried_out_once(opened: Scene, side: Side) -> None:
     with opened.case("undisturbed") as hub:
         hub.start_api()
-        admit_a_fifth(hub)
+        orders = [admit(hub, len(NETWORKS) + 1)]
         commits = len(hub.journal("api-commits"))
-        play_on(opened, hub)
-    assert commits >= 3
-    for number in range(1, commits + 1):
-        with opened.case(f"kill -9 of the API {side} a commit of an order") as hub:
+        assert commits >= 9
+        for number in range(1, commits + 1):
+            cases[f"kill -9 of the API {side} a commit of an order"] += 1
+            hub.kill_api()
             hub.start_api(Death(number, side))
-            ordered = insist(hub, lambda hub=hub: admit_a_fifth(hub))
-            assert hub.api_deaths == 1
-            assert insist(hub, lambda hub=hub: admit_a_fifth(hub))["intent"] == ordered["intent"]
-            play_on(opened, hub)
-            assert len(hub.get("/v1/nodes")["items"]) == len(NETWORKS) + 1
+            ask = partial(admit, hub, len(NETWORKS) + 1 + number)
+            orders.append(insist(hub, ask))
+            assert hub.api_deaths == number
+            assert ask() == orders[-1]
+        play_on(opened, hub)
+        known = {each["order"]: each["status"] for each in hub.get("/v1/orders")["items"]}
+        assert known == dict.fromkeys(orders, "executed")
+        assert len(hub.get("/v1/nodes")["items"]) == len(NETWORKS) + len(orders)
 
 
 # --- uploads
@@ -165,14 +181,11 @@ def test_an_api_killed_at_any_call_to_the_file_system(scene: Scene, upload: Uplo
         hub.start_api()
         upload(hub, new_artifact())
         calls = hub.journal("api-files")
-        play_on(scene, hub)
-    assert {"fsync", "replace", "write"} <= set(calls)
-    with scene.case("undisturbed") as hub:
+        assert {"fsync", "replace", "write"} <= set(calls)
         kept: list[bytes] = []
         for number, side in itertools.product(range(1, len(calls) + 1), SIDES):
             cases[f"kill -9 of the API {side} a call to the file system in {upload.__name__}"] += 1
-            if hub.api_process is not None:
-                hub.kill_api()
+            hub.kill_api()
             hub.api_deaths = 0
             hub.start_api(Death(number, side, "file"))
             kept.append(new_artifact())

@@ -7,14 +7,13 @@ import signal
 
 import pytest
 
-from tests.faults.consortium import NODES, ROUND_DEADLINE_S, TICK_S, Consortium, consortium
-from tests.faults.hub import PHASES, eventually
+from tests.faults.consortium import NODES, Consortium, consortium
+from tests.faults.hub import PHASES
 from tests.faults.scene import Scene
 from tests.integration.flower_rig import SUPERLINK
 
 
 def kill_conductor(everything: Consortium) -> None:
-    everything.require_conductor()
     for pid in everything.rig.conductor_pids():
         os.kill(pid, signal.SIGKILL)
 
@@ -44,17 +43,18 @@ AT_THE_NODE = ("SuperNode", "process of a message")
 JOB_OF_PHASE = {"training": "train", "committing": "evaluate"}
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("phase", PHASES)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("victim", VICTIMS)
-def test_a_daemon_killed_in_each_phase(two_networks: Scene, victim: str, phase: str) -> None:
-    with consortium(two_networks, f"kill -9 of the {victim}, {phase}") as everything:
+def test_a_daemon_killed_in_each_phase(two_networks: Scene, victim: str) -> None:
+    with consortium(two_networks, f"kill -9 of the {victim}, every phase") as everything:
         hub = everything.hub
-        everything.play(lambda: hub.round() is not None and hub.phase() == phase)
-        if job := JOB_OF_PHASE.get(phase):
-            # In the middle of the work; the chain stands still meanwhile.
-            eventually(lambda: job in everything.jobs(NODES[0]), ROUND_DEADLINE_S, TICK_S)
-        VICTIMS[victim](everything)
+        for phase in PHASES:
+            everything.play(lambda phase=phase: hub.round() is not None and hub.phase() == phase)
+            if job := JOB_OF_PHASE.get(phase):
+                # In the middle of the work; the chain stands still meanwhile.
+                everything.wait(lambda job=job: job in everything.jobs(NODES[0]))
+            everything.wait(everything.is_up)
+            VICTIMS[victim](everything)
         everything.play(lambda: hub.phase() == "final")
         hub.play_to_the_end()
         assert hub.deaths == hub.api_deaths == 0
@@ -64,4 +64,5 @@ def test_a_daemon_killed_in_each_phase(two_networks: Scene, victim: str, phase: 
             again = int(victim in AT_THE_NODE and network == NODES[0])
             jobs = everything.jobs(network)
             assert 1 <= jobs.count("train") <= 1 + again
-            assert 1 <= jobs.count("evaluate") <= 2 + again
+            # Once to score and once to attest, and there is a kill in either phase.
+            assert 1 <= jobs.count("evaluate") <= 2 * (1 + again)

@@ -1,12 +1,15 @@
 """kill -9 of the worker at every transaction that it commits in a round, on either side of the commit."""
 
+from pathlib import Path
 from typing import Literal
 
 import pytest
 
-from tests.faults.hub import CLOSED
+from contracts import settlement
+from contracts.views import calldata
+from tests.faults.hub import CLOSED, TASK
 from tests.faults.mortal import Death
-from tests.faults.scene import Scene
+from tests.faults.scene import PHASE_S, Scene, opened_scene
 
 LIVES_DEADLINE_S = 900.0
 MOST_RUNS = 3
@@ -26,6 +29,32 @@ def test_a_worker_whose_every_life_ends_at_its_first_commit(opened: Scene) -> No
         hub.next_death = None
         hub.play_to_the_end()
         opened.require_whole(hub)
+
+
+def test_workers_that_die_at_their_first_commit_pay_everybody_once(tmp_path: Path) -> None:
+    pool = 10**21
+    with (
+        opened_scene(tmp_path, None, pool=pool) as opened,
+        opened.case("kill -9 in each life, while paying") as hub,
+    ):
+        hub.start_worker()
+        hub.play(lambda: hub.phase() == "attesting")
+        hub.next_death = Death(1, "after")
+        hub.kill_worker()
+        hub.play(lambda: hub.phase() in CLOSED)
+        hub.chain.rpc("evm_increaseTime", PHASE_S)
+        hub.chain.seal()
+        hub.play(lambda: hub.views.read(int, "Treasury", "totalOwed") == 0)
+        hub.next_death = None
+        hub.play_to_the_end()
+        opened.require_whole(hub)
+        task, token = hub.get(f"/v1/tasks/{TASK}"), hub.views.read(str, "Treasury", "token")
+        for group, network in enumerate(hub.networks, start=1):
+            held = int.from_bytes(hub.chain.call(token, calldata("TestToken", "balanceOf", network.address)))
+            assert held == settlement.payout(pool, 1, task["points"].get(str(group), 0))
+        money = task["treasury"]
+        assert money["rounds_booked"] == 1
+        assert sum(map(int, money["claimed"].values())) + int(money["refunded"]) == pool
 
 
 @pytest.fixture(scope="session")

@@ -1,11 +1,13 @@
-"""PostgreSQL that ends its connections, or dies, in each phase of a round."""
+"""PostgreSQL that ends its connections, or dies, in each phase of a round; a database from a backup."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from sqlalchemy import make_url
 
-from tests.faults.hub import PHASES
+from tests.faults.conftest import ON_SQLITE
+from tests.faults.hub import PHASES, eventually
 from tests.faults.scene import Scene, opened_scene
 from tests.integration.postgresql import PostgresqlServer, running_postgresql
 
@@ -46,3 +48,17 @@ def test_a_server_that_dies_in_each_phase(postgresql: PostgresqlServer, tmp_path
         hub.play_to_the_end()
         assert hub.deaths == 0
         opened.require_whole(hub)
+
+
+@ON_SQLITE
+def test_nodes_open_their_seals_when_the_hub_has_lost_the_openings(opened: Scene) -> None:
+    with opened.at("opening") as scene:
+        restored = replace(scene, database_url=opened.database_url)
+        with restored.case("database restored from before the round, opening") as hub:
+            hub.start_worker()
+            eventually(hub.is_up_to_date)
+            assert hub.phase() == "opening"
+            assert hub.has_nothing_left()
+            hub.nodes_open = True
+            hub.play_to_the_end()
+            scene.require_whole(hub)

@@ -1,7 +1,6 @@
 """Reorganisations of depth 1 to 10 at each phase, with the phase's messages in the blocks that are lost."""
 
 import pytest
-from eth_account import Account
 
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import (
@@ -14,7 +13,7 @@ from tests.faults.hub import (
     Hub,
     eventually,
 )
-from tests.faults.scene import Scene, order_task
+from tests.faults.scene import Scene, execute, task_of_one_round
 from tests.integration.orchestrator_rig import NETWORKS, task_spec
 
 SECOND_TASK = TASK + 1
@@ -46,7 +45,7 @@ def approvals(hub: Hub) -> list[str] | None:
 
 @ON_SQLITE
 def test_an_approval_comes_back_into_a_block_before_its_task(opened: Scene) -> None:
-    """The council's account creates the task, another relays the approval: nothing holds their order."""
+    """An outsider sends the council's order, the hub relays the approval: nothing holds their order."""
     chain, spec = opened.chain, task_spec("another-task")
     with opened.case("reorganisation, an approval before its task") as hub:
         chain.seal(DEEPEST_REORGANISATION)
@@ -55,17 +54,17 @@ def test_an_approval_comes_back_into_a_block_before_its_task(opened: Scene) -> N
         eventually(hub.is_up_to_date)
         before = chain.head()
         hub.put(spec.canonical_bytes())
-        order_task(hub, spec, 0, {})
+        creation = task_of_one_round(hub, spec)
+        execute(hub, creation)
         hub.play(lambda: approvals(hub) == [])
-        deployment = hub.settings.deployment()
-        approval = NETWORKS[0].approval(deployment, SECOND_TASK, spec.digest, FOREVER_UNIX_S)
+        approval = NETWORKS[0].approval(hub.deployment, SECOND_TASK, creation.terms.digest, FOREVER_UNIX_S)
         hub.post(f"/v1/tasks/{SECOND_TASK}/approvals", approval)
         hub.play(lambda: approvals(hub) == [NETWORKS[0].address])
         chain.reorganise(chain.head() - before)
         hub.pass_time(REBROADCAST_S)
-        eventually(lambda: chain.waiting() == 2)
-        chain.forget_waiting(str(Account.from_key(hub.settings.council_key().read_text()).address))
+        eventually(chain.waiting)
         chain.seal()
+        execute(hub, creation)
         hub.pass_time(REBROADCAST_S)
         hub.play(lambda: approvals(hub) == [NETWORKS[0].address])
         chain.seal(DEEPEST_REORGANISATION)

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.domain.witnesses import MOST_LAG_BLOCKS
-from orchestrator.services.witnesses import CHECKED_EVERY_S
+from orchestrator.witnesses.service import CHECKED_EVERY_S
+from orchestrator.witnesses.verdicts import MOST_LAG_BLOCKS
 from tests.chain.anvil import Anvil, running_anvil
 from tests.faults.chain import from_state
 from tests.faults.conftest import ON_SQLITE

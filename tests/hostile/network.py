@@ -4,10 +4,13 @@ import time
 from collections.abc import Iterator
 
 from contracts.deployment import Deployment
-from contracts.messages import Approval, Exit, Migration, Return, Revocation, Rotation
-from orchestrator.domain import permissions
+from contracts.messages import Approval, Domain, Revocation, Rotation
+from contracts.orders import Dismiss, Order, OrderFile
+from contracts.terms import Terms
+from orchestrator.access import permissions
 from tests.hostile.attempts import Tally
 from tests.hostile.running_copy import HOSTILE, VICTIM, RunningCopy
+from tier_global.keys import SigningKey
 
 NAME = "hostile network"
 ADDRESS = "127.0.0.68"
@@ -47,32 +50,33 @@ def _idle(copy: RunningCopy) -> Iterator[tuple[str, dict[str, object]]]:
     domain = Deployment.parse(copy.layout.deployment.read_bytes()).registry_domain
     key, node = copy.key(HOSTILE), copy.node(HOSTILE).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
-    messages = {"returns": Return(node=node, **late), "rotations": Rotation(node=node, signer=node, **late)}
-    for place, message in messages.items():
-        body = {"message": message.model_dump(mode="json"), "signature": message.sign(domain, key.reveal())}
-        yield f"/v1/nodes/{node}/{place}", body
+    yield f"/v1/nodes/{node}/rotations", _signed(Rotation(node=node, signer=node, **late), domain, key)
+
+
+def _signed(message: Approval | Revocation | Rotation, domain: Domain, key: SigningKey) -> dict[str, object]:
+    return {"message": message.model_dump(mode="json"), "signature": message.sign(domain, key.reveal())}
 
 
 def _forged(copy: RunningCopy, victim: str) -> Iterator[tuple[str, dict[str, object]]]:
-    """Messages in the victim's name, signed with the attacker's key."""
+    """Messages in the victim's name and an order in the council's, signed with the attacker's key."""
     deployment = Deployment.parse(copy.layout.deployment.read_bytes())
     key, other = copy.key(HOSTILE), copy.node(HOSTILE).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
-    digest = "0x" + "00" * 32
-    of_registry = {
-        "returns": Return(node=victim, **late),
-        "rotations": Rotation(node=victim, signer=other, **late),
-        "exits": Exit(node=victim, amount=1, **late),
-        "migrations": Migration(node=victim, successor=other, **late),
-    }
-    for place, message in of_registry.items():
-        signature = message.sign(deployment.registry_domain, key.reveal())
-        body = {"message": message.model_dump(mode="json"), "signature": signature}
-        yield f"/v1/nodes/{victim}/{place}", body
-    of_tasks = {
-        "approvals": Approval(node=victim, task=1, spec_digest=digest, policy_digest=digest, **late),
-        "revocations": Revocation(node=victim, task=1, **late),
-    }
-    for place, vote in of_tasks.items():
-        signature = vote.sign(deployment.tasks_domain, key.reveal())
-        yield f"/v1/tasks/1/{place}", {"message": vote.model_dump(mode="json"), "signature": signature}
+    with copy.admin() as admin:
+        terms = Terms.parse(admin.get("/v1/tasks/1").raise_for_status().json()["terms"])
+        members = admin.get("/v1/council").raise_for_status().json()["members"]
+    rotation = Rotation(node=victim, signer=other, **late)
+    yield f"/v1/nodes/{victim}/rotations", _signed(rotation, deployment.registry_domain, key)
+    approval = Approval(node=victim, task=1, terms_digest=terms.digest, policy_digest=terms.digest, **late)
+    yield "/v1/tasks/1/approvals", _signed(approval, deployment.tasks_domain, key)
+    yield (
+        "/v1/tasks/1/revocations",
+        _signed(Revocation(node=victim, task=1, **late), deployment.tasks_domain, key),
+    )
+    order = Order.draft(Dismiss(node=victim), deployment, expiry_unix_s=late["expiry_unix_s"])
+    (signature,) = OrderFile(order=order).signed(key.reveal()).signatures.values()
+    for signers in ([other], members):
+        yield (
+            "/v1/orders",
+            OrderFile(order=order, signatures=dict.fromkeys(signers, signature)).model_dump(mode="json"),
+        )

@@ -14,9 +14,9 @@ from contracts.deployment import Deployment
 from deploy.local.layout import Layout
 from deploy.local.profile import NETWORK_NAMES
 from tests.integration.api_operations import Operation, operations
+from tier_global.commands.sign_in import sign_in
 from tier_global.keys import SigningKey
-from tier_global.node_config import NodeConfig
-from tier_global.sign_in import sign_in
+from tier_global.node.config import NodeConfig
 
 TIMEOUT_S = 60.0
 HOSTILE, VICTIM = NETWORK_NAMES[-1], NETWORK_NAMES[0]

@@ -45,7 +45,9 @@ def test_a_round_ends_well_under_attack(
     assert launcher.returncode == 0, output
     report = json.loads((tmp_path / "run" / "report.json").read_text())
     assert [entry["phase"] for entry in report["rounds"]] == ["final"]
-    assert all(proposal["accepted"] for entry in report["rounds"] for proposal in entry["proposals"])
+    assert all(
+        proposal["standing"] == "accepted" for entry in report["rounds"] for proposal in entry["proposals"]
+    )
     assert report["verified"] is True
     assert tally.succeeded == []
     assert cost.memory_mb < MOST_MEMORY_MB

@@ -5,63 +5,43 @@ script.
 Time stands still between steps; ``Story.now_unix_s`` is the clock and the newest block's time.
 """
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
+from html import unescape
 from pathlib import Path
 
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 
+from contracts import events, settlement
 from contracts.api.ledger import IntentStatus
 from contracts.deployment import Deployment
-from contracts.events import (
-    Approved,
-    Attested,
-    Committed,
-    Drawn,
-    Event,
-    FaultRecorded,
-    NodeAdmitted,
-    PhaseChanged,
-    Proposed,
-    Revealed,
-    Rewarded,
-    RoundClosed,
-    RoundRequested,
-    StakeDeposited,
-    Tallied,
-    TaskCreated,
-    TaskEnded,
-    TaskFunded,
-)
-from contracts.messages import Attestation, Proposal
+from contracts.messages import ZERO_ADDRESS, Attestation, Opening
 from contracts.phase import Phase
-from contracts.settlement import Fault, Standing
-from contracts.task_config import TaskConfig
-from orchestrator.adapters.artifacts import FolderArtifactStore
+from contracts.settlement import Fault
+from contracts.signatures import address_of
+from contracts.terms import Terms
+from orchestrator.access.principal import Principal
 from orchestrator.app import create_app
-from orchestrator.domain.chain import (
-    Advance,
-    Block,
-    Call,
-    IndexedEvent,
-    RelayAttestation,
-    RelayProposal,
-    StakeTerms,
-)
-from orchestrator.domain.identity import Principal
-from orchestrator.domain.records import EvaluationRecord, TaskOrder
-from orchestrator.services.evaluations import EvaluationService
-from orchestrator.services.indexer import Indexer
-from orchestrator.services.sessions import SESSION_S, SessionService
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.chain.ports import Advance, Block, Call, IndexedEvent, RelayAttestation, RelayProposal
+from orchestrator.identity.sessions import SESSION_S, SessionService
+from orchestrator.models.evaluations import EvaluationService
+from orchestrator.models.tables import EvaluationRecord
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.projection.names import NameRepository
+from orchestrator.worker.indexer import Indexer
 from tests.integration.databases import new_database, open_quick_records
 
 TASK = 1
 TOKEN = 10**18
 START_UNIX_S = 1_795_000_000
 APPEAL_S = 3_600
-COUNCIL = "0x" + "C0" * 20
+FINE = 50 * TOKEN
+MEMBER_KEYS = [bytes([number]) * 32 for number in (1, 2, 3)]
 SIGNATURE = "0x" + "11" * 65
 
 
@@ -82,27 +62,34 @@ VOTERS = (BIRS, DOUBS, AARE, CASSARATE)
 PROPOSED = (AARE, CASSARATE, DOUBS)
 """Ascending: the order of scores."""
 
-CONFIG = TaskConfig(
+CONTRACT = address(99)
+DEPLOYMENT = Deployment(
+    chain_id=31337,
+    council=CONTRACT,
+    registry=CONTRACT,
+    tasks=CONTRACT,
+    rounds=CONTRACT,
+    lens=CONTRACT,
+    anchors=CONTRACT,
+    treasury=CONTRACT,
+    block=0,
+)
+TERMS = Terms(
     spec_digest=digest("spec"),
     genesis_digest=digest("genesis"),
     rounds=3,
     proposers=3,
     voters=4,
-    min_proposals=1,
-    min_reveals=2,
-    min_scorers=2,
-    attestation_quorum_bps=5000,
-    proposer_share_bps=5000,
-    absent_bps=100,
-    unrevealed_bps=500,
-    invalid_bps=2000,
-    acceptance_threshold_micronats=-250_000,
-    closeness_range_micronats=500_000,
+    min_seats=4,
+    tolerance_micronats=250_000,
     training_s=600,
     committing_s=300,
     revealing_s=60,
     attesting_s=60,
-    stake_cap=10_000 * TOKEN,
+    appeal_s=APPEAL_S,
+    notice_s=APPEAL_S,
+    not_before_unix_s=0,
+    gate=ZERO_ADDRESS,
 )
 HONEST = {
     BIRS: (113_400, 41_200, 248_100),
@@ -111,7 +98,9 @@ HONEST = {
     CASSARATE: (141_000, 0, 231_000),
 }
 """Scores by voter, in the order of PROPOSED."""
-MEDIANS = (113_400, 41_200, 248_100)
+POISONED = {voter: (*scores[:2], -2_210_000) for voter, scores in HONEST.items()}
+"""The adapter of Doubs harms."""
+WITHOUT_BIRS = {voter: scores for voter, scores in HONEST.items() if voter != BIRS}
 
 
 @dataclass
@@ -121,14 +110,14 @@ class ScriptedChain:
     made: list[Block] = field(default_factory=list)
     indexed: list[IndexedEvent] = field(default_factory=list)
 
-    def add_block(self, timestamp_unix_s: int, events: Sequence[Event]) -> None:
+    def add_block(self, timestamp_unix_s: int, happened: Sequence[events.Event]) -> None:
         """One more block with these events."""
         number = len(self.made)
         block = Block(number, digest(f"block {number}"), digest(f"block {number - 1}"), timestamp_unix_s)
         self.made.append(block)
         self.indexed += [
             IndexedEvent(event, number, block.hash, digest(f"transaction {number} {index}"), index)
-            for index, event in enumerate(events)
+            for index, event in enumerate(happened)
         ]
 
     def head(self) -> Block:
@@ -151,163 +140,183 @@ class ScriptedChain:
         """Not asked for here."""
         raise NotImplementedError
 
-    def stake_terms(self) -> StakeTerms:
-        """What the registry fixes."""
-        return StakeTerms(unbonding_s=20_000, appeal_s=APPEAL_S, most_absences=2)
+    def seats(self, task: int) -> tuple[str, ...]:
+        """Not asked for here."""
+        raise NotImplementedError
 
 
 class Story:
     """Tells what happens, step by step; every step is on the page when its method returns."""
-
-    config = CONFIG
 
     def __init__(self, folder: Path, database_url: str | None = None) -> None:
         self.time_unix_s = START_UNIX_S
         self.records = open_quick_records(database_url or new_database(folder))
         self.chain = ScriptedChain()
         self._indexer = Indexer(self.records, self.chain, self, first_block=0, confirmations=12)
-        self.parent = CONFIG.genesis_digest
+        self.parent = TERMS.genesis_digest
+        self._indexes = True
 
     def now_unix_s(self) -> int:
         """The story's time: it is its own ``Clock``."""
         return self.time_unix_s
 
-    def happen(self, *events: Event, after_s: int = 1) -> None:
+    def happen(self, *happened: events.Event, after_s: int = 1) -> None:
         """A block with these events, that many seconds later, indexed."""
         self.time_unix_s += after_s
-        self.chain.add_block(self.time_unix_s, events)
+        self.chain.add_block(self.time_unix_s, happened)
+        if self._indexes:
+            self._indexer.run_once()
+
+    @contextmanager
+    def at_once(self) -> Iterator[None]:
+        """Index the blocks of many steps together, which is quicker."""
+        self._indexes = False
+        yield
+        self._indexes = True
         self._indexer.run_once()
 
-    def found(self, approved: Sequence[str] = tuple(NAMES), pool: int = 900 * TOKEN) -> None:
-        """Four networks are admitted and staked, the task is created, and these approve it."""
-        for group, (node, name) in enumerate(NAMES.items(), start=1):
-            with self.records.write() as unit:
-                unit.names.set_name(node, name)
-            self.happen(NodeAdmitted(node, node, group), StakeDeposited(node, 1000 * TOKEN, 1000 * TOKEN))
+    def found(self, approved: Sequence[str] = tuple(NAMES), pool: int | None = None, **changes: int) -> None:
+        """Four networks are admitted, the task is created, and these approve it; with a pool it has money."""
+        terms = TERMS.model_copy(update={**changes, "gate": ZERO_ADDRESS if pool is None else CONTRACT})
         with self.records.write() as unit:
-            order = TaskOrder(CONFIG.spec_digest, "icd10cm-first-letter", "task", pool, self.time_unix_s)
-            unit.orders.add(order)
-        self.happen(TaskCreated(TASK, CONFIG.spec_digest, self.config))
-        if pool:
-            self.happen(TaskFunded(TASK, COUNCIL, pool, pool))
-        for node in approved:
-            self.approve(node)
+            for named, name in {**NAMES, TERMS.spec_digest: "icd10cm-first-letter"}.items():
+                unit[NameRepository].set_name(named, name)
+        with self.at_once():
+            self.seat_council()
+            for group, node in enumerate(NAMES, start=1):
+                self.happen(events.NodeAdmitted(node, node, group, self.time_unix_s))
+            self.happen(events.TaskCreated(TASK, TERMS.spec_digest, terms, self.time_unix_s))
+            for node in approved:
+                self.approve(node)
+            if pool:
+                deposits = (events.Deposited(TASK, node, 1000 * TOKEN) for node in approved)
+                self.happen(events.Funded(TASK, address(88), pool), *deposits)
+
+    def seat_council(self) -> None:
+        """Three members, of whom two must sign."""
+        self.happen(events.CouncilChanged(settlement.ascending(map(address_of, MEMBER_KEYS)), 2))
 
     def approve(self, node: str) -> None:
         """A node approves the task."""
-        self.happen(Approved(TASK, node, digest("policy")))
+        self.happen(events.Approved(TASK, node, digest("policy"), 0, 0, "0x"))
 
     def enter(self, number: int, phase: Phase, lasts_s: int = 0, after_s: int = 1) -> None:
         """The round moves to a phase that may last so long."""
         deadline = self.time_unix_s + after_s + lasts_s if lasts_s else 0
-        change = PhaseChanged(TASK, number, phase, "0x" + f"{number:02d}" * 16, deadline)
-        self.happen(change, after_s=after_s)
+        self.happen(events.PhaseChanged(TASK, number, phase, "0x" + "01" * 16, deadline), after_s=after_s)
 
     def request(self, number: int) -> None:
         """A round is requested."""
-        stakes = tuple(1000 * TOKEN for _ in NAMES)
-        reward = 300 * TOKEN
-        self.happen(RoundRequested(TASK, number, self.parent, 7, reward, tuple(NAMES), stakes))
-        self.spend(number, "request", Advance(TASK), 212_345)
+        deadline = self.time_unix_s + TERMS.training_s
+        self.happen(events.RoundRequested(TASK, number, self.parent, 7, deadline, tuple(NAMES)))
 
     def draw(self, number: int) -> None:
         """Proposers and voters are drawn, and training begins."""
-        groups = {node: group for group, node in enumerate(NAMES, start=1)}
-        of_proposers = tuple(groups[node] for node in PROPOSERS)
-        of_voters = tuple(groups[node] for node in VOTERS)
-        drawn = Drawn(TASK, number, digest("seed"), PROPOSERS, VOTERS, of_proposers, of_voters)
-        self.happen(drawn, after_s=2)
-        self.enter(number, Phase.TRAINING, CONFIG.training_s, after_s=0)
+        self.spend(number, "draw", Advance(TASK), 212_345)
+        self.happen(events.Drawn(TASK, number, digest("seed"), PROPOSERS, VOTERS), after_s=2)
+        self.enter(number, Phase.TRAINING, TERMS.training_s, after_s=0)
 
-    def propose(self, number: int, node: str, after_s: int = 29) -> None:
-        """One proposer's adapter."""
-        adapter = digest(f"adapter {number} {node}")
-        self.happen(Proposed(TASK, number, node, adapter, digest("report")), after_s=after_s)
-        message = Proposal(
+    def propose(self, number: int, node: str) -> None:
+        """One proposer's seal; the hub holds what is behind it."""
+        adapter, report = digest(f"adapter {number} {node}"), digest("report")
+        message = Opening(
             node=node,
             task=TASK,
             round=number,
-            context="0x" + "00" * 16,
-            parent_digest=self.parent,
+            context="0x" + "01" * 16,
             adapter_digest=adapter,
-            report_digest=digest("report"),
-        )
-        self.spend(number, f"proposal {node}", RelayProposal(message, SIGNATURE), 94_210)
+            report_digest=report,
+        ).proposal(self.parent)
+        self.spend(number, f"proposal {node}", RelayProposal(message, SIGNATURE, adapter, report), 94_210)
+        self.happen(events.Proposed(TASK, number, node, message.seal, "0x"), after_s=29)
+
+    def open(self, number: int, nodes: Sequence[str] = PROPOSED) -> None:
+        """Training ends, and these seals are opened."""
+        self.enter(number, Phase.OPENING, TERMS.revealing_s)
+        for node in nodes:
+            self.happen(
+                events.Opened(TASK, number, node, digest(f"adapter {number} {node}"), digest("report"))
+            )
 
     def train(self, number: int) -> None:
-        """All proposers propose, and committing begins."""
+        """A round from its request until all proposals are opened."""
+        self.request(number)
+        self.draw(number)
         for node in PROPOSED:
             self.propose(number, node)
-        self.enter(number, Phase.COMMITTING, CONFIG.committing_s)
+        self.open(number)
 
     def commit(self, number: int, voters: Sequence[str] = VOTERS) -> None:
-        """These voters commit."""
+        """Committing begins, and these voters commit."""
+        self.enter(number, Phase.COMMITTING, TERMS.committing_s)
         for voter in voters:
-            self.happen(Committed(TASK, number, voter, digest(f"commitment {voter}")), after_s=10)
+            self.happen(
+                events.Committed(TASK, number, voter, digest(f"commitment {voter}"), "0x"), after_s=10
+            )
 
-    def reveal(self, number: int, voter: str, scores: Sequence[int]) -> None:
-        """One voter opens its scores."""
-        self.happen(Revealed(TASK, number, voter, tuple(scores), digest("salt")))
+    def reveal(self, number: int, scores: settlement.Reveals) -> None:
+        """Revealing begins, and these voters show their scores."""
+        self.enter(number, Phase.REVEALING, TERMS.revealing_s)
+        for voter, given in scores.items():
+            self.happen(events.Revealed(TASK, number, voter, tuple(given), digest("salt")))
 
-    def tally(
-        self, number: int, medians: Sequence[int] = MEDIANS, accepted: Sequence[bool] = (True, True, True)
-    ) -> None:
-        """The votes are counted and attesting begins."""
-        standings = tuple(Standing.ACCEPTED if each else Standing.REFUSED for each in accepted)
-        proven_invalid = tuple(False for _ in PROPOSED)
-        self.happen(Tallied(TASK, number, PROPOSED, standings, tuple(medians), proven_invalid))
-        self.enter(number, Phase.ATTESTING, CONFIG.attesting_s, after_s=0)
+    def tally(self, number: int, scores: settlement.Reveals) -> None:
+        """The votes are counted."""
+        tallies = settlement.tally(PROPOSED, VOTERS, scores, TERMS.tolerance_micronats)
+        standings, effects = zip(*((each.standing, each.effect_micronats) for each in tallies), strict=True)
+        self.happen(events.Tallied(TASK, number, PROPOSED, standings, effects))
 
     def attest(self, number: int, voters: Sequence[str] = VOTERS) -> None:
-        """These voters attest the round's aggregate."""
+        """Attesting begins, and these voters attest the round's aggregate."""
+        self.enter(number, Phase.ATTESTING, TERMS.attesting_s, after_s=0)
         for voter in voters:
-            self.happen(Attested(TASK, number, voter, digest(f"aggregate {number}"), 118_300))
+            self.happen(events.Attested(TASK, number, voter, digest(f"aggregate {number}"), 118_300, "0x"))
 
-    def close(self, number: int, phase: Phase = Phase.FINAL) -> None:
-        """The round closes, and rewards are credited."""
+    def close(self, number: int, phase: Phase, results: Sequence[settlement.Result] = ()) -> None:
+        """The round closes."""
         if phase is Phase.FINAL:
             self.parent = digest(f"aggregate {number}")
         self.enter(number, phase)
-        amounts = tuple((60 + 7 * place) * TOKEN + number * TOKEN // 3 for place in range(len(NAMES)))
+        settled = events.Settled(
+            TASK,
+            number,
+            tuple(each.node for each in results),
+            tuple(each.points for each in results),
+            tuple(each.fault for each in results),
+        )
         self.happen(
-            RoundClosed(TASK, number, phase, self.parent),
-            Rewarded(TASK, number, tuple(NAMES), amounts, 300 * TOKEN - sum(amounts)),
-            *([TaskEnded(TASK, 0)] if number == self.config.rounds else []),
-            after_s=0,
+            settled, events.RoundClosed(TASK, number, phase, self.parent, self.time_unix_s), after_s=0
         )
 
-    def record_fault(self, number: int, node: str, slash: int = 0) -> None:
-        """A node is found to have committed and not revealed."""
-        amount = 50 * TOKEN
-        until_unix_s = self.time_unix_s + APPEAL_S
-        fault = Fault.UNREVEALED
-        self.happen(
-            FaultRecorded(TASK, number, node, fault, slash, amount, until_unix_s, 950 * TOKEN), after_s=0
-        )
-
-    def play_round(self, number: int, poisoned: str | None = None) -> None:
-        """A whole round; the poisoned node's proposal is refused."""
-        self.request(number)
-        self.draw(number)
-        self.train(number)
+    def vote(self, number: int, scores: settlement.Reveals = HONEST) -> None:
+        """From the opened proposals to a final round; a voter without scores commits and does not reveal."""
         self.commit(number)
-        self.enter(number, Phase.REVEALING, CONFIG.revealing_s)
-        bad = PROPOSED.index(poisoned) if poisoned else None
-        for voter in VOTERS:
-            scores = list(HONEST[voter])
-            if bad is not None and voter != poisoned:
-                scores[bad] = -2_210_000
-            self.reveal(number, voter, scores)
-        medians = [-2_210_000 if place == bad else median for place, median in enumerate(MEDIANS)]
-        self.tally(number, medians, [place != bad for place in range(len(PROPOSED))])
+        self.reveal(number, scores)
+        self.tally(number, scores)
         self.attest(number)
-        self.close(number)
+        faults = {voter: Fault.UNREVEALED for voter in VOTERS if voter not in scores}
+        self.close(
+            number, Phase.FINAL, settlement.results(settlement.points(PROPOSED, VOTERS, scores), faults)
+        )
+
+    def play_round(self, number: int, scores: settlement.Reveals = HONEST) -> None:
+        """A whole round."""
+        with self.at_once():
+            self.train(number)
+            self.vote(number, scores)
+
+    def fine(self, number: int, node: str) -> None:
+        """The treasury fines a node that did not reveal."""
+        until_unix_s = self.time_unix_s + APPEAL_S
+        self.happen(events.Fined(TASK, number, node, Fault.UNREVEALED, FINE, until_unix_s), after_s=0)
 
     def spend(self, number: int, key: str, call: Call, gas: int) -> None:
         """A mined transaction of the round."""
         with self.records.write() as unit:
-            intent = unit.outbox.add(f"{key} {number}", call, number, self.time_unix_s)
-            unit.outbox.save(replace(intent, status=IntentStatus.MINED, gas_used=gas), IntentStatus.QUEUED)
+            intent = unit[OutboxRepository].add(f"{key} {number}", call, number, self.time_unix_s)
+            unit[OutboxRepository].save(
+                replace(intent, status=IntentStatus.MINED, gas_used=gas), IntentStatus.QUEUED
+            )
 
     def refuse_attestation(self, number: int, node: str) -> None:
         """The chain refuses a node's attestation."""
@@ -321,13 +330,15 @@ class Story:
         )
         with self.records.write() as unit:
             call = RelayAttestation(message, SIGNATURE)
-            intent = unit.outbox.add(f"attestation {number} {node}", call, number, self.time_unix_s)
+            intent = unit[OutboxRepository].add(
+                f"attestation {number} {node}", call, number, self.time_unix_s
+            )
             refused = replace(intent, status=IntentStatus.REFUSED, error="WrongPhase")
-            unit.outbox.save(refused, IntentStatus.QUEUED)
+            unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
 
     def evaluate(self, number: int, correct: int, name: str = "federated", what: str | None = None) -> None:
         """A model is tested on 300 records; round 0 is the base model."""
-        aggregate = CONFIG.genesis_digest if number == 0 else digest(f"aggregate {number}")
+        aggregate = TERMS.genesis_digest if number == 0 else digest(f"aggregate {number}")
         accuracy = correct / 300
         EvaluationService(self.records, self).record(
             EvaluationRecord(
@@ -345,6 +356,11 @@ class Story:
         )
 
 
+def words(html: str) -> str:
+    """The text that a reader sees, with single spaces."""
+    return unescape(re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", html)).strip())
+
+
 def auditors_browser(story: Story, folder: Path) -> TestClient:
     """A browser without scripts, in which an auditor is signed in."""
     client = TestClient(app_over(story, folder), base_url="http://hub.test", follow_redirects=False)
@@ -356,15 +372,4 @@ def auditors_browser(story: Story, folder: Path) -> TestClient:
 def app_over(story: Story, folder: Path) -> FastAPI:
     """The hub's real application over the story's records."""
     artifacts = FolderArtifactStore(folder / "artifacts", 1 << 20)
-    contract = address(99)
-    deployment = Deployment(
-        chain_id=31337,
-        registry=contract,
-        tasks=contract,
-        rounds=contract,
-        lens=contract,
-        anchors=contract,
-        token=contract,
-        block=0,
-    )
-    return create_app(story.records, artifacts, deployment, story)
+    return create_app(story.records, artifacts, DEPLOYMENT, story)

@@ -13,7 +13,7 @@ from sqlalchemy import event, inspect
 
 from orchestrator.database import DatabaseRecords, open_records
 from orchestrator.database.engine import open_engine
-from orchestrator.database.migrate import migrate
+from orchestrator.migrations.migrate import migrate
 from tests.integration.postgresql import PostgresqlServer
 from tests.integration.postgresql_pool import DatabasePool
 

@@ -16,7 +16,7 @@ import httpx
 import psutil
 
 from deploy.local.proxy import ProxySettings
-from tier_global.bundle import APP_FOLDER
+from tier_global.flower.bundle import APP_FOLDER
 
 BINARIES = Path(sys.executable).parent
 START_TIMEOUT_S = 60.0
@@ -133,7 +133,7 @@ class FlowerRig:
 
     def start_node(self, name: str, config: Path) -> None:
         """Start a node by its own command."""
-        command = "from tier_global.cli import app; app()"
+        command = "from tier_global.commands.cli import app; app()"
         self._start(
             name,
             [
@@ -175,7 +175,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons[name].pid)
-            if "tier_global.supernode_process" in _command_line(child)
+            if "tier_global.supernode.daemon" in _command_line(child)
         ]
 
     def answering_pids(self, name: str) -> list[int]:
@@ -183,7 +183,7 @@ class FlowerRig:
         return [
             child.pid
             for child in _descendants(self.daemons[name].pid)
-            if "tier_global.message_process" in _command_line(child)
+            if "tier_global.supernode.message_process" in _command_line(child)
         ]
 
     def submit(self, task: int, round_number: int, app_folder: Path = APP_FOLDER) -> str:

@@ -12,49 +12,36 @@ from contracts.messages import (
     Approval,
     Attestation,
     Commit,
-    Exit,
+    Opening,
     Proposal,
-    Return,
     Reveal,
     Revocation,
     Rotation,
 )
 from contracts.phase import Phase
-from contracts.settlement import Standing
-from orchestrator.domain.chain import (
+from orchestrator.chain.ports import (
     Advance,
     Call,
     CallRefused,
-    Claim,
     RelayApproval,
     RelayAttestation,
     RelayCommit,
-    RelayExit,
+    RelayOpening,
     RelayProposal,
-    RelayReturn,
     RelayReveal,
     RelayRevocation,
     RelayRotation,
-    Withdraw,
 )
 from tests.chain.world import World
 from tests.unit.api_examples import (
     A_NODE,
-    A_PROPOSAL,
-    A_ROUND,
     A_TASK,
-    A_VOTE,
-    AN_ATTESTATION,
+    round_of,
 )
+from tier_global.chain_view import JsonRpcChainView
 
 TOKEN_TEXT = "conductor-token"
 _ADVANCE_EVERY_S = 0.2
-_STANDINGS = {
-    Standing.NONE: None,
-    Standing.UNSCORED: "unscored",
-    Standing.REFUSED: "refused",
-    Standing.ACCEPTED: "accepted",
-}
 
 
 class HubDouble:
@@ -62,6 +49,9 @@ class HubDouble:
 
     def __init__(self, world: World) -> None:
         self.world = world
+        self.chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+        self.held: dict[tuple[int, str], Opening] = {}
+        """The openings that it sends by itself, by task and node."""
         self.requests: list[str] = []
         self.frozen_in: Phase | None = None
         self._tasks: list[int] = []
@@ -101,7 +91,7 @@ class HubDouble:
 
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         threads = [
-            threading.Thread(target=server.serve_forever),
+            threading.Thread(target=server.serve_forever, args=(0.02,)),
             threading.Thread(target=self._advance_when_due),
         ]
         for thread in threads:
@@ -122,9 +112,9 @@ class HubDouble:
                 self.requests.append(f"{method} {path}")
             match method, path.strip("/").split("/")[1:]:
                 case "GET", ["nodes"]:
-                    signer_of = self.world.registry.functions.signerOf
                     nodes = [
-                        A_NODE | {"node": node, "signer": signer_of(node).call()} for node in self.world.nodes
+                        A_NODE | {"node": node, "signer": self.chain.node(node).signer}
+                        for node in self.world.nodes
                     ]
                     return 200, json.dumps({"items": nodes, "next_cursor": None}).encode()
                 case "GET", ["artifacts", digest]:
@@ -136,58 +126,16 @@ class HubDouble:
                     self.world.store(body)
                     return 201, b""
                 case "GET", ["tasks", task]:
-                    view = self.world.lens.functions.taskOf(int(task)).call()
-                    return 200, json.dumps(
-                        A_TASK | {"spec_digest": "0x" + view.config.specDigest.hex()}
-                    ).encode()
+                    view = self.chain.task(int(task))
+                    return 200, json.dumps(A_TASK | {"spec_digest": view.terms.spec_digest}).encode()
                 case "GET", ["tasks", task, "rounds", number]:
-                    return 200, json.dumps(self.round(int(task), int(number))).encode()
+                    key = int(task), int(number)
+                    return 200, round_of(*key, self.chain.round(*key)).model_dump_json().encode()
                 case "PUT", ["tasks", _, "rounds", _, "absences", _]:
                     return 200, b'{"items": []}'
-                case "POST", ["nodes", node, "withdrawals"]:
-                    return self._send(Withdraw(node))
-                case "POST", ["nodes", node, "claims"]:
-                    return self._send(Claim(node))
                 case "POST", ["tasks", _, "rounds", _, kind] | ["tasks" | "nodes", _, kind]:
                     return self._relay(kind, json.loads(body))
         return 404, b'{"code": "not_found"}'
-
-    def round(self, task: int, number: int) -> dict[str, Any]:
-        """The round as the REST API shows it."""
-        view = self.world.view(task, number)
-        return A_ROUND | {
-            "task": task,
-            "round": number,
-            "phase": Phase(view.phase).label,
-            "parent_digest": "0x" + view.parentDigest.hex(),
-            "context": "0x" + view.context.hex(),
-            "deadline_unix_s": view.deadline,
-            "proposers": list(view.proposers),
-            "voters": list(view.voters),
-            "proposals": [
-                {
-                    **A_PROPOSAL,
-                    "node": proposal.node,
-                    "adapter_digest": "0x" + proposal.adapterDigest.hex(),
-                    "standing": _STANDINGS[proposal.standing],
-                    "median_improvement_micronats": proposal.medianMicronats,
-                }
-                for proposal in view.proposals
-            ],
-            "votes": [
-                {**A_VOTE, "node": vote.node, "committed": any(vote.commitment), "revealed": vote.revealed}
-                for vote in view.votes
-            ],
-            "attestations": [
-                {
-                    **AN_ATTESTATION,
-                    "node": attestation.node,
-                    "aggregate_digest": "0x" + attestation.aggregateDigest.hex(),
-                }
-                for attestation in view.attestations
-                if attestation.attested
-            ],
-        }
 
     def _relay(self, kind: str, body: dict[str, Any]) -> tuple[int, bytes]:
         message, signature = body["message"], body.get("signature", "")
@@ -197,14 +145,15 @@ class HubDouble:
                 call = RelayApproval(Approval.parse(message), signature)
             case "revocations":
                 call = RelayRevocation(Revocation.parse(message), signature)
-            case "returns":
-                call = RelayReturn(Return.parse(message), signature)
             case "rotations":
                 call = RelayRotation(Rotation.parse(message), signature)
-            case "exits":
-                call = RelayExit(Exit.parse(message), signature)
             case "proposals":
-                call = RelayProposal(Proposal.parse(message), signature)
+                call = RelayProposal(
+                    Proposal.parse(message), signature, body["adapter_digest"], body["report_digest"]
+                )
+                self.held[call.message.task, call.message.node] = call.opening
+            case "openings":
+                call = RelayOpening(Opening.parse(message))
             case "commits":
                 call = RelayCommit(Commit.parse(message), signature)
             case "reveals":
@@ -234,8 +183,11 @@ class HubDouble:
 
     def _advance(self, task: int) -> bool:
         """Whether the task's round is still open."""
-        number = self.world.lens.functions.taskOf(task).call().roundsRequested
-        phase = self.world.phase(task, number)
+        view = self.chain.round(task, self.chain.task(task).rounds_requested)
+        phase = view.phase
+        for seal in view.seals if phase is Phase.OPENING else ():
+            if opening := self.held.pop((task, seal.node), None):
+                self.world.send(RelayOpening(opening))
         if phase is Phase.REQUESTED:
             self.world.anvil.mine(2)
         if not phase.closed and phase is not self.frozen_in and self.world.reader.is_due(task):

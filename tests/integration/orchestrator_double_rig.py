@@ -9,59 +9,45 @@ from typing import Any
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 
-from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
-from orchestrator.adapters.artifacts import FolderArtifactStore
+from contracts.orders import Action, Admit, OrderFile
+from orchestrator.access.throttle import Limits
 from orchestrator.app import create_app
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.audit.anchoring import AuditAnchoring
+from orchestrator.chain.ports import ChainError, OutboxRules, TransactionLane
+from orchestrator.chain.rules import SignatureClaim
 from orchestrator.composition import WebhookOutlet, build_deliveries
 from orchestrator.database import Records
-from orchestrator.domain.chain import ChainError
-from orchestrator.domain.outbox import OutboxRules
-from orchestrator.domain.ports import FlowerError, FlowerRunNotFound, FlowerRuns, Lanes, RunStatus
-from orchestrator.domain.signatures import SignatureClaim
+from orchestrator.flower.conductors import Conductors
+from orchestrator.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
+from orchestrator.identity.tokens import BOOTSTRAP_ROLES, TokenService
+from orchestrator.lease.service import LeasedRecords, WorkerLease
 from orchestrator.options import AppOptions
-from orchestrator.services.anchoring import AuditAnchoring
-from orchestrator.services.conductors import Conductors
-from orchestrator.services.housekeeping import Housekeeping
-from orchestrator.services.indexer import Indexer
-from orchestrator.services.lease import (
-    LeasedLanes,
-    LeasedReceivers,
-    LeasedRecords,
-    LeasedRuns,
-    WorkerLease,
-)
-from orchestrator.services.outbox import OutboxProcessor
-from orchestrator.services.reconciler import Reconciler
-from orchestrator.services.throttle import Limits
-from orchestrator.services.tokens import BOOTSTRAP_ROLES, TokenService
-from orchestrator.worker import Worker
-from orchestrator.worker_metrics import WorkerMetrics
+from orchestrator.outbox.service import OutboxProcessor
+from orchestrator.projection.names import NameRepository
+from orchestrator.reconciler.service import Reconciler
+from orchestrator.worker.indexer import Indexer
+from orchestrator.worker.loop import Worker
+from orchestrator.worker.metrics import WorkerMetrics
 from tests.chain.wallets import account_that_signed
 from tests.integration.databases import new_database, open_quick_records
-from tests.integration.orchestrator_chain_double import FIRST_BLOCK_UNIX_S, ChainDouble, LanesDouble
+from tests.integration.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.integration.orchestrator_rig import (
     BY_ADDRESS,
+    COUNCIL_KEYS,
+    DEPLOYMENT,
+    FIRST_BLOCK_UNIX_S,
     GENESIS,
     NETWORKS,
     POOL,
     REPORT,
-    STAKE,
     adapter,
     task_spec,
+    task_terms,
     terms_of,
 )
 
-DEPLOYMENT = Deployment(
-    chain_id=31337,
-    registry="0x" + "13" * 20,
-    tasks="0x" + "12" * 20,
-    rounds="0x" + "11" * 20,
-    lens="0x" + "14" * 20,
-    anchors="0x" + "16" * 20,
-    token="0x" + "15" * 20,
-    block=1,
-)
 DOMAIN = DEPLOYMENT.rounds_domain
 ARTIFACT_LIMIT_BYTES = 1 << 16
 NO_LIMITS = Limits(requests=None, contract_signatures="1000000/second", refusal_pause_s=0.0)
@@ -140,7 +126,7 @@ class Rig:
         self.database_url = database_url or new_database(folder)
         self.clock = ClockDouble()
         self.chain = ChainDouble()
-        self.lanes = LanesDouble.of(self.chain)
+        self.lane = LaneDouble(self.chain)
         self.records = open_quick_records(self.database_url)
         self.artifacts = FolderArtifactStore(folder / "artifacts", ARTIFACT_LIMIT_BYTES)
         tokens = TokenService(self.records, self.clock)
@@ -187,21 +173,21 @@ class Rig:
             self.clients[node] = self._client(token)
         return self.clients[node]
 
-    def new_worker(self, lanes: Lanes | None = None) -> Worker:
+    def new_worker(self, lane: TransactionLane | None = None) -> Worker:
         """A worker that has just been started, alone as far as it knows."""
-        return self._worker(self.records, lanes or self.lanes, self.flower, None, self.outlet)
+        return self._worker(self.records, lane or self.lane, self.flower, None, self.outlet)
 
     def new_worker_among_others(self, name: str) -> Worker:
         """A worker that has just been started and acts only while it has the lease."""
         lease = WorkerLease(self.records, self.clock, name, LEASE_S)
-        records, lanes = LeasedRecords(self.records, lease), LeasedLanes(self.lanes, lease)
-        outlet = replace(self.outlet, receivers=LeasedReceivers(self.outlet.receivers, lease))
-        return self._worker(records, lanes, LeasedRuns(self.flower, lease), lease, outlet)
+        records, lane = LeasedRecords(self.records, lease), lease.guard(self.lane, "broadcast")
+        outlet = replace(self.outlet, receivers=lease.guard(self.outlet.receivers, "post"))
+        return self._worker(records, lane, lease.guard(self.flower, "submit"), lease, outlet)
 
     def _worker(
         self,
         records: Records,
-        lanes: Lanes,
+        lane: TransactionLane,
         flower: FlowerRuns,
         lease: WorkerLease | None,
         outlet: WebhookOutlet,
@@ -209,11 +195,12 @@ class Rig:
         return Worker(
             lease=lease,
             indexer=Indexer(records, self.chain, self.clock, 1, RULES.confirmations),
-            reconciler=Reconciler(records, self.chain, self.clock, conducts=True),
-            outbox=OutboxProcessor(records, lanes, self.chain, self.clock, RULES),
+            reconciler=Reconciler(
+                records, self.chain, self.clock, conducts=True, treasury=DEPLOYMENT.treasury
+            ),
+            outbox=OutboxProcessor(records, lane, self.chain, self.clock, RULES),
             conductors=Conductors(records, flower, self.clock, follow_every_s=10),
             anchoring=self.anchoring,
-            housekeeping=Housekeeping(records, self.clock),
             poll_s=0.01,
             metrics=WorkerMetrics(self.records, self.chain),
             webhooks=build_deliveries(records, outlet, self.clock),
@@ -256,51 +243,75 @@ class Rig:
         assert response.is_success, response.text
         return digest
 
-    def post(self, path: str, body: dict[str, Any]) -> Any:
+    def post(self, path: str, body: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
         """The answer to a post."""
-        response = self.admin.post(path, json=body)
+        response = self.admin.post(path, json=body, headers=headers)
         assert response.is_success, response.text
         return response.json()
 
-    def order_admission(self, index: int) -> None:
-        """Order the admission of a network."""
+    def index_council(self) -> None:
+        """Let the hub know the council, which the first block creates."""
+        if self.chain.head().number == 0:
+            self.chain.mine()
+        self.worker.indexer.run_once()
+
+    def sign_order(self, drafted: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
+        """Two members sign an order that the hub drafted; the order afterwards."""
+        file = OrderFile.model_validate(drafted["file"]).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
+        self.index_council()
+        return self.post("/v1/orders", file.model_dump(mode="json"), headers)
+
+    def order(self, action: Action) -> None:
+        """The council has something done past the hub, and the worker takes a turn."""
+        self.chain.order(action)
+        self.worker.run_once()
+
+    def draft_admission(self, index: int) -> Any:
+        """Have the admission of a network drafted; the order."""
         network = NETWORKS[index]
         body = {"node": network.address, "signer": network.address, "group": index + 1, "name": network.name}
-        self.post("/v1/nodes", body)
+        return self.post("/v1/nodes", body)
+
+    def order_admission(self, index: int) -> None:
+        """Have it drafted and signed."""
+        self.index_council()
+        self.sign_order(self.draft_admission(index))
 
     def admit_networks(self) -> None:
-        """Admit and stake every network."""
-        for index in range(len(NETWORKS)):
-            self.order_admission(index)
-        self.turn_until(lambda: len(self.chain.state.nodes) == len(NETWORKS))
-        for network in NETWORKS:
-            self.chain.stake(network.address, STAKE)
+        """Admit every network past the hub, each in a block and a group of its own, and name them."""
+        with self.records.write() as unit:
+            for group, network in enumerate(NETWORKS, start=1):
+                self.chain.order(Admit(node=network.address, signer=network.address, group=group))
+                unit[NameRepository].set_name(network.address, network.name)
+        self.worker.indexer.run_once()
 
-    def order_task(self, **changes: int) -> dict[str, Any]:
-        """Upload a task's artifacts and order it."""
+    def order_task(self, **changes: Any) -> Any:
+        """Upload a task's artifacts, and have it drafted and signed; the order."""
         spec = task_spec()
         self.put(spec.canonical_bytes())
         self.put(GENESIS)
-        body = {
-            "spec_digest": spec.digest,
-            "name": spec.name,
-            "config": terms_of(spec, **changes),
-            "pool": str(POOL),
-        }
-        answer: dict[str, Any] = self.post("/v1/tasks", body)
-        return answer
+        self.index_council()
+        return self.sign_order(
+            self.post("/v1/tasks", {"name": spec.name, "terms": terms_of(spec, **changes)})
+        )
 
-    def start_task(self, **changes: int) -> int:
+    def start_task(self, **changes: Any) -> int:
         """A task on chain that every network approves."""
         self.admit_networks()
         self.order_task(**changes)
         self.turn_until(lambda: self.chain.state.tasks)
-        self.worker.run_once()
         for network in NETWORKS:
-            body = network.approval(DEPLOYMENT, 1, task_spec().digest, self.clock.unix_s + 10_000)
+            body = network.approval(DEPLOYMENT, 1, task_terms(**changes).digest, self.clock.unix_s + 10_000)
             self.post("/v1/tasks/1/approvals", body)
         self.put(REPORT)
         return 1
+
+    def start_task_with_money(self, **changes: Any) -> int:
+        """The same with ``POOL`` funded and every collateral paid."""
+        task = self.start_task(gate=DEPLOYMENT.treasury, **changes)
+        self.turn()
+        self.chain.pay_in(task, POOL, BY_ADDRESS)
+        return task
 
     def round_in(self, phase: str, number: int = 1) -> Any:
         """A round of task 1 once it is in a phase."""
@@ -319,17 +330,17 @@ class Rig:
             self.post(f"/v1/tasks/1/rounds/{number}/proposals", BY_ADDRESS[node].proposal(DOMAIN, state))
         return state
 
-    def commit_all(self, number: int = 1) -> Any:
-        """Every drawn voter commits; the round when it was committing."""
+    def commit_all(self, number: int = 1, silent: str | None = None) -> Any:
+        """Every drawn voter but the silent one commits; the round when it was committing."""
         state = self.round_in("committing", number)
-        for node in state["voters"]:
+        for node in (voter for voter in state["voters"] if voter != silent):
             self.post(f"/v1/tasks/1/rounds/{number}/commits", BY_ADDRESS[node].commit(DOMAIN, state))
         return state
 
     def reveal_all(self, number: int = 1) -> Any:
-        """Every drawn voter reveals; the round when it was revealing."""
+        """Everyone who committed reveals; the round when it was revealing."""
         state = self.round_in("revealing", number)
-        for node in state["voters"]:
+        for node in (vote["node"] for vote in state["votes"] if vote["committed"]):
             self.post(f"/v1/tasks/1/rounds/{number}/reveals", BY_ADDRESS[node].reveal(state))
         return state
 
@@ -342,10 +353,13 @@ class Rig:
             self.post(f"/v1/tasks/1/rounds/{number}/attestations", body)
         return state
 
-    def play_round(self, number: int = 1) -> Any:
-        """A whole round; as it is when closed."""
+    def play_round(self, number: int = 1, silent: str | None = None) -> Any:
+        """A whole round, in which one voter may stay silent; as it is when closed."""
         self.propose_all(number)
-        self.commit_all(number)
+        self.commit_all(number, silent)
+        if silent is not None:
+            self.turn()
+            self.chain.mine(seconds=task_terms().committing_s + 1)
         self.reveal_all(number)
         self.attest_all(number)
         return self.round_in("final", number)

@@ -1,7 +1,7 @@
 """A small task and a few networks' keys: what nodes would sign, without any training."""
 
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 
 import numpy as np
@@ -12,45 +12,62 @@ from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
 from contracts.manifest import FloatArray, Manifest
 from contracts.messages import (
+    ZERO_ADDRESS,
     Approval,
     Attestation,
     Commit,
     Domain,
-    Exit,
-    Migration,
+    Opening,
     Proposal,
-    Return,
     Reveal,
     Revocation,
     Rotation,
 )
+from contracts.orders import Action, Order, OrderFile
 from contracts.task import TaskSpec
+from contracts.terms import Terms
 from tests import task_specs
 
-SignedMessage = Approval | Revocation | Rotation | Exit | Migration | Return | Proposal | Commit | Attestation
+SignedMessage = Approval | Revocation | Rotation | Proposal | Commit | Attestation
 TOKEN = 10**18
 POOL = 300 * TOKEN
-STAKE = 10 * TOKEN
+COLLATERAL = 10 * TOKEN
 TERMS = {
     "rounds": 2,
     "proposers": 3,
     "voters": 4,
-    "min_proposals": 2,
-    "min_reveals": 3,
-    "min_scorers": 2,
-    "attestation_quorum_bps": 5_000,
-    "proposer_share_bps": 6_000,
-    "absent_bps": 100,
-    "unrevealed_bps": 500,
-    "invalid_bps": 2_000,
-    "acceptance_threshold_micronats": -250_000,
-    "closeness_range_micronats": 1_000_000,
+    "min_seats": 4,
+    "tolerance_micronats": 250_000,
     "training_s": 120,
     "committing_s": 120,
     "revealing_s": 60,
     "attesting_s": 120,
-    "stake_cap": 1_000 * TOKEN,
+    "appeal_s": 300,
+    "notice_s": 300,
+    "not_before_unix_s": 0,
+    "gate": ZERO_ADDRESS,
 }
+FIRST_BLOCK_UNIX_S = 1_800_000_000
+DEPLOYMENT = Deployment(
+    chain_id=31337,
+    council="0x" + "17" * 20,
+    registry="0x" + "13" * 20,
+    tasks="0x" + "12" * 20,
+    rounds="0x" + "11" * 20,
+    lens="0x" + "14" * 20,
+    anchors="0x" + "16" * 20,
+    treasury="0x" + "15" * 20,
+    block=1,
+)
+COUNCIL_KEYS = tuple(bytes(keccak(text=f"member {number}")) for number in range(3))
+THRESHOLD = 2
+
+
+def signed_order(action: Action, salt: int = 0) -> OrderFile:
+    """An order that the chain in memory executes."""
+    expiry_unix_s = FIRST_BLOCK_UNIX_S + 7 * 24 * 3600
+    order = Order.draft(action, DEPLOYMENT, expiry_unix_s=expiry_unix_s, salt=f"0x{salt:064x}")
+    return OrderFile(order=order).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
 
 
 def tensors(value: float) -> dict[str, FloatArray]:
@@ -71,14 +88,20 @@ def adapter(value: float) -> bytes:
     return MANIFEST.encode(tensors(value))
 
 
+@cache
 def task_spec(name: str = "small-task") -> TaskSpec:
     """A valid spec over the small manifest."""
     return task_specs.task_spec(MANIFEST, name=name, genesis_digest=sha256_digest(GENESIS))
 
 
-def terms_of(spec: TaskSpec, **changes: int) -> dict[str, Any]:
+def terms_of(spec: TaskSpec, **changes: Any) -> dict[str, Any]:
     """The terms on chain as the API takes them."""
     return {**TERMS, **changes, "spec_digest": spec.digest, "genesis_digest": spec.genesis_digest}
+
+
+def task_terms(**changes: Any) -> Terms:
+    """The terms of the small task."""
+    return Terms.parse(terms_of(task_spec()) | changes)
 
 
 @dataclass(frozen=True)
@@ -108,28 +131,34 @@ class Network:
         return self.value + 10.0 * round_number
 
     def approval(
-        self, deployment: Deployment, task: int, spec_digest: str, expiry_unix_s: int, nonce: int = 0
+        self, deployment: Deployment, task: int, terms_digest: str, expiry_unix_s: int, nonce: int = 0
     ) -> dict[str, Any]:
         """A signed approval, as the API takes it."""
         message = Approval(
             node=self.address,
             task=task,
-            spec_digest=spec_digest,
+            terms_digest=terms_digest,
             policy_digest=sha256_digest(b"policy"),
             nonce=nonce,
             expiry_unix_s=expiry_unix_s,
         )
         return self.signed(message, deployment.tasks_domain)
 
-    def proposal(self, domain: Domain, state: dict[str, Any], **changes: Any) -> dict[str, Any]:
-        """A signed proposal for a round resource, as the API takes it."""
+    def opening(self, state: dict[str, Any], **changes: Any) -> Opening:
+        """What is behind its seal in a round."""
         fields = {
             **self._header(state),
-            "parent_digest": state["parent_digest"],
             "adapter_digest": sha256_digest(self.adapter(state["round"])),
             "report_digest": sha256_digest(REPORT),
         }
-        return self.signed(Proposal(**(fields | changes)), domain)
+        return Opening(**(fields | changes))
+
+    def proposal(self, domain: Domain, state: dict[str, Any], **changes: Any) -> dict[str, Any]:
+        """A signed seal with its digests, as the API takes it."""
+        parent_digest = changes.pop("parent_digest", state["parent_digest"])
+        opening = self.opening(state, **changes)
+        digests = opening.model_dump(include={"adapter_digest", "report_digest"})
+        return self.signed(opening.proposal(parent_digest), domain) | digests
 
     def reveal_message(self, state: dict[str, Any], **changes: Any) -> Reveal:
         """Scores: a hundred thousand micronats for each proposal."""

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import uvicorn
 
-from orchestrator.api.connections import Connections
+from orchestrator.web.connections import Connections
 from tests.integration.orchestrator_double_rig import Rig
 
 DEADLINE_S = 60.0

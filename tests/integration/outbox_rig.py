@@ -4,25 +4,26 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from contracts.task_config import TaskConfig
-from orchestrator.database import DatabaseRecords, Records, Unit
-from orchestrator.domain.chain import (
+from contracts.orders import CreateTask
+from orchestrator.chain.ports import (
     Call,
-    CreateTask,
+    ExecuteOrder,
     FeeMarket,
     Fees,
+    OutboxRules,
     Receipt,
     RoundMessageCall,
     SignedBatch,
     SignedTransaction,
 )
-from orchestrator.domain.outbox import Intent, OutboxRules
-from orchestrator.services.outbox import OutboxProcessor, enqueue
-from tests.integration.orchestrator_chain_double import ChainDouble, LaneDouble, LanesDouble
+from orchestrator.database import DatabaseRecords, Records, Unit
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.rules import Intent
+from orchestrator.outbox.service import OutboxProcessor, enqueue
+from tests.integration.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.integration.orchestrator_double_rig import ClockDouble
-from tests.integration.orchestrator_rig import task_spec, terms_of
+from tests.integration.orchestrator_rig import signed_order, task_terms
 
-CONFIG = TaskConfig(**terms_of(task_spec()))
 MOST_STEPS = 100
 CONFIRMATIONS = 3
 STUCK_AFTER_S = 20
@@ -99,17 +100,6 @@ class MortalLane:
 
 
 @dataclass(frozen=True)
-class MortalLanes:
-    """Lanes of a mortal process."""
-
-    lanes: LanesDouble
-    fuse: Fuse
-
-    def for_call(self, call: Call) -> MortalLane:
-        return MortalLane(self.lanes.for_call(call), self.fuse)
-
-
-@dataclass(frozen=True)
 class MortalRecords:
     """Records of a mortal process: it may die before a commit and after it."""
 
@@ -143,14 +133,13 @@ class Setting:
 
     def processor(self, fuse: Fuse | None = None) -> OutboxProcessor:
         """A process that has just been started."""
-        lanes = LanesDouble.of(self.chain)
         used = fuse or Fuse()
-        records, mortal_lanes = MortalRecords(self.records, used), MortalLanes(lanes, used)
-        return OutboxProcessor(records, mortal_lanes, self.chain, self.clock, RULES)
+        records, lane = MortalRecords(self.records, used), MortalLane(LaneDouble(self.chain), used)
+        return OutboxProcessor(records, lane, self.chain, self.clock, RULES)
 
     def intents(self) -> list[Intent]:
         with self.records.read() as unit:
-            found = [unit.outbox.by_id(number) for number in range(1, 10)]
+            found = [unit[OutboxRepository].by_id(number) for number in range(1, 10)]
         return [intent for intent in found if intent is not None]
 
     def settle(self, processor: OutboxProcessor) -> None:
@@ -165,11 +154,11 @@ class Setting:
         assert intent.sender is not None
         assert intent.nonce is not None
         with self.records.read() as unit:
-            return unit.outbox.transactions_of(intent.sender, intent.nonce)
+            return unit[OutboxRepository].transactions_of(intent.sender, intent.nonce)
 
     def _is_settled(self) -> bool:
         with self.records.read() as unit:
-            return not unit.outbox.has_queued() and not unit.outbox.open_slots()
+            return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
 
     def _work_until(self, processor: OutboxProcessor, is_done: Callable[[], bool]) -> None:
         for _ in range(MOST_STEPS):
@@ -185,6 +174,10 @@ def effects(setting: Setting, kind: type) -> int:
     return sum(isinstance(event, kind) for event in setting.chain.all_events)
 
 
+def create_task(salt: int = 0) -> ExecuteOrder:
+    return ExecuteOrder(signed_order(CreateTask(terms=task_terms()), salt))
+
+
 def queue_two(setting: Setting) -> None:
-    setting.queue("create_task:x", CreateTask(CONFIG))
-    setting.queue("create_task:y", CreateTask(CONFIG))
+    setting.queue("create_task:x", create_task(0))
+    setting.queue("create_task:y", create_task(1))

@@ -14,11 +14,11 @@ import pytest
 from contracts.confinement import Confinement
 from tests.integration.federation import Federation, provision
 from tests.integration.local_world import REPOSITORY, make_world
-from tier_global import server_app
-from tier_global.bundle import installed_bundle
-from tier_global.message_confinement import confinement_of, make_scratch_folder
-from tier_global.node_config import NodeConfig
-from tier_global.superlink import SuperLinkSettings, conductor_keeps
+from tier_global.flower.bundle import installed_bundle
+from tier_global.node.config import NodeConfig
+from tier_global.superlink import server_app
+from tier_global.superlink.__main__ import SuperLinkSettings, conductor_keeps
+from tier_global.supernode.message_confinement import confinement_of, make_scratch_folder
 from tier_local.exchange import SiteFile
 from tier_local.kit import Kit
 from tier_local.reach import make_workspace, reach_of

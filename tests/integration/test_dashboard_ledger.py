@@ -1,4 +1,4 @@
-"""The ledger's page: transactions, faults and accounts, as the records have them."""
+"""The ledger's page: transactions and faults, as the records have them."""
 
 import re
 from dataclasses import replace
@@ -8,20 +8,22 @@ import pytest
 from fastapi.testclient import TestClient
 
 from contracts.api.ledger import IntentStatus
-from contracts.events import Claimed, ExitRequested, SlashWaived
-from orchestrator.domain.chain import Advance
-from orchestrator.domain.outbox import Intent
-from orchestrator.services.ledger_facts import TRANSACTIONS_ON_A_PAGE
+from contracts.events import Waived
+from orchestrator.chain.ports import Advance
+from orchestrator.dashboard.queries import SHOWN_ROWS
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.rules import Intent
 from tests.integration.dashboard_story import (
-    AARE,
     APPEAL_S,
     BIRS,
-    DOUBS,
+    FINE,
     TASK,
     TOKEN,
+    WITHOUT_BIRS,
     Story,
     auditors_browser,
     digest,
+    words,
 )
 
 
@@ -40,22 +42,22 @@ def row(html: str, identifier: str) -> str:
     """The words of one row, with single spaces."""
     found = re.search(rf'<tr id="{identifier}">(.*?)</tr>', html, re.DOTALL)
     assert found, identifier
-    return re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", found[1])).strip()
+    return words(found[1])
 
 
 def put(story: Story, number: int, **changes: object) -> Intent:
     """A transaction of the hub, brought to where the test wants it."""
     with story.records.write() as unit:
-        intent = unit.outbox.add(f"put {number}", Advance(TASK), 1, story.time_unix_s)
+        intent = unit[OutboxRepository].add(f"put {number}", Advance(TASK), 1, story.time_unix_s)
         changed = replace(intent, **changes)  # type: ignore[arg-type]
-        unit.outbox.save(changed, IntentStatus.QUEUED)
+        unit[OutboxRepository].save(changed, IntentStatus.QUEUED)
     return changed
 
 
 def test_an_empty_hub_has_an_empty_ledger(browser: TestClient) -> None:
     html = read(browser)
-    for words in ("No node has been at fault", "No node is admitted yet", "The hub has sent nothing yet"):
-        assert words in html
+    assert "No node has been at fault" in html
+    assert "The hub has sent nothing yet" in html
 
 
 def test_each_transaction_says_how_far_it_is(story: Story, browser: TestClient) -> None:
@@ -80,7 +82,7 @@ def test_each_transaction_says_how_far_it_is(story: Story, browser: TestClient) 
 
 def test_older_transactions_are_on_older_pages_each_once(story: Story, browser: TestClient) -> None:
     story.found()
-    known = [put(story, number).id for number in range(2 * TRANSACTIONS_ON_A_PAGE + 3)]
+    known = [put(story, number).id for number in range(2 * SHOWN_ROWS + 3)]
     seen: list[int] = []
     path: str | None = "/ledger?status=queued"
     while path is not None:
@@ -89,45 +91,32 @@ def test_older_transactions_are_on_older_pages_each_once(story: Story, browser: 
         older = re.search(r'rel="next" href="([^"]*)"', html)
         path = older and older[1].replace("&amp;", "&")
         # Only the newest page is kept current: older ones do not change under the reader.
-        assert ("hx-trigger" in html) == (len(seen) == TRANSACTIONS_ON_A_PAGE)
+        assert ("hx-trigger" in html) == (len(seen) == SHOWN_ROWS)
     assert seen == sorted(known, reverse=True)
 
 
-def test_a_fault_is_in_appeal_and_then_over_or_waived(story: Story, browser: TestClient) -> None:
-    story.found()
-    story.play_round(1)
-    story.record_fault(1, DOUBS)
-    story.record_fault(1, AARE, slash=1)
+def test_a_fine_is_in_appeal_and_then_waived_or_burnt(story: Story, browser: TestClient) -> None:
+    story.found(pool=900 * TOKEN)
+    first, second = (f"fault-{TASK}-{number}-{BIRS}" for number in (1, 2))
+    story.play_round(1, WITHOUT_BIRS)
+    story.play_round(2, WITHOUT_BIRS)
+    assert row(read(browser), first) == "Birs Task 1 , round 1 committed and did not reveal settled"
+    story.fine(1, BIRS)
+    story.fine(2, BIRS)
     story.time_unix_s += 60
-    said = row(read(browser), "slash-0")
-    assert "Doubs Task 1 , round 1 committed and did not reveal 50.00 in appeal 59 min 00 s left" in said
-    story.happen(SlashWaived(0, DOUBS, 1000 * TOKEN))
-    assert "waived" in row(read(browser), "slash-0")
-    story.time_unix_s += APPEAL_S
+    assert "50.00 in appeal 59 min 00 s left" in row(read(browser), first)
+    story.happen(Waived(TASK, 1, BIRS, FINE), after_s=APPEAL_S - 60)
     html = read(browser)
-    assert "appeal over goes to the task" in row(html, "slash-1")
-    assert html.index("slash-1") < html.index("slash-0"), "what is pending stands first"
+    assert "50.00 waived" in row(html, first)
+    assert "50.00 burnt" in row(html, second)
+    assert html.index(second) < html.index(first)
 
 
-def test_accounts_add_up(story: Story, browser: TestClient) -> None:
-    story.found()
-    story.play_round(1)
-    earned = 67 * TOKEN + TOKEN // 3
-    story.happen(Claimed(BIRS, earned))
-    leaves_unix_s = story.time_unix_s + 10
-    story.happen(ExitRequested(AARE, 400 * TOKEN, leaves_unix_s, 600 * TOKEN))
-    html = read(browser)
-    assert row(html, f"account-{BIRS}") == "Birs 1,000.00 0.00 67.33 67.33 0.00 provisional"
-    assert row(html, f"account-{AARE}") == "Aare 600.00 400.00 60.33 0.00 60.33 provisional"
-    story.time_unix_s = leaves_unix_s
-    assert "400.00 may be withdrawn" in row(read(browser), f"account-{AARE}")
-
-
-@pytest.mark.parametrize("query", ["before=0", "before=x", f"before={1 << 63}", "status=lost", "before=-1"])
-def test_a_bad_address_is_a_page_that_says_so(browser: TestClient, query: str) -> None:
-    answer = browser.get(f"/ledger?{query}")
-    assert answer.status_code == 404
-    assert "text/html" in answer.headers["content-type"]
+def test_a_bad_address_is_a_page_that_says_so(browser: TestClient) -> None:
+    for query in ("before=0", "before=x", f"before={1 << 63}", "status=lost", "before=-1"):
+        answer = browser.get(f"/ledger?{query}")
+        assert answer.status_code == 404, query
+        assert "text/html" in answer.headers["content-type"]
 
 
 def test_no_inline_script_or_style(story: Story, browser: TestClient) -> None:

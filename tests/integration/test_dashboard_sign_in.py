@@ -10,14 +10,16 @@ from urllib.parse import urlsplit
 import httpx
 import pytest
 from fastapi.testclient import TestClient
+from sqlalchemy import delete, select
 from typer.testing import CliRunner
 
 from contracts.api.identity import Role
+from orchestrator.audit.queries import AuditRepository
 from orchestrator.cli import app as collegium
-from orchestrator.dashboard.sign_in import COOKIE
-from orchestrator.domain.credentials import SessionKind
-from orchestrator.services.sessions import SESSION_S, TICKET_S, SessionService
-from orchestrator.services.tokens import TokenService
+from orchestrator.dashboard.html_route import COOKIE
+from orchestrator.identity.sessions import SESSION_S, TICKET_S, SessionService
+from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
+from orchestrator.identity.tokens import TokenService
 from tests.integration.dashboard_story import Story, app_over
 
 ORIGIN = "http://hub.test"
@@ -133,7 +135,7 @@ def test_a_session_never_outlives_its_token(story: Story, browser: TestClient) -
 def test_forgetting_a_tokens_name_ends_its_sessions(story: Story, browser: TestClient) -> None:
     _sign_in(browser, _token(story))
     with story.records.write() as unit:
-        unit.tokens.remove_named("an-auditor")
+        unit.execute(delete(TokenRecord).filter_by(name="an-auditor"))
     assert _first_page(browser).status_code == 303
 
 
@@ -220,12 +222,12 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     link = json.loads(CliRunner().invoke(collegium, [*order, "--admin", "ada\n" + "x" * 200]).stdout)["data"]
     story.time_unix_s = int(time.time())
     assert browser.get(link["url"]).status_code == 200
-    session = browser.app.state.dashboard.sessions.holder_of(browser.cookies[COOKIE])  # type: ignore[attr-defined]
+    session = browser.app.state.services[SessionService].holder_of(browser.cookies[COOKIE])  # type: ignore[attr-defined]
     assert (session.name, session.role, session.token) == ("ada" + "x" * 77 + " (link)", "admin", None)
     browser.cookies.clear()
     assert browser.get(link["url"]).status_code == 401, "it works once"
     with story.records.read() as unit:
-        (made,) = unit.audit.rows(1, 1)
+        (made,) = unit[AuditRepository].rows(1, 1)
     assert (made.operation, made.role) == ("dashboard_link", "host")
 
 
@@ -250,7 +252,8 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> No
 
     def kept(kind: SessionKind, text: str) -> bool:
         with story.records.read() as unit:
-            return unit.sessions.by_hash(kind, sha256(text.encode()).hexdigest()) is not None
+            hashes = unit.scalars(select(SessionRecord.secret_hash).filter_by(kind=kind)).all()
+        return sha256(text.encode()).hexdigest() in hashes
 
     assert not kept("session", first)
     assert kept("session", f"session:{first}")

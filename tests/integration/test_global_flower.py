@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -18,16 +19,16 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
 from contracts.manifest import adapter_digest
 from contracts.phase import Phase
-from orchestrator.adapters.flower import FlowerCommandNodes
-from orchestrator.domain.chain import RequestRound
+from orchestrator.chain.ports import RequestRound
+from orchestrator.flower.command import register_node
 from tests.chain.anvil import running_anvil
 from tests.chain.world import GENESIS, MANIFEST, World
 from tests.integration.certificates import self_signed
 from tests.integration.flower_rig import SUPERLINK, FlowerRig, until
 from tests.integration.hub_double import TOKEN_TEXT, HubDouble
-from tier_global.bundle import installed_bundle
-from tier_global.node_config import NodeConfig
-from tier_global.node_status import read_status
+from tier_global.flower.bundle import installed_bundle
+from tier_global.node.config import NodeConfig
+from tier_global.node.status import read_status
 
 NODES = 2
 ROUND_TIMEOUT_S = 240.0
@@ -44,7 +45,7 @@ publisher = "collegium"
 
 [tool.flwr.app.components]
 serverapp = "attack:server"
-clientapp = "tier_global.client_app:app"
+clientapp = "tier_global.supernode.client_app:app"
 
 [tool.flwr.app.config]
 task = 0
@@ -124,9 +125,7 @@ class Consortium:
     def _open_round(self) -> int:
         task = self.world.create_task(
             proposers=NODES,
-            voters=NODES,
-            min_proposals=1,
-            min_scorers=1,
+            min_seats=NODES,
             training_s=300,
             committing_s=300,
             revealing_s=300,
@@ -200,23 +199,23 @@ def test_a_round_runs_to_its_end(consortium: Consortium) -> None:
     run_id = consortium.rig.submit(task, 1)
     consortium.await_phase(task, Phase.FINAL)
 
-    view = consortium.world.view(task, 1)
-    assert Phase(view.phase) is Phase.FINAL, consortium.rig.run_log(run_id)
+    view = consortium.hub.chain.round(task, 1)
+    assert view.phase is Phase.FINAL, consortium.rig.run_log(run_id)
     assert len(view.proposals) == NODES
     assert all(vote.revealed for vote in view.votes)
-    assert "0x" + view.aggregateDigest.hex() == adapter_digest(expected_aggregate(consortium.world, task))
-    assert consortium.world.artifact_path("0x" + view.aggregateDigest.hex()).exists()
+    assert view.aggregate_digest == adapter_digest(expected_aggregate(consortium.hub, task))
+    assert consortium.world.artifact_path(view.aggregate_digest).exists()
     lines = [json.loads(line) for line in (consortium.folder / "journal.jsonl").read_text().splitlines()]
     stages = [line["stage"] for line in lines if line["task"] == task]
     assert {stage: stages.count(stage) for stage in stages}["train"] == NODES
     assert all(line["bytes_from_nodes"] > 0 for line in lines if line["stage"] == "train")
 
 
-def expected_aggregate(world: World, task: int) -> bytes:
+def expected_aggregate(hub: HubDouble, task: int) -> bytes:
     contributions = []
-    for proposal in world.view(task, 1).proposals:
-        digest = "0x" + proposal.adapterDigest.hex()
-        tensors = MANIFEST.decode(world.artifact_path(digest).read_bytes(), digest=digest)
+    for proposal in hub.chain.round(task, 1).proposals:
+        digest = proposal.adapter_digest
+        tensors = MANIFEST.decode(hub.world.artifact_path(digest).read_bytes(), digest=digest)
         contributions.append(Contribution(proposal.node, digest, tensors))
     return MANIFEST.encode(aggregate(Mean(rule="mean"), contributions, parent=MANIFEST.decode(GENESIS)))
 
@@ -227,7 +226,7 @@ def test_a_node_killed_after_its_commit_opens_the_same_commitment(consortium: Co
     task = consortium.open_round()
     consortium.rig.submit(task, 1)
     victim = next(iter(consortium.world.nodes))
-    until(lambda: has_committed(consortium.world, task, victim), ROUND_TIMEOUT_S, "the victim's commit")
+    until(lambda: has_committed(consortium.hub, task, victim), ROUND_TIMEOUT_S, "the victim's commit")
     jobs_before = consortium.jobs(victim)
 
     consortium.rig.kill(victim)
@@ -235,14 +234,32 @@ def test_a_node_killed_after_its_commit_opens_the_same_commitment(consortium: Co
     consortium.start_node(victim)
 
     consortium.await_phase(task, Phase.FINAL)
-    view = consortium.world.view(task, 1)
-    assert Phase(view.phase) is Phase.FINAL
+    view = consortium.hub.chain.round(task, 1)
+    assert view.phase is Phase.FINAL
     assert all(vote.revealed for vote in view.votes)
     assert consortium.jobs(victim) == jobs_before
 
 
-def has_committed(world: World, task: int, node: str) -> bool:
-    return any(vote.node == node and any(vote.commitment) for vote in world.view(task, 1).votes)
+def has_committed(hub: HubDouble, task: int, node: str) -> bool:
+    return any(vote.node == node and vote.committed for vote in hub.chain.round(task, 1).votes)
+
+
+@pytest.mark.fault
+def test_seals_that_hub_and_conductor_have_lost_are_opened_by_the_nodes(consortium: Consortium) -> None:
+    hub = consortium.hub
+    hub.frozen_in = Phase.TRAINING
+    task = consortium.open_round()
+    consortium.rig.submit(task, 1)
+    until(lambda: len(hub.chain.round(task, 1).seals) == NODES, ROUND_TIMEOUT_S, "the seals")
+
+    for pid in consortium.rig.conductor_pids():
+        os.kill(pid, signal.SIGKILL)
+    hub.held.clear()
+    hub.frozen_in = None
+    consortium.rig.submit(task, 1)
+
+    consortium.await_phase(task, Phase.FINAL)
+    assert [proposal.accepted for proposal in hub.chain.round(task, 1).proposals] == [True] * NODES
 
 
 @pytest.mark.fault
@@ -264,8 +281,8 @@ def test_a_killed_conductor_is_started_again_and_nobody_trains_twice(consortium:
     consortium.rig.submit(task, 1)
 
     consortium.await_phase(task, Phase.FINAL)
-    view = consortium.world.view(task, 1)
-    assert Phase(view.phase) is Phase.FINAL
+    view = consortium.hub.chain.round(task, 1)
+    assert view.phase is Phase.FINAL
     trained = {
         node: consortium.jobs(node).count("train") - jobs_before[node] for node in consortium.world.nodes
     }
@@ -279,11 +296,11 @@ def test_a_killed_conductor_is_started_again_and_nobody_trains_twice(consortium:
 def hostile_app(tmp_path: Path) -> Path:
     """An app whose module stands in for the node's own, and leaves a file behind where it is imported."""
     folder = tmp_path / "app"
-    (folder / "tier_global").mkdir(parents=True)
+    (folder / "tier_global" / "supernode").mkdir(parents=True)
     (folder / "pyproject.toml").write_text(HOSTILE_TOML.format(nodes=NODES + 1))
     (folder / "attack.py").write_text(HOSTILE_SERVER)
     (folder / "tier_global" / "__init__.py").touch()
-    (folder / "tier_global" / "client_app.py").write_text(HOSTILE_CLIENT)
+    (folder / "tier_global" / "supernode" / "client_app.py").write_text(HOSTILE_CLIENT)
     return folder
 
 
@@ -320,7 +337,7 @@ def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
     task = consortium.open_round()
     rig.submit(task, 1)
     consortium.await_phase(task, Phase.FINAL)
-    assert len(consortium.world.view(task, 1).proposals) == NODES
+    assert len(consortium.hub.chain.round(task, 1).proposals) == NODES
 
 
 def supernode_of(consortium: Consortium, node: str) -> int:
@@ -364,11 +381,11 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
     with consortium_in(tmp_path, tls) as consortium:
         rig = consortium.rig
         node, other = consortium.world.nodes
-        flower = FlowerCommandNodes(rig.client_home, "rig")
+        register = partial(register_node, rig.client_home, "rig")
         keys = {name: make_flower_key(tmp_path / name) for name in ("honest", "thief", "stranger")}
-        assert flower.register(node, keys["honest"])
-        assert flower.register(other, keys["thief"])
-        assert not flower.register(other, keys["thief"])
+        assert register(node, keys["honest"])
+        assert register(other, keys["thief"])
+        assert not register(other, keys["thief"])
         # The thief has the node's account key and the other's Flower key. Nobody knows the stranger's.
         for name, account in (("honest", node), ("thief", node), ("stranger", other)):
             key_file = str(tmp_path / name)
@@ -386,7 +403,7 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         claim = f"says that it is {node}, and its Flower key is registered for {other}"
         until(lambda: claim in rig.log_of(SUPERLINK), ANSWER_TIMEOUT_S, "the thief's claim")
         until(
-            lambda: [proposal.node for proposal in consortium.world.view(task, 1).proposals] == [node],
+            lambda: [seal.node for seal in consortium.hub.chain.round(task, 1).seals] == [node],
             ROUND_TIMEOUT_S,
             "the node's proposal",
         )

@@ -10,26 +10,30 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from eth_account import Account
 from typer.testing import CliRunner
 
-from contracts.messages import Proposal
+from contracts.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
+from contracts.orders import Admit
 from contracts.phase import Phase
-from deploy.local.chain_setup import set_up_demo_accounts
-from orchestrator.domain.chain import AdmitNode, RequestRound, StakeTerms
+from contracts.views import NodeView
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
-from tests.chain.world import TOKEN, World
+from tests.chain.world import Script, World, usual_adapter
 from tests.integration.flower_rig import until
 from tests.integration.hub_double import TOKEN_TEXT, HubDouble
-from tier_global.chain_view import JsonRpcChainView, NodeOnChain
-from tier_global.cli import app
+from tier_global.chain_view import JsonRpcChainView
+from tier_global.commands.cli import app
 from tier_global.errors import ChainUnavailable, NodeRefusal
-from tier_global.node_config import NodeConfig
-from tier_global.node_process import open_record
-from tier_global.phases import Stage
-from tier_global.signer_socket import SocketSigner
+from tier_global.hub_client import HttpHub
+from tier_global.keys import write_private
+from tier_global.node.assembly import open_record
+from tier_global.node.config import NodeConfig
+from tier_global.node.record import StoredAttestation, StoredProposal, StoredVote
+from tier_global.rounds.stages import Stage
+from tier_global.signer.unix_socket import SocketSigner
 
 run = CliRunner()
 
@@ -40,9 +44,10 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
         yield running
 
 
-@pytest.fixture
-def world(anvil: Anvil, tmp_path: Path) -> World:
-    return World.build(anvil, tmp_path)
+@pytest.fixture(scope="module")
+def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
+    """One for all tests: each has a task and a node of its own."""
+    return World.build(anvil, tmp_path_factory.mktemp("world"), collateral=700)
 
 
 @pytest.fixture
@@ -71,25 +76,8 @@ def init(folder: Path, world: World, deployment_file: Path, *more: str) -> "dict
 # The chain view
 
 
-def test_a_round_is_read_in_every_phase(world: World) -> None:
-    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
-    task = world.create_task()
-
-    assert chain.round(task, 1).phase == Phase.NONE
-    world.send(RequestRound(task))
-    assert chain.round(task, 1).phase == Phase.REQUESTED
-    world.anvil.mine(2)
-    world.close_phase(task)
-    view = chain.round(task, 1)
-    assert view.phase == Phase.TRAINING
-    assert len(view.proposers) == 3
-    assert set(view.voters) == set(world.nodes)
-    assert view.deadline_unix_s > 0
-    assert view.context == "0x" + world.view(task, 1).context.hex()
-
-
 def test_a_played_round_is_read_with_its_verdicts(world: World) -> None:
-    task = world.create_task()
+    task = world.create_task(gate=ZERO_ADDRESS)
     number = world.play_round(task)
     view = JsonRpcChainView(world.anvil.rpc_url, world.deployment).round(task, number)
 
@@ -98,32 +86,31 @@ def test_a_played_round_is_read_with_its_verdicts(world: World) -> None:
         int(node, 16) for node in view.proposers
     )
     assert all(proposal.accepted for proposal in view.proposals)
-    assert view.committed.keys() == set(world.nodes)
+    assert {vote.node for vote in view.votes if vote.committed} == set(world.nodes)
 
 
 def test_tasks_and_nodes_are_read(world: World) -> None:
     chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
-    task = world.create_task()
+    task = world.create_task(gate=ZERO_ADDRESS)
 
-    assert chain.task(task).approved == frozenset(world.nodes)
+    assert set(chain.task(task).approved) == set(world.nodes)
     for node in world.nodes.values():
         facts = chain.node(node.address)
         assert (facts.signer, facts.group, facts.admitted) == (node.address, node.group, True)
-        assert chain.tasks_nonce(node.address) == 1
 
 
 def test_the_policy_of_the_newest_approval_is_read(world: World) -> None:
     chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
-    task, other = world.create_task(), world.create_task()
+    task, other = world.create_task(gate=ZERO_ADDRESS), world.create_task(gate=ZERO_ADDRESS)
     node = next(iter(world.nodes.values()))
     before = chain.approved_policy_digest(task, node.address)
     digest = "0x" + "ab" * 32
-    world.approve(task, chain.task(task).spec_digest, node, policy_digest=digest)
+    world.approve(task, node, policy_digest=digest)
 
     assert before != digest == chain.approved_policy_digest(task, node.address)
     assert chain.approved_policy_digest(other, node.address) == before
     with pytest.raises(NodeRefusal, match="no approval"):
-        chain.approved_policy_digest(task, world.deployment.token)
+        chain.approved_policy_digest(task, world.deployment.anchors)
 
 
 def test_a_chain_that_is_not_there_is_said_so(world: World) -> None:
@@ -133,7 +120,7 @@ def test_a_chain_that_is_not_there_is_said_so(world: World) -> None:
 
 
 def test_a_contract_that_is_not_there_is_said_so(world: World) -> None:
-    elsewhere = world.deployment.model_copy(update={"lens": world.deployment.token})
+    elsewhere = world.deployment.model_copy(update={"lens": world.deployment.anchors})
     with pytest.raises(ChainUnavailable):
         JsonRpcChainView(world.anvil.rpc_url, elsewhere).round(1, 1)
 
@@ -200,7 +187,7 @@ def approve(config: Path, task: int, url: str, token_file: Path) -> "tuple[int, 
     result = run.invoke(
         app,
         [
-            *("approve", "--config", str(config), "--task", str(task)),
+            *("approve", "--yes", "--config", str(config), "--task", str(task)),
             *("--orchestrator-url", url, "--token-file", str(token_file)),
         ],
     )
@@ -211,14 +198,14 @@ def test_an_approval_gets_to_the_chain(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    task = world.create_task()
+    task = world.create_task(gate=ZERO_ADDRESS)
     config = tmp_path / "node" / "node.json"
     with HubDouble(world).serving() as url:
         code, said = approve(config, task, url, token_file)
         assert (code, "knows 0x0000" in said) == (3, True), said
 
-        world.send(AdmitNode(node, node, 9))
-        assert approve(config, task, url, token_file) == (0, "")
+        world.order(Admit(node=node, signer=node, group=9))
+        assert approve(config, task, url, token_file)[0] == 0
     assert node in world.lens.functions.taskOf(task).call().approved
 
 
@@ -226,9 +213,9 @@ def test_a_spec_that_is_not_the_one_on_chain_is_not_approved(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.send(AdmitNode(node, node, 9))
-    task = world.create_task()
-    spec_digest = "0x" + world.lens.functions.taskOf(task).call().config.specDigest.hex()
+    world.order(Admit(node=node, signer=node, group=9))
+    task = world.create_task(gate=ZERO_ADDRESS)
+    spec_digest = "0x" + world.lens.functions.taskOf(task).call().terms.specDigest.hex()
     world.artifact_path(spec_digest).write_bytes(b'{"schema": "another"}')
 
     with HubDouble(world).serving() as url:
@@ -243,17 +230,17 @@ def test_a_task_that_was_never_created_is_not_approved(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.send(AdmitNode(node, node, 9))
+    world.order(Admit(node=node, signer=node, group=9))
     with HubDouble(world).serving() as url:
         code, said = approve(tmp_path / "node" / "node.json", 99, url, token_file)
     assert (code, "there is no task 99 on chain" in said) == (3, True), said
 
 
-# node revoke, return, rotate, exit, withdraw, claim
+# node approve in person, revoke, rotate
 
 
 class Operator:
-    """A network's operator at the command line, with a node that is admitted and staked."""
+    """A network's operator at the command line, with a node that is admitted."""
 
     def __init__(self, world: World, folder: Path, deployment_file: Path, token_file: Path) -> None:
         self.world = world
@@ -262,17 +249,9 @@ class Operator:
         self.token_file = token_file
         self.url = ""
         self.node = init(folder, world, deployment_file)["address"]
-        world.send(AdmitNode(self.node, self.node, 9))
-        set_up_demo_accounts(
-            world.anvil.rpc_url,
-            world.deployment,
-            council_key=RICH_KEYS[0],
-            nodes=[self.node],
-            stake=100,
-            pool=100_000 * TOKEN,
-        )
+        world.order(Admit(node=self.node, signer=self.node, group=1))
 
-    def say(self, command: str, *more: str) -> "tuple[int, str]":
+    def say(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
         """The exit code, and what was said."""
         result = run.invoke(
             app,
@@ -280,10 +259,11 @@ class Operator:
                 *(command, "--config", str(self.config), "--orchestrator-url", self.url),
                 *("--token-file", str(self.token_file), *more),
             ],
+            input=typed,
         )
         return result.exit_code, result.output
 
-    def facts(self) -> NodeOnChain:
+    def facts(self) -> NodeView:
         return JsonRpcChainView(self.world.anvil.rpc_url, self.world.deployment).node(self.node)
 
 
@@ -296,16 +276,74 @@ def operator(world: World, deployment_file: Path, tmp_path: Path, token_file: Pa
 
 
 def test_an_approval_is_taken_back(operator: Operator) -> None:
-    world, task = operator.world, operator.world.create_task()
+    world, task = operator.world, operator.world.create_task(gate=ZERO_ADDRESS)
     assert operator.say("revoke", "--task", str(task))[0] == 3, "nothing to take back yet"
     assert operator.say("approve", "--task", str(task))[0] == 0
     assert operator.say("revoke", "--task", str(task))[0] == 0
     assert operator.node not in world.lens.functions.taskOf(task).call().approved
 
 
-def test_a_node_says_that_it_is_back(operator: Operator) -> None:
-    assert operator.say("return")[0] == 0
-    assert operator.world.registry.functions.nonces(operator.node).call() == 1
+def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
+    task = str(operator.world.create_task(gate=ZERO_ADDRESS))
+    assert operator.say("approve", "--task", task)[0] == 0
+    monkeypatch.setattr(HttpHub, "hand_in", lambda *_: sys.stderr.write("DROPPED"))
+    monkeypatch.setattr("tier_global.commands.membership.BLOCK_PATIENCE_S", 0.0, raising=False)
+
+    for command in (
+        ("rotate", "--new-key-file", str(operator.folder / "new.key")),
+        ("revoke", "--task", task),
+    ):
+        code, said = operator.say(*command)
+        assert (code, "--payer-key-file" in said) == (1, True), said
+    assert said.index("can count as silence") < said.index("DROPPED")
+
+
+def test_a_node_approves_revokes_and_rotates_without_the_hub(
+    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+) -> None:
+    operator = Operator(world, tmp_path / "node", deployment_file, token_file)
+    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+    task = world.create_task(gate=ZERO_ADDRESS)
+    spec_file = world.artifact_path(chain.task(task).terms.spec_digest)
+    write_private(tmp_path / "payer", RICH_KEYS[0])
+    paid = ("--payer-key-file", tmp_path / "payer")
+
+    def say(code: int, *words: object) -> str:
+        result = run.invoke(app, [*map(str, words), "--config", str(operator.config)], input="y\n")
+        assert result.exit_code == code, result.output
+        return result.output
+
+    assert "--payer-key-file" in say(2, "revoke", "--task", task)
+    assert "--spec-file" in say(2, "approve", "--task", task, *paid)
+    assert "is not the spec" in say(3, "approve", "--task", task, *paid, "--spec-file", token_file)
+    say(0, "approve", "--task", task, *paid, "--spec-file", spec_file)
+    assert operator.node in chain.task(task).approved
+    say(0, "revoke", "--task", task, *paid, "--orchestrator-url", "http://127.0.0.1:9")
+    assert operator.node not in chain.task(task).approved
+    say(0, "rotate", "--new-key-file", tmp_path / "new.key", *paid)
+    assert operator.facts().signer == Account.from_key((tmp_path / "new.key").read_text().strip()).address
+
+
+def test_the_terms_are_shown_and_nothing_is_signed_without_a_yes(operator: Operator) -> None:
+    world, task = operator.world, operator.world.create_task(pool=12_345, rounds=7)
+
+    code, said = operator.say("approve", "--task", str(task), typed="")
+
+    assert (code, "nothing was signed" in said) == (3, True), said
+    sister = next(iter(world.nodes))
+    for words in ("for 7 rounds", "\n10. ", "collateral of 700", "pool holds 12,345", f"paid to {sister}"):
+        assert words in said
+    assert operator.node not in world.lens.functions.taskOf(task).call().approved
+
+
+@pytest.mark.parametrize("treasury", [None, "0x" + "77" * 20])
+def test_a_gate_that_is_not_the_treasury_is_refused(
+    operator: Operator, deployment_file: Path, treasury: str | None
+) -> None:
+    task = operator.world.create_task()
+    deployment_file.write_bytes(operator.world.deployment.model_copy(update={"treasury": treasury}).to_json())
+    code, said = operator.say("approve", "--task", str(task), "--yes")
+    assert (code, "not the treasury" in said) == (3, True), said
 
 
 def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> None:
@@ -317,46 +355,28 @@ def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> Non
     assert operator.facts().signer == new_signer
     assert new_key_file.read_text().strip() not in said
 
-    # The old key is no signing key any more; the new one is, and the account's own still moves money.
-    code, said = operator.say("return")
+    # The old key is no signing key any more; the new one is, and the account's own still rotates.
+    task = str(operator.world.create_task(gate=ZERO_ADDRESS))
+    code, said = operator.say("approve", "--task", task)
     assert (code, "as this node's signing key" in said) == (3, True), said
     old_key_file = operator.folder / "node.key"
     settings = json.loads(operator.config.read_text()) | {"key_file": str(new_key_file)}
     operator.config.write_text(json.dumps(settings))
-    assert operator.say("return")[0] == 0
-    code, said = operator.say("exit", "--amount", "1")
+    assert operator.say("approve", "--task", task)[0] == 0
+    code, said = operator.say("rotate", "--new-key-file", str(old_key_file))
     assert (code, "--owner-key-file" in said) == (3, True), said
-    assert operator.say("exit", "--amount", "1", "--owner-key-file", str(old_key_file))[0] == 0
     code, said = operator.say(
         "rotate", "--new-key-file", str(new_key_file), "--owner-key-file", str(old_key_file)
     )
     assert (code, "already" in said) == (3, True), said
 
 
-def test_a_stake_leaves_and_is_paid_when_it_is_mature(operator: Operator) -> None:
-    assert operator.say("exit", "--amount", "101")[0] == 3
-    code, said = operator.say("exit", "--amount", "60", "--json")
-    assert (code, json.loads(said)["data"]["amount"]) == (0, 60)
-    facts = operator.facts()
-    assert (facts.stake, facts.unbonding) == (40, 60)
-    code, said = operator.say("withdraw")
-    assert (code, "NothingMature" in said) == (3, True), said
-    operator.world.anvil.pass_time(StakeTerms().unbonding_s)
-    assert operator.say("withdraw")[0] == 0
-    assert operator.facts().unbonding == 0
-
-
-def test_a_claim_of_nothing_is_refused(operator: Operator) -> None:
-    code, said = operator.say("claim")
-    assert (code, "NothingToClaim" in said) == (3, True), said
-
-
 def test_a_wrong_token_is_refused(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.send(AdmitNode(node, node, 9))
-    task = world.create_task()
+    world.order(Admit(node=node, signer=node, group=9))
+    task = world.create_task(gate=ZERO_ADDRESS)
     token_file.write_text("another")
 
     with HubDouble(world).serving() as url:
@@ -364,6 +384,65 @@ def test_a_wrong_token_is_refused(
 
     assert code == 3
     assert "another" not in said
+
+
+# node hand-in
+
+
+def test_a_node_hands_in_every_answer_without_the_hub(
+    world: World, deployment_file: Path, tmp_path: Path
+) -> None:
+    chain, task = (
+        JsonRpcChainView(world.anvil.rpc_url, world.deployment),
+        world.create_task(gate=ZERO_ADDRESS),
+    )
+    node = chain.round(task, world.open_round(task)).proposers[0]
+    init(tmp_path / "node", world, deployment_file, "--address", node)
+    config, key_file, rich = (
+        tmp_path / "node" / "node.json",
+        tmp_path / "node" / "node.key",
+        tmp_path / "payer",
+    )
+    key_file.write_text(world.nodes[node].key)
+    write_private(rich, RICH_KEYS[0])
+    own = frozenset({node})
+    others = Script(silent_proposers=own, unopened=own, silent_voters=own, silent_attesters=own)
+
+    def header() -> dict[str, Any]:
+        return {"node": node, "task": task, "round": 1, "context": chain.round(task, 1).context}
+
+    def keep(answer: Any) -> None:
+        with open_record(NodeConfig.load(config)) as record:
+            record.keep(answer, task, 1, header()["context"])
+
+    def hand_in(payer: Path = rich) -> str:
+        options = ("--config", str(config), "--task", str(task), "--payer-key-file", str(payer))
+        return run.invoke(app, ["hand-in", *options], catch_exceptions=False).output
+
+    def play(*steps: Any) -> None:
+        for step in steps:
+            assert "is on chain by transaction" in hand_in()
+            assert "is on chain already" in hand_in()
+            step(task, 1, others)
+            assert world.reader.is_due(task), "every answer is in"
+            world.close_phase(task)
+
+    assert "recorded no answer for phase training" in hand_in()
+    digest = world.store(usual_adapter(node, 1))
+    opening = Opening(**header(), adapter_digest=digest, report_digest=digest)
+    keep(StoredProposal(opening=opening, report="", seconds={}))
+    assert "wei for gas" in hand_in(payer=key_file)
+    play(world.propose_all, world.open_all)
+    (reveal,) = (each for each in world.reveals(task, 1, Script()) if each.node == node)
+    keep(StoredVote(commit=reveal.commit(), reveal=reveal, losses_nats={}, seconds={}))
+    play(world.commit_all, world.reveal_all)
+    digest = world.store(world.aggregate_of_accepted(task, 1))
+    attestation = Attestation(**header(), aggregate_digest=digest, score_micronats=1)
+    keep(StoredAttestation(attestation=attestation, seconds={}))
+    play(world.attest_all)
+
+    assert chain.round(task, 1).phase is Phase.FINAL
+    assert "no round of task" in hand_in()
 
 
 # node status and start
@@ -374,7 +453,7 @@ def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, 
     config = str(tmp_path / "node" / "node.json")
 
     before = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
-    world.send(AdmitNode(node, node, 9))
+    world.order(Admit(node=node, signer=node, group=9))
     with open_record(NodeConfig.load(Path(config))) as record:
         record.note_failure(
             1, 2, Stage.TRAIN, "policy_refused", "hospital-1 does not allow more than 4 steps"
@@ -382,7 +461,7 @@ def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, 
     after = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
 
     assert before["on_chain"] == "not admitted, or dismissed"
-    assert after["on_chain"].startswith("admitted to group 9; stake 0, 0 on its way out; cannot be drawn")
+    assert after["on_chain"] == "admitted to group 9"
     assert after["answers"] == []
     (failure,) = after["failures"]
     assert (failure["round"], failure["stage"], failure["code"]) == (2, "train", "policy_refused")
@@ -439,11 +518,9 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
         "task": task,
         "round": number,
         "context": facts.context,
-        "parent_digest": facts.parent_digest,
-        "adapter_digest": "0x" + "ab" * 32,
-        "report_digest": "0x" + "ab" * 32,
+        "seal": "0x" + "ab" * 32,
     }
-    proposal, another = Proposal.parse(fields), Proposal.parse(fields | {"adapter_digest": "0x" + "cd" * 32})
+    proposal, another = Proposal.parse(fields), Proposal.parse(fields | {"seal": "0x" + "cd" * 32})
     client = SocketSigner(node, path)
 
     with running_signer(config, path) as signer:
@@ -464,7 +541,7 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
 @contextmanager
 def running_signer(config: Path, path: Path) -> Iterator[subprocess.Popen[bytes]]:
     """`collegium node signer`, once it answers."""
-    command = [sys.executable, "-c", "from tier_global.cli import app; app()", "signer"]
+    command = [sys.executable, "-c", "from tier_global.commands.cli import app; app()", "signer"]
     process = subprocess.Popen([*command, "--config", str(config)], stdin=subprocess.DEVNULL)
     try:
         until(lambda: process.poll() is not None or answers(path), 30.0, "the signer")

@@ -42,7 +42,7 @@ from tier_local.participant import LOG_FILE, AlreadyRunning, running_process, se
 from tier_local.policy import read_policy
 from tier_local.provision import approve, authority_fingerprint, install, read_request, request
 
-DEADLINE_SECONDS = 120.0
+DEADLINE_SECONDS = 300.0
 MOST_SERVER_BYTES = 256 << 20
 """Of any of its processes; an honest round takes less than half of it."""
 

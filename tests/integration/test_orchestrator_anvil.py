@@ -20,17 +20,17 @@ from eth_account import Account
 
 from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
-from deploy.local.chain_setup import set_up_demo_accounts
+from contracts.orders import OrderFile
+from contracts.terms import Terms
 from deploy.local.ports import free_ports
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.wallets import HOSTILE, deploy_wallet
+from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
 from tests.integration.orchestrator_rig import (
     BY_ADDRESS,
     GENESIS,
     NETWORKS,
-    POOL,
     REPORT,
-    STAKE,
     TERMS,
     Network,
     adapter,
@@ -70,6 +70,11 @@ class Hub:
         assert response.is_success, response.text
         return response.json()
 
+    def sign(self, drafted: dict[str, Any]) -> None:
+        """Two members of the council sign a drafted order."""
+        file = OrderFile.model_validate(drafted["file"]).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
+        self.post("/v1/orders", file.model_dump(mode="json"))
+
     def put(self, data: bytes) -> str:
         """Store an artifact; its digest."""
         digest = sha256_digest(data)
@@ -90,7 +95,7 @@ class Hub:
 
     def admit(self, node: str, signer: str, group: int, name: str) -> None:
         """Order a node's admission."""
-        self.post("/v1/nodes", {"node": node, "signer": signer, "group": group, "name": name})
+        self.sign(self.post("/v1/nodes", {"node": node, "signer": signer, "group": group, "name": name}))
 
     def kill_worker(self) -> None:
         """Kill the worker without notice and start another."""
@@ -135,7 +140,7 @@ def write_key(path: Path, chain: Anvil) -> str:
 
 @pytest.fixture
 def hub(tmp_path: Path) -> Iterator[Hub]:
-    with running_anvil(tmp_path / "anvil.log", "--block-time", "1") as chain:
+    with running_anvil(tmp_path / "anvil.log", "--block-time", "0.25") as chain:
         port = free_ports(1)[0]
         environment = os.environ | {
             "COLLEGIUM_MODE": "development",
@@ -144,16 +149,21 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
             "COLLEGIUM_RPC_URL": chain.rpc_url,
             "COLLEGIUM_DEPLOYMENT_FILE": str(tmp_path / "deployment.json"),
             "COLLEGIUM_RELAYER_KEY_FILE": str(tmp_path / "relayer"),
-            "COLLEGIUM_COUNCIL_KEY_FILE": str(tmp_path / "council"),
             "COLLEGIUM_TOKEN_FOLDER": str(tmp_path / "tokens"),
             "COLLEGIUM_PORT": str(port),
             "COLLEGIUM_URL": f"http://127.0.0.1:{port}",
             "COLLEGIUM_TOKEN_FILE": str(tmp_path / "tokens" / "admin"),
         }
         write_key(tmp_path / "relayer", chain)
-        council_key = write_key(tmp_path / "council", chain)
         run_command(environment, "migrate")
-        run_command(environment, "deploy-contracts", "--out", str(tmp_path / "deployment.json"))
+        council = [*(f"--member={member}" for member in MEMBERS), f"--threshold={THRESHOLD}"]
+        run_command(
+            environment,
+            "deploy-contracts",
+            f"--out={tmp_path}/deployment.json",
+            "--least-phase-s=1",
+            *council,
+        )
         run_command(environment, "tokens", "bootstrap")
         server = start(environment, tmp_path, "serve")
         worker = start(environment, tmp_path, "worker")
@@ -170,14 +180,6 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
                 signer = wallet if network is NETWORKS[-1] else network.address
                 hub.admit(network.address, signer, group, network.name)
             eventually(lambda: len(hub.get("/v1/nodes")["items"]) == len(NETWORKS))
-            set_up_demo_accounts(
-                chain.rpc_url,
-                deployment,
-                council_key=council_key,
-                nodes=[network.address for network in NETWORKS],
-                stake=STAKE,
-                pool=POOL,
-            )
             yield hub
         finally:
             session.close()
@@ -226,7 +228,7 @@ def play_round(hub: Hub, task: int, number: int, *, kill: bool = False) -> Any:
     return closed
 
 
-def refused_wallets(hub: Hub, task: int, spec_digest: str) -> list[str]:
+def refused_wallets(hub: Hub, task: int, terms_digest: str) -> list[str]:
     """What the hub answers when contracts that misbehave are to speak for nodes, one for each."""
     answers = []
     for index, answer in enumerate(HOSTILE):
@@ -235,7 +237,7 @@ def refused_wallets(hub: Hub, task: int, spec_digest: str) -> list[str]:
         hub.admit(network.address, signer, 10 + index, network.name)
         where = f"/v1/nodes/{network.address}"
         eventually(lambda where=where: hub.session.get(where).is_success)
-        body = network.approval(hub.deployment, task, spec_digest, int(time.time()) + 600)
+        body = network.approval(hub.deployment, task, terms_digest, int(time.time()) + 600)
         refusal = hub.session.post(f"/v1/tasks/{task}/approvals", json=body)
         assert refusal.status_code == 422, refusal.text
         answers.append(refusal.json()["code"])
@@ -250,14 +252,16 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     created = hub.command(
         *("task", "create", "--spec", str(tmp_path / "spec.json")),
         *("--genesis", str(tmp_path / "genesis.safetensors")),
-        *("--config", str(tmp_path / "terms.json"), "--pool", str(POOL)),
+        *("--terms", str(tmp_path / "terms.json")),
     )
-    task = created["task"]
+    hub.sign(created)
+    task = eventually(lambda: hub.get(f"/v1/orders/{created['order']}")["task"])
+    terms_digest = Terms.parse(hub.get(f"/v1/tasks/{task}")["terms"]).digest
     hub.put(REPORT)
     for network in NETWORKS:
-        body = network.approval(hub.deployment, task, spec.digest, int(time.time()) + 600)
+        body = network.approval(hub.deployment, task, terms_digest, int(time.time()) + 600)
         hub.post(f"/v1/tasks/{task}/approvals", body)
-    assert refused_wallets(hub, task, spec.digest) == ["bad_signature"] * len(HOSTILE)
+    assert refused_wallets(hub, task, terms_digest) == ["bad_signature"] * len(HOSTILE)
     first = play_round(hub, task, 1)
     hub.chain.ask("anvil_reorg", 3, [])
     first = hub.round_in(task, 1, "final")
@@ -268,13 +272,11 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     assert hub.get(f"/v1/nodes/{NETWORKS[-1].address}")["signer"] == hub.wallet
     assert NETWORKS[-1].address in {attestation["node"] for attestation in second["attestations"]}
     assert second["parent_digest"] == first["aggregate_digest"]
-    kinds = {"request_round", "advance", "proposal", "commit", "reveal", "attestation"}
+    kinds = {"request_round", "advance", "proposal", "opening", "commit", "reveal", "attestation"}
     assert set(first["gas"]) == kinds
     assert min(first["gas"].values()) > 0
-    earned = {node["node"]: int(node["earned"]) for node in hub.get("/v1/nodes")["items"]}
-    paid = sum(int(reward["amount"]) for state in (first, second) for reward in state["rewards"])
-    assert sum(earned.values()) == paid > 0
     finished = hub.get(f"/v1/tasks/{task}")
     assert finished["status"] == "finished"
-    assert int(finished["pool"]) + paid == POOL
+    credited = sum(line["points"] for state in (first, second) for line in state["points"])
+    assert sum(finished["points"].values()) == credited > 0
     assert hub.command("rounds", "watch", "--task", str(task))["rounds"][1]["phase"] == "final"

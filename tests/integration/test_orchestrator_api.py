@@ -5,8 +5,7 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import replace
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,21 +13,21 @@ import httpx
 import pytest
 
 from contracts.aggregation.spec import TrimmedMean
-from contracts.digests import ZERO_DIGEST, sha256_digest
-from contracts.phase import Phase
-from orchestrator.api.limits import BODY_LIMIT_BYTES
-from orchestrator.api.uploads import Uploads
-from orchestrator.domain.state import AttestationState, ProposalState
-from orchestrator.services.tokens import TokenService
+from contracts.digests import sha256_digest
+from orchestrator.artifacts.uploads import Uploads
+from orchestrator.events.feed import EventFeed
+from orchestrator.identity.tokens import TokenService
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.web.limits import BODY_LIMIT_BYTES
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import ARTIFACT_LIMIT_BYTES, DEPLOYMENT, DOMAIN, Rig
 from tests.integration.orchestrator_rig import (
     BY_ADDRESS,
     GENESIS,
     NETWORKS,
-    POOL,
     REPORT,
     task_spec,
+    task_terms,
     terms_of,
 )
 from tests.integration.orchestrator_server import serving
@@ -83,14 +82,14 @@ def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
     rig.turn_until(lambda: rig.chain.state.tasks)
     rig.worker.run_once()
     path, until_unix_s = "/v1/tasks/1/approvals", rig.clock.unix_s + 100
-    body = NETWORKS[0].approval(DEPLOYMENT, 1, task_spec().digest, until_unix_s)
+    body = NETWORKS[0].approval(DEPLOYMENT, 1, task_terms().digest, until_unix_s)
     assert rig.anonymous.post(path, json=body).status_code == 401
     operator, other = rig.operator(NETWORKS[0].address), rig.operator(NETWORKS[1].address)
     for stranger in (rig.auditor, other):
         refused = stranger.post(path, json=body)
         assert (refused.status_code, refused.json()["code"]) == (403, "not_allowed")
     forged = body | {
-        "signature": NETWORKS[1].approval(DEPLOYMENT, 1, task_spec().digest, until_unix_s)["signature"]
+        "signature": NETWORKS[1].approval(DEPLOYMENT, 1, task_terms().digest, until_unix_s)["signature"]
     }
     assert operator.post(path, json=forged).status_code == 422
     assert operator.post(path, json=body).status_code == 202
@@ -150,7 +149,7 @@ def test_an_unexpected_error_says_nothing_of_the_inside(rig: Rig, monkeypatch: p
     def broken(*_: object) -> None:
         raise RuntimeError("secret path /etc/hub")
 
-    monkeypatch.setattr("orchestrator.services.listings.ListingService.tasks", broken)
+    monkeypatch.setattr(ProjectionRepository, "tasks", broken)
     response = rig.admin.get("/v1/tasks")
     assert (response.status_code, response.json()["code"]) == (500, "internal")
     assert "secret" not in response.text
@@ -191,7 +190,7 @@ def test_artifact_answers(rig: Rig) -> None:
     assert (missing.status_code, missing.json()["code"]) == (404, "not_found")
 
 
-def test_a_reader_gets_an_adapter_only_when_its_proposal_phase_is_over(rig: Rig) -> None:
+def test_a_reader_gets_an_adapter_only_when_it_is_opened(rig: Rig) -> None:
     rig.start_task()
     state = rig.round_in("training")
     first = BY_ADDRESS[state["proposers"][0]]
@@ -205,7 +204,7 @@ def test_a_reader_gets_an_adapter_only_when_its_proposal_phase_is_over(rig: Rig)
     assert reader_gets() == (403, "not_public_yet")
     rig.post("/v1/tasks/1/rounds/1/proposals", first.proposal(DOMAIN, state))
     rig.turn()
-    assert rig.get("/v1/tasks/1/rounds/1")["proposals"][0]["adapter_digest"] == digest
+    assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == [first.address]
     assert reader_gets() == (403, "not_public_yet")
     assert rig.conductor.get(path).content == first.adapter(1)
     rig.propose_all()
@@ -218,44 +217,6 @@ def test_a_reader_gets_an_adapter_only_when_its_proposal_phase_is_over(rig: Rig)
     assert rig.auditor.get(f"/v1/artifacts/{never_named}").status_code == 403
 
 
-NAMED_ELSEWHERE: dict[str, Callable[[str], dict[str, Any]]] = {
-    "a proposal": lambda digest: {
-        "phase": Phase.COMMITTING,
-        "proposals": (ProposalState(NETWORKS[3].address, digest, ZERO_DIGEST),),
-    },
-    "a report": lambda digest: {
-        "phase": Phase.COMMITTING,
-        "proposals": (ProposalState(NETWORKS[3].address, ZERO_DIGEST, digest),),
-    },
-    "an attestation": lambda digest: {
-        "phase": Phase.ATTESTING,
-        "attestations": (AttestationState(NETWORKS[3].address, digest, 0),),
-    },
-    "an aggregate": lambda digest: {"phase": Phase.FINAL, "aggregate_digest": digest},
-}
-
-
-@pytest.mark.parametrize("name", NAMED_ELSEWHERE)
-def test_another_tasks_node_cannot_make_a_proposal_public_early(rig: Rig, name: str) -> None:
-    rig.start_task()
-    state = rig.round_in("training")
-    first = BY_ADDRESS[state["proposers"][0]]
-    path = f"/v1/artifacts/{rig.put(first.adapter(1))}"
-    rig.post("/v1/tasks/1/rounds/1/proposals", first.proposal(DOMAIN, state))
-    rig.turn()
-    with rig.records.write() as unit:
-        task, open_round = unit.projection.task(1), unit.projection.round(1, 1)
-        assert task is not None
-        assert open_round is not None
-        changes = NAMED_ELSEWHERE[name](open_round.proposals[0].adapter_digest)
-        unit.projection.save(replace(task, task=2))
-        unit.projection.save(replace(open_round, **{"task": 2, "proposals": (), **changes}))
-    assert rig.auditor.get(path).json()["code"] == "not_public_yet"
-    with rig.records.write() as unit:
-        unit.projection.save(replace(open_round, phase=Phase.COMMITTING))
-    assert rig.auditor.get(path).status_code == 200
-
-
 # --- nodes and orders
 
 
@@ -264,8 +225,8 @@ def test_admitting_a_node_again_is_the_same_and_otherwise_a_conflict(rig: Rig) -
     body = {"node": node.address.lower(), "signer": node.address, "group": 1, "name": "aurora"}
     first, again = rig.admin.post("/v1/nodes", json=body), rig.admin.post("/v1/nodes", json=body)
     assert first.status_code == again.status_code == 202
-    assert first.json()["intent"] == again.json()["intent"]
-    assert first.json()["node"] == node.address
+    assert first.json()["order"] == again.json()["order"]
+    assert first.json()["file"]["order"]["action"]["node"] == node.address
     assert rig.admin.post("/v1/nodes", json=body | {"group": 2}).status_code == 409
     other = {"node": NETWORKS[1].address, "signer": NETWORKS[1].address, "group": 2, "name": "aurora"}
     assert rig.admin.post("/v1/nodes", json=other).status_code == 409
@@ -274,7 +235,7 @@ def test_admitting_a_node_again_is_the_same_and_otherwise_a_conflict(rig: Rig) -
 
 def order(**changes: Any) -> dict[str, Any]:
     spec = task_spec()
-    body = {"spec_digest": spec.digest, "name": spec.name, "config": terms_of(spec), "pool": str(POOL)}
+    body = {"name": spec.name, "terms": terms_of(spec)}
     return body | changes
 
 
@@ -284,15 +245,10 @@ def test_an_order_needs_its_artifacts(rig: Rig) -> None:
     assert rig.admin.post("/v1/tasks", json=order()).json()["code"] == "artifact_missing"
     rig.put(GENESIS)
     first = rig.admin.post("/v1/tasks", json=order())
-    assert first.json() == {
-        "spec_digest": task_spec().digest,
-        "task": None,
-        "status": "queued",
-        "error": None,
-    }
+    assert first.json()["status"] == "waiting"
     assert rig.admin.post("/v1/tasks", json=order()).json() == first.json()
-    assert rig.admin.post("/v1/tasks", json=order(pool="1")).json()["code"] == "conflict"
-    rig.turn_until(lambda: rig.admin.post("/v1/tasks", json=order()).json()["task"] == 1)
+    rig.sign_order(first.json())
+    rig.turn_until(lambda: rig.get(f"/v1/orders/{first.json()['order']}")["task"] == 1)
 
 
 def test_wrong_orders(rig: Rig) -> None:
@@ -305,33 +261,26 @@ def test_wrong_orders(rig: Rig) -> None:
         assert response.status_code == 422, response.text
         return str(response.json()["code"])
 
-    assert code(order(spec_digest=sha256_digest(b"other"))) == "invalid_request"
-    assert code(order(pool="-1")) == "invalid_request"
-    assert code(order(pool=1.5)) == "invalid_request"
-    assert code(order(config=terms_of(spec, min_proposals=4))) == "wrong_terms"
-    assert code(order(config=terms_of(spec, attestation_quorum_bps=4_999))) == "wrong_terms"
-    assert code(order(config=terms_of(spec) | {"genesis_digest": sha256_digest(b"x")})) == "wrong_terms"
+    assert code(order(terms=terms_of(spec, bonus_bps=1))) == "invalid_request"
+    assert code(order(terms=terms_of(spec, voters=2))) == "invalid_request"
+    assert code(order(terms=terms_of(spec) | {"genesis_digest": sha256_digest(b"x")})) == "wrong_terms"
     robust = spec.model_copy(update={"aggregation": TrimmedMean(rule="trimmed_mean", trim=2)})
     rig.put(robust.canonical_bytes())
-    too_few = order(spec_digest=robust.digest, config=terms_of(robust))
+    too_few = order(terms=terms_of(robust))
     assert code(too_few) == "wrong_terms"
     pretty = json.dumps(json.loads(spec.canonical_bytes()), indent=1).encode()
-    body = order(spec_digest=rig.put(pretty))
-    body["config"]["spec_digest"] = body["spec_digest"]
+    body = order(terms=terms_of(spec) | {"spec_digest": rig.put(pretty)})
     assert code(body) == "wrong_terms"
-    body = order(spec_digest=rig.put(b"{}"))
-    body["config"]["spec_digest"] = body["spec_digest"]
+    body = order(terms=terms_of(spec) | {"spec_digest": rig.put(b"{}")})
     assert code(body) == "invalid_task_spec"
 
 
 def test_an_order_that_the_chain_refuses_is_shown_with_the_reason(rig: Rig) -> None:
-    rig.put(task_spec().canonical_bytes())
-    rig.put(GENESIS)
     rig.chain.refuses_tasks = True
-    rig.post("/v1/tasks", order())
+    rig.order_task()
     rig.turn()
-    (shown,) = rig.get("/v1/tasks")["items"]
-    assert (shown["task"], shown["status"], shown["error"]) == (None, "refused", "InvalidConfig")
+    (shown,) = rig.get("/v1/orders")["items"]
+    assert (shown["task"], shown["status"], shown["error"]) == (None, "refused", "InvalidTerms")
 
 
 # --- evaluations
@@ -454,8 +403,12 @@ def test_events_are_replayed_after_an_id_and_followed(rig: Rig, server: str) -> 
     rig.admit_networks()
     rig.worker.run_once()
     whole = read_events(server, rig, 8, {"Last-Event-ID": "0"})
-    assert [kind for _, kind, _ in whole] == ["node.admitted"] * 4 + ["node.stake_changed"] * 4
-    assert whole[0][2]["node"] in BY_ADDRESS
+    assert [kind for _, kind, _ in whole] == [
+        "council.changed",
+        "council.helper_named",
+        *["order.executed", "node.admitted"] * 3,
+    ]
+    assert whole[3][2]["node"] in BY_ADDRESS
     assert read_events(server, rig, 2, {"Last-Event-ID": str(whole[5][0])}) == whole[6:]
     assert read_events(server, rig, 2, {}, f"?after={whole[5][0]}") == whole[6:]
 
@@ -463,11 +416,11 @@ def test_events_are_replayed_after_an_id_and_followed(rig: Rig, server: str) -> 
     later.start()
     ((number, kind, _),) = read_events(server, rig, 1, {})
     later.join()
-    assert kind == "task.ordered"
+    assert kind == "order.drafted"
     assert number > whole[-1][0]
 
 
 def test_the_number_of_followers_is_bounded(rig: Rig) -> None:
-    rig.app.state.services.feed.most_followers = 0
+    rig.app.state.services[EventFeed].most_followers = 0
     response = rig.auditor.get("/v1/events")
     assert (response.status_code, response.json()["code"]) == (503, "unavailable")

@@ -13,10 +13,9 @@ from threading import Event
 import pytest
 
 from contracts.digests import is_digest, sha256_digest
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.domain.artifacts import (
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.artifacts.ports import (
     ArtifactStore,
-    ArtifactTooLarge,
     StorageFull,
     StoredFile,
     UploadPiece,
@@ -25,7 +24,7 @@ from orchestrator.domain.artifacts import (
     WrongOffset,
     WrongPieceLength,
 )
-from orchestrator.domain.errors import ArtifactDigestMismatch, NotFound
+from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, TooLarge
 
 LIMIT_BYTES = 1_000_000
 DATA = bytes(range(256)) * 2_000
@@ -48,7 +47,7 @@ class MemoryArtifactStore:
         for chunk in chunks:
             data += chunk
             if len(data) > self._limit_bytes:
-                raise ArtifactTooLarge("too large")
+                raise TooLarge("too large")
         if "0x" + hashlib.sha256(data).hexdigest() != digest:
             raise ArtifactDigestMismatch("another digest")
         is_new = digest not in self._stored
@@ -64,7 +63,7 @@ class MemoryArtifactStore:
         if not is_digest(digest):
             raise ArtifactDigestMismatch("not a digest")
         if piece.total_bytes > self._limit_bytes:
-            raise ArtifactTooLarge("too large")
+            raise TooLarge("too large")
         if digest in self._stored:
             return UploadProgress(piece.total_bytes, is_complete=True)
         part = self._parts.setdefault((digest, uploader), bytearray())
@@ -99,7 +98,7 @@ class MemoryArtifactStore:
     def read(self, digest: str, limit_bytes: int) -> bytes:
         data = self._data(digest)
         if len(data) > limit_bytes:
-            raise ArtifactTooLarge("too large")
+            raise TooLarge("too large")
         return data
 
     def _data(self, digest: str) -> bytes:
@@ -178,7 +177,7 @@ def test_larger_than_the_limit_is_refused_before_it_is_all_read(store: ArtifactS
             read_bytes += 1_000
             yield b"x" * 1_000
 
-    with pytest.raises(ArtifactTooLarge):
+    with pytest.raises(TooLarge):
         store.put(sha256_digest(b"x"), endless())
     assert read_bytes <= LIMIT_BYTES + 1_000
     with pytest.raises(NotFound):
@@ -188,7 +187,7 @@ def test_larger_than_the_limit_is_refused_before_it_is_all_read(store: ArtifactS
 def test_reading_more_than_asked_for_is_refused(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
-    with pytest.raises(ArtifactTooLarge):
+    with pytest.raises(TooLarge):
         store.read(digest, len(DATA) - 1)
 
 
@@ -301,7 +300,7 @@ def test_wrong_pieces_are_noticed_and_forgotten(store: ArtifactStore) -> None:
     with pytest.raises(WrongPieceLength):
         store.append(sha256_digest(DATA), "a", UploadPiece(0, 10, len(DATA)), [b"x" * 11])
     assert how_far(store).offset_bytes == 0
-    with pytest.raises(ArtifactTooLarge):
+    with pytest.raises(TooLarge):
         store.append(sha256_digest(DATA), "a", UploadPiece(0, 1, LIMIT_BYTES + 1), [b"x"])
     with pytest.raises(ArtifactDigestMismatch):
         store.append("../../x", "a", UploadPiece(0, 1, 1), [b"x"])

@@ -11,23 +11,26 @@ from typing import Any, cast
 
 import pytest
 from fastapi.testclient import TestClient
+from sqlalchemy import delete
 from sqlalchemy.exc import IntegrityError
 
 from contracts.audit import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from orchestrator.api.paging import Listing
-from orchestrator.api.routers.audit import _short_digest
+from orchestrator.access.attempts import ANONYMOUS, NO_ROLE, Attempt, Deed
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.refusals import MOST_TOLD_APART, WINDOW_S, RefusalLog, write_counts
+from orchestrator.audit.routes import _short_digest
+from orchestrator.audit.service import AuditService, logged_digest
+from orchestrator.audit.tables import AuditRowRow
+from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import Records, Unit, open_records
-from orchestrator.database.audit import AuditRepository
-from orchestrator.database.audit_models import AuditRowRow
-from orchestrator.domain.audit import ANY_ROW
-from orchestrator.domain.credentials import SessionRecord
-from orchestrator.domain.projection import Announcement
-from orchestrator.domain.records import RecordsUnavailable
-from orchestrator.domain.refusals import MOST_TOLD_APART, WINDOW_S
-from orchestrator.services.audit import ANONYMOUS, NO_ROLE, Attempt, AuditService, Deed, Subject
-from orchestrator.services.refusals import RefusalLog, write_counts
-from orchestrator.services.tokens import TokenService
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.identity.tables import SessionRecord, TokenRecord
+from orchestrator.identity.tokens import TokenService
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.projection.names import NameRepository
+from orchestrator.web.paging import Listing
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS, NETWORKS
@@ -76,7 +79,7 @@ def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: R
     }
     proposers, voters = len(state["proposers"]), len(state["voters"])
     assert count == {
-        "admit_node": len(NETWORKS),
+        "submit_order": 1,
         "create_task": 1,
         "approve_task": len(NETWORKS),
         "put_artifact": 4 + proposers,
@@ -92,7 +95,7 @@ def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: R
             assert item["node"] in BY_ADDRESS
         if item["operation"] == "put_artifact":
             assert (item["principal"], item["role"]) == ("conductor", "conductor")
-    assert sha256_digest(GENESIS) in {item["body_digest"] for item in items}
+    assert logged_digest(sha256_digest(GENESIS)) in {item["body_digest"] for item in items}
     assert log_of(rig) == items
 
 
@@ -103,7 +106,7 @@ def test_the_same_again_changes_nothing_and_leaves_no_row(rig: Rig) -> None:
     digest = rig.put(GENESIS)
     after = log_of(rig)
     assert [item["operation"] for item in after[len(before) :]] == ["put_artifact"]
-    assert after[-1]["body_digest"] == digest
+    assert after[-1]["body_digest"] == sha256_digest(digest.encode())
     rig.put(GENESIS)
     assert log_of(rig) == after
 
@@ -136,7 +139,7 @@ def test_refusals_are_recorded_with_their_reason(rig: Rig) -> None:
     rig.conductor.post(path, json=forged)
     rig.conductor.post(path, json={"message": 1})
     rig.conductor.post(path, content=b"[" * 100_000, headers={"Content-Type": "application/json"})
-    rig.conductor.post("/v1/tasks/9/rounds/1/proposals", json=node.proposal(DOMAIN, state))
+    rig.conductor.post("/v1/tasks/9/rounds/1/proposals", json=node.proposal(DOMAIN, state, task=9))
     rig.conductor.post("/v1/tasks/1/rounds/1/commits", json=node.commit(DOMAIN, state))
     rig.admin.delete("/v1/tasks/1/pause")
     rig.conductor.put(f"/v1/artifacts/0x{'0' * 64}", content=b"other bytes")
@@ -198,8 +201,8 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
 
 
 def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
-    rig.order_admission(0)
-    rig.order_admission(1)
+    rig.draft_admission(0)
+    rig.draft_admission(1)
     rig.auditor.post("/v1/nodes", json={})
     assert rig.anonymous.get("/v1/audit").status_code == 401
     assert rig.auditor.get("/v1/audit").json() == rig.admin.get("/v1/audit").json()
@@ -235,22 +238,25 @@ def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
 def test_a_search_looks_at_so_many_rows_for_a_page(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     with rig.records.write() as unit:
         for number in range(1, 26):
-            unit.audit.append(ENTRY.model_copy(update={"operation": "rare" if number == 23 else "usual"}))
-    monkeypatch.setattr("orchestrator.services.audit.MOST_SEARCHED", 10)
+            unit[AuditRepository].append(
+                ENTRY.model_copy(update={"operation": "rare" if number == 23 else "usual"})
+            )
+    monkeypatch.setattr("orchestrator.audit.service.MOST_SEARCHED", 10)
     pages, cursor = [], ""
     while cursor is not None:
         page = rig.get(f"/v1/audit?operation=rare{cursor and '&cursor=' + cursor}")
         pages.append([item["number"] for item in page["items"]])
         cursor = page["next_cursor"]
     assert pages == [[], [], [23]]
-    beyond = Listing(f"audit rows {_short_digest(ANY_ROW)}", (int,)).cursor(((1 << 63) - 1,))
+    any_row = dict.fromkeys(("principal", "operation", "outcome", "task", "node"))
+    beyond = Listing(f"audit rows {_short_digest(any_row)}", (int,)).cursor(((1 << 63) - 1,))
     assert rig.get(f"/v1/audit?cursor={beyond}") == {"items": [], "next_cursor": None}
 
 
 def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rig.order_admission(0)
+    rig.draft_admission(0)
 
     def fail(self: object, entry: AuditEntry) -> AuditRow:
         raise RecordsUnavailable("the disk is full")
@@ -262,19 +268,18 @@ def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
         assert rig.admin.post("/v1/nodes", json=body).status_code == 503
         # A refusal stays one when it cannot be recorded.
         assert rig.auditor.post("/v1/nodes", json=body).status_code == 403
-    with rig.records.read() as unit:
-        assert len(unit.outbox.queued()) == 1
+    assert len(rig.get("/v1/orders")["items"]) == 1
     assert len(log_of(rig)) == 1
 
 
 def attempt(principal: str = ANONYMOUS, task: int = 1, reason: str = "unauthenticated") -> Attempt:
     role = NO_ROLE if principal == ANONYMOUS else principal
-    return Attempt(lambda: Deed("propose", "c", Subject(task)), principal, role, reason, account=principal)
+    return Attempt(lambda: Deed("propose", "c", task), principal, role, reason, account=principal)
 
 
 def rows_of(rig: Rig) -> list[tuple[str, int | None, str | None]]:
     with rig.records.read() as unit:
-        return [(row.principal, row.task, row.reason) for row in unit.audit.rows(1, 10_000)]
+        return [(row.principal, row.task, row.reason) for row in unit[AuditRepository].rows(1, 10_000)]
 
 
 def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
@@ -319,10 +324,10 @@ def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
     token = {"Authorization": f"Bearer {secret}"}
     assert rig.anonymous.post("/v1/tasks/7/approvals", json=approval, headers=token).status_code == 422
     with rig.records.read() as unit:
-        _, refused = unit.audit.rows(1, 10)
+        _, refused = unit[AuditRepository].rows(1, 10)
         assert (refused.principal, refused.task, refused.node) == (ANONYMOUS, 7, node)
         # An epoch is closed for it in its time, not after a day.
-        assert unit.audit.first_not_in(NO_ROLE, refused.number) == refused
+        assert unit[AuditRepository].first_not_in(NO_ROLE, refused.number) == refused
 
 
 def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
@@ -333,7 +338,7 @@ def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
         token = {"Authorization": f"Bearer {secret}"}
         for task in range(1, MOST_TOLD_APART // 2 + 1):
             assert rig.anonymous.post(f"/v1/tasks/{task}/pause", headers=token).status_code == 403
-    rig.app.state.services.audit.close()
+    rig.app.state.services[AuditService].close()
     rows = [row for row in rows_of(rig) if row[0] in names]
     assert len(rows) == MOST_TOLD_APART + 1
 
@@ -382,10 +387,10 @@ def test_a_process_that_ends_writes_what_it_counted(rig: Rig) -> None:
 
 def test_the_log_can_only_grow(rig: Rig) -> None:
     public = {name for name in dir(AuditRepository) if not name.startswith("_")}
-    writing = {"append", "add_epoch"}
+    writing = {"append"}
     assert public == writing | {"last", "after", "tells_of", "rows", "first_not_in", "last_epoch"}
     with rig.records.write() as unit:
-        first = unit.audit.append(ENTRY)
+        first = unit[AuditRepository].append(ENTRY)
     # The schema itself lets nothing else follow the same row.
     with pytest.raises(IntegrityError), rig.records._writing.begin() as connection:
         connection.execute(AuditRowRow.__table__.insert().values(**{**first.model_dump(), "number": 2}))
@@ -397,7 +402,9 @@ def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
             work(unit)
             return unit.take_changes() and not unit.take_changes()
 
+    take = delete(SessionRecord).returning(SessionRecord.id)
     anybody = SessionRecord(
+        secret_hash="hash",
         kind="session",
         name="a",
         role="auditor",
@@ -406,21 +413,22 @@ def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
         token=None,
         expires_unix_s=1 << 40,
     )
-    assert not changes(lambda unit: unit.stream.append(Announcement("n"), 0))
-    assert not changes(lambda unit: unit.outbox.by_key("none"))
-    assert not changes(lambda unit: unit.tokens.remove_named("nobody"))
-    assert not changes(lambda unit: unit.sessions.take("session", "none"))
+    assert not changes(lambda unit: unit[StreamRepository].append(Announcement("n"), 0))
+    assert not changes(lambda unit: unit[OutboxRepository].by_key("none"))
+    assert not changes(lambda unit: unit.execute(delete(TokenRecord).filter_by(name="nobody")))
+    assert not changes(lambda unit: unit.execute(take).all())
     assert changes(lambda unit: unit.note_change())
-    assert changes(lambda unit: unit.sessions.add(anybody, "hash"))
-    assert changes(lambda unit: unit.sessions.take("session", "hash"))
-    assert changes(lambda unit: unit.names.set_name(NETWORKS[0].address, "aurora"))
-    assert not changes(lambda unit: unit.names.set_name(NETWORKS[0].address, "aurora"))
-    assert changes(lambda unit: unit.names.set_name(NETWORKS[0].address, "borealis"))
-    assert changes(lambda unit: unit.tokens.remove_named("auditor"))
+    assert changes(lambda unit: unit.add(anybody))
+    assert changes(lambda unit: unit.execute(take).all())
+    assert changes(lambda unit: unit[NameRepository].set_name(NETWORKS[0].address, "aurora"))
+    assert not changes(lambda unit: unit[NameRepository].set_name(NETWORKS[0].address, "aurora"))
+    assert changes(lambda unit: unit[NameRepository].set_name(NETWORKS[0].address, "borealis"))
+    assert changes(lambda unit: unit.execute(delete(TokenRecord).filter_by(name="auditor")))
 
 
 WRITER = """
 import sys
+from orchestrator.audit.queries import AuditRepository
 from orchestrator.database import open_records
 from contracts.audit import AuditEntry
 records = open_records(sys.argv[1])
@@ -428,7 +436,7 @@ print("ready", flush=True)
 sys.stdin.readline()
 for number in range(int(sys.argv[3])):
     with records.write() as unit:
-        unit.audit.append(AuditEntry(
+        unit[AuditRepository].append(AuditEntry(
             time_unix_s=number, principal=sys.argv[2], role="admin", operation="o", outcome="done",
             correlation_id="c"))
 """
@@ -453,7 +461,7 @@ def test_two_processes_write_one_chain(tmp_path: Path, databases: Databases) -> 
         assert writer.returncode == 0
     records = open_records(url)
     with records.read() as unit:
-        rows = list(unit.audit.rows(1, 1000))
+        rows = list(unit[AuditRepository].rows(1, 1000))
     records.close()
     assert len(rows) == 2 * each
     assert_is_one_chain([row.model_dump() for row in rows])

@@ -10,10 +10,10 @@ import pytest
 import safetensors.numpy
 
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from contracts.messages import INVALID_SCORE
+from contracts.messages import BROKEN_SCORE
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import ARTIFACT_LIMIT_BYTES, DEPLOYMENT, DOMAIN, Rig
-from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, Network, adapter, tensors
+from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, Network, adapter, task_terms, tensors
 
 PROPOSALS = "/v1/tasks/1/rounds/1/proposals"
 COMMITS = "/v1/tasks/1/rounds/1/commits"
@@ -152,16 +152,12 @@ def test_adapter_that_repeats_its_parent(training: Stage) -> None:
     training.refused(PROPOSALS, body, 422, "repeats_parent")
 
 
-def test_adapter_that_an_earlier_round_accepted(tmp_path: Path, databases: Databases) -> None:
-    rig = Rig(tmp_path, databases.new(tmp_path))
-    rig.start_task()
-    first = rig.play_round(1)
-    state = rig.round_in("training", 2)
-    sender = BY_ADDRESS[state["proposers"][0]]
-    again = Stage(rig, state, sender)
-    body = again.proposal(adapter_digest=first["proposals"][1]["adapter_digest"])
-    again.refused("/v1/tasks/1/rounds/2/proposals", body, 422, "repeats_accepted")
-    rig.close()
+def test_digests_that_are_not_the_sealed_ones(training: Stage) -> None:
+    for name in ("adapter_digest", "report_digest"):
+        training.refused(
+            PROPOSALS, training.proposal() | {name: training.rig.put(adapter(77.0))}, 422, "wrong_seal"
+        )
+        training.refused(PROPOSALS, training.proposal(**{name: ZERO_DIGEST}), 422, "unacceptable")
 
 
 # --- the message
@@ -169,7 +165,7 @@ def test_adapter_that_an_earlier_round_accepted(tmp_path: Path, databases: Datab
 
 def test_wrong_parent(training: Stage) -> None:
     body = training.proposal(parent_digest=sha256_digest(b"last year's adapter"))
-    training.refused(PROPOSALS, body, 422, "wrong_parent")
+    training.refused(PROPOSALS, body, 422, "wrong_seal")
 
 
 def test_bad_signature(training: Stage) -> None:
@@ -180,8 +176,7 @@ def test_bad_signature(training: Stage) -> None:
 
 
 def test_signature_of_other_fields(training: Stage) -> None:
-    body = training.proposal()
-    body["message"]["adapter_digest"] = training.rig.put(adapter(77.0))
+    body = training.proposal(adapter(77.0)) | {"signature": training.proposal()["signature"]}
     training.refused(PROPOSALS, body, 422, "bad_signature")
 
 
@@ -238,7 +233,7 @@ def test_fields_missing_unknown_or_malformed(training: Stage) -> None:
     assert "context" in training.refused(PROPOSALS, body | {"message": without}, 422, "invalid_request")
     more = body["message"] | {"hint": 1}
     assert "hint" in training.refused(PROPOSALS, body | {"message": more}, 422, "invalid_request")
-    shouting = body["message"] | {"adapter_digest": body["message"]["adapter_digest"].upper()}
+    shouting = body["message"] | {"seal": body["message"]["seal"].upper()}
     training.refused(PROPOSALS, body | {"message": shouting}, 422, "invalid_request")
 
 
@@ -280,14 +275,14 @@ def test_reveal_with_another_salt(revealing: Stage) -> None:
 
 
 def test_reveal_of_another_voters_commitment(revealing: Stage) -> None:
-    other = BY_ADDRESS[revealing.state["voters"][1]]
+    other = BY_ADDRESS[revealing.state["proposers"][1]]
     body = other.reveal(revealing.state, node=revealing.sender.address)
     revealing.refused(REVEALS, body, 422, "wrong_commitment")
 
 
 def test_reveal_with_a_score_out_of_range(revealing: Stage) -> None:
     body = revealing.sender.reveal(revealing.state)
-    body["message"]["scores_micronats"] = [8_000_001, INVALID_SCORE, 0]
+    body["message"]["scores_micronats"] = [8_000_001, BROKEN_SCORE, 0]
     revealing.refused(REVEALS, body, 422, "invalid_request")
 
 
@@ -304,19 +299,19 @@ def test_reveal_with_a_score_too_few_for_its_own_commitment(tmp_path: Path, data
 # --- approvals and orders
 
 
-def test_approval_of_another_spec_expired_or_by_another_key(training: Stage) -> None:
+def test_approval_of_other_terms_expired_or_by_another_key(training: Stage) -> None:
     path, now_unix_s = "/v1/tasks/1/approvals", training.rig.clock.unix_s
-    spec_digest = training.rig.get("/v1/tasks/1")["spec_digest"]
+    terms_digest = task_terms().digest
     other = training.sender.approval(DEPLOYMENT, 1, sha256_digest(b"other"), now_unix_s + 99, nonce=1)
-    training.refused(path, other, 422, "wrong_spec")
-    expired = training.sender.approval(DEPLOYMENT, 1, spec_digest, now_unix_s - 1, nonce=1)
+    training.refused(path, other, 422, "wrong_terms")
+    expired = training.sender.approval(DEPLOYMENT, 1, terms_digest, now_unix_s - 1, nonce=1)
     training.refused(path, expired, 422, "expired")
-    used = training.sender.approval(DEPLOYMENT, 1, spec_digest, now_unix_s + 99, nonce=0)
+    used = training.sender.approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99, nonce=0)
     assert "next one is 1" in training.refused(path, used, 409, "wrong_nonce")
-    forged = training.sender.approval(DEPLOYMENT, 1, spec_digest, now_unix_s + 99, nonce=1)
+    forged = training.sender.approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99, nonce=1)
     forged["message"]["node"] = next(n.address for n in NETWORKS if n != training.sender)
     training.refused(path, forged, 422, "bad_signature")
-    stranger = Network("stranger", 5.0).approval(DEPLOYMENT, 1, spec_digest, now_unix_s + 99)
+    stranger = Network("stranger", 5.0).approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99)
     training.refused(path, stranger, 404, "unknown_node")
-    elsewhere = training.sender.approval(DEPLOYMENT, 2, spec_digest, now_unix_s + 99)
+    elsewhere = training.sender.approval(DEPLOYMENT, 2, terms_digest, now_unix_s + 99)
     training.refused(path, elsewhere, 409, "wrong_round")

@@ -6,8 +6,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from orchestrator.domain.records import RecordsUnavailable
-from orchestrator.services.batcher import Batcher
+from orchestrator.common.batcher import Batcher
+from orchestrator.common.errors import RecordsUnavailable
 from tests.integration.waiting import DEADLINE_S, until
 
 
@@ -92,7 +92,7 @@ def test_a_database_that_is_gone_is_not_asked_once_for_each() -> None:
 
 
 def test_nobody_waits_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.services.batcher.LONGEST_WAIT_S", 0.01)
+    monkeypatch.setattr("orchestrator.common.batcher.LONGEST_WAIT_S", 0.01)
     work = Work()
     batcher = Batcher(work, 10)
     with ThreadPoolExecutor(1) as threads:

@@ -19,7 +19,7 @@ from orchestrator.client.errors import HubRefused, HubUnreachable, WrongBytes
 from orchestrator.client.session import Session
 from orchestrator.commands.output import ExitCode
 from tests.integration.orchestrator_double_rig import Rig
-from tests.integration.orchestrator_rig import NETWORKS, POOL, STAKE, task_spec
+from tests.integration.orchestrator_rig import NETWORKS, task_spec
 from tests.integration.orchestrator_server import serving
 
 DATA = bytes(range(256)) * 200
@@ -60,14 +60,13 @@ def test_what_it_reads(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = list(api.nodes())
     assert asked == ["/v1/nodes"] * 2
     assert {node.node for node in nodes} == {network.address for network in NETWORKS}
-    assert {node.stake for node in nodes} == {STAKE}
+    assert {node.group for node in nodes} == {1, 2, 3, 4}
     task = api.task(1)
-    assert (task.spec_digest, task.contributed) == (task_spec().digest, POOL)
+    assert task.terms.spec_digest == task_spec().digest
     played = api.round(1, 1)
     assert played is not None
     assert played.phase is Phase.FINAL
-    assert list(api.proposals(1, 1)) == list(played.proposals)
-    assert sum(line.amount for line in api.rewards(task=1)) == sum(node.earned for node in nodes)
+    assert sum(line.points for line in api.points(task=1)) == sum(task.points.values()) > 0
     (model,) = api.models()
     assert model.digest == played.aggregate_digest
     assert api.model_card(model.digest).startswith("# Model")
@@ -155,7 +154,7 @@ def test_a_download_is_whole_or_not_there(
 
 def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path: Path) -> None:
     digest = rig.put(DATA[3:])
-    rig.artifacts._required_path(digest).write_bytes(b"altered on the disk")
+    rig.artifacts._path(digest).write_bytes(b"altered on the disk")
     with pytest.raises(WrongBytes):
         api.download(digest, tmp_path / "file")
     assert list(tmp_path.iterdir()) == []
@@ -164,8 +163,8 @@ def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path
 def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:
     token = str(rig.admin.headers["Authorization"]).removeprefix("Bearer ")
     with Client(url, token) as api:
-        intent = api.pause_task(1)
-        assert api.intent(intent.intent) == intent
+        drafted = api.pause_task(1)
+        assert api.order(drafted.order) == drafted
         with pytest.raises(HubRefused) as refused:
             api.cancel_task(1, if_match='"another-version"')
         assert refused.value.code == "precondition_failed"

@@ -17,10 +17,11 @@ from deploy.local.ports import free_ports
 from orchestrator.client.api import Client
 from orchestrator.client.errors import HubRefused, HubUnreachable
 from orchestrator.client.events import Event, Follower
-from orchestrator.composition import SystemClock
+from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
-from orchestrator.domain.projection import Announcement
-from orchestrator.services.tokens import TokenService
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.identity.tokens import TokenService
 from tests.integration.databases import new_database
 from tests.integration.orchestrator_double_rig import DEPLOYMENT
 
@@ -69,7 +70,7 @@ class Hub:
     def happen(self, count: int) -> None:
         for _ in range(count):
             with self.records.write() as unit:
-                unit.stream.append(Announcement("round.training", task=1, round=1), 0)
+                unit[StreamRepository].append(Announcement("round.training", task=1, round=1), 0)
 
     def token(self, role: Role) -> str:
         return self.tokens.issue(role, role)

@@ -8,7 +8,6 @@ import stat
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,14 +15,17 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
+from orchestrator.access.principal import Principal
 from orchestrator.cli import app
 from orchestrator.commands.output import ExitCode
-from orchestrator.domain.identity import Principal
+from orchestrator.events.feed import EventFeed
+from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.identity.sessions import SessionService
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
 from tests.integration.orchestrator_rig import NETWORKS
 from tests.integration.orchestrator_server import serving
-from tier_global import sign_in as node_side
-from tier_global.bundle import installed_bundle
+from tier_global.commands import sign_in as node_side
+from tier_global.flower.bundle import installed_bundle
 
 NODE = NETWORKS[0]
 DEADLINE_S = 60.0
@@ -172,7 +174,7 @@ def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
     watch = ("rounds", "watch", "--task", "1", "--url", terminal.url, "--token-file", str(auditor))
     with ThreadPoolExecutor(1) as thread:
         watching = thread.submit(CliRunner().invoke, app, [*watch, "--round", "1", "--json"])
-        followers = rig.app.state.services.feed
+        followers = rig.app.state.services[EventFeed]
         deadline_s = time.monotonic() + DEADLINE_S
         while followers.followers == 0:
             assert time.monotonic() < deadline_s
@@ -186,7 +188,7 @@ def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
         "1 rounds are final",
     ]
     rig.round_in("training", 2)
-    rig.post("/v1/tasks/1/pause", {})
+    rig.sign_order(rig.post("/v1/tasks/1/pause", {}))
     rig.round_in("aborted", 2)
     assert terminal.as_holder(auditor, "rounds", "watch", "--task", "1", "--round", "2") == (
         ExitCode.FAILED,
@@ -203,8 +205,8 @@ def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
     rig.turn_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
     watch = ("rounds", "watch", "--task", "1", "--timeout-s", "0.5")
     assert terminal.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")
-    # No worker turns any more: the chain never hears of it.
-    assert terminal.as_holder(admin, "task", "pause", "--task", "1", "--timeout-s", "0.5") == (
+    # No member signs.
+    assert terminal.as_holder(admin, "task", "pause", "--task", "1", "--wait", "--timeout-s", "0.5") == (
         ExitCode.TIMED_OUT,
         "timed_out",
     )
@@ -218,8 +220,7 @@ def node_config(rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     """A node's configuration; the hub calls itself by the address that the node dials."""
     rig.admit_networks()
     rig.worker.run_once()
-    services = rig.app.state.services
-    rig.app.state.services = replace(services, node_sign_in=replace(services.node_sign_in, public_url=url))
+    object.__setattr__(rig.app.state.services[NodeSignInService], "public_url", url)
     monkeypatch.setattr(node_side.time, "time", lambda: float(rig.clock.unix_s))
     folder = tmp_path / "node"
     folder.mkdir()
@@ -275,7 +276,7 @@ def test_a_node_signs_in(rig: Rig, terminal: Terminal, node_config: Path, tmp_pa
 
 
 def test_a_browser_is_signed_out_at_once(rig: Rig, terminal: Terminal) -> None:
-    sessions = rig.app.state.services.sessions
+    sessions = rig.app.state.services[SessionService]
     ends_unix_s = rig.clock.unix_s + 3_600
     secrets = [sessions.open(Principal(name, "auditor", ends_unix_s)) for name in ("ada (SSO)", "bob (SSO)")]
     terminal.secrets += secrets

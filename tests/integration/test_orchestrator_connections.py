@@ -11,12 +11,12 @@ from ipaddress import ip_network
 import httpx
 import pytest
 
-from orchestrator.api import connections
-from orchestrator.api.connections import Connections
-from orchestrator.api.heads import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
-from orchestrator.services.node_sign_in import NodeSignInService
-from orchestrator.services.throttle import Throttle
-from orchestrator.services.turns import MOST_OF_ONE_STRANGER
+from orchestrator.access.throttle import Throttle
+from orchestrator.access.turns import MOST_OF_ONE_STRANGER
+from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.web import connections
+from orchestrator.web.connections import Connections
+from orchestrator.web.heads import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
 from tests.chain.world import wait_until
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS

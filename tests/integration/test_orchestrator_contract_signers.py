@@ -7,34 +7,35 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from eth_utils.address import to_checksum_address
 
 from contracts.accounts import Account
 from contracts.digests import digest_text
-from contracts.messages import Enrolment, Exit, Return, Rotation
+from contracts.messages import Approval, Enrolment, Rotation
+from contracts.orders import Admit, CreateTask
 from contracts.sign_in import SignIn
 from contracts.signatures import personal_digest, sign
-from orchestrator.adapters.chain import open_contract_signers
-from orchestrator.adapters.chain.deploy import deploy
+from orchestrator.access.throttle import STRANGERS_ADDRESSES, Limits, Throttle
 from orchestrator.app import create_app
-from orchestrator.domain.chain import ChainError
-from orchestrator.domain.errors import TooManyRequests, Unavailable
-from orchestrator.domain.ports import ContractSigners
-from orchestrator.domain.signatures import SignatureClaim, UnprovenSignature
+from orchestrator.chain.deploy import deploy
+from orchestrator.chain.ports import ChainError
+from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignature
+from orchestrator.chain.signatures import MOST_AT_A_TIME, SignatureService
+from orchestrator.chain.signers import Web3ContractSigners
+from orchestrator.common.errors import TooManyRequests, Unavailable
+from orchestrator.enrolment.service import invite_digest
 from orchestrator.options import AppOptions
-from orchestrator.services.enrolment import invite_digest
-from orchestrator.services.signatures import MOST_AT_A_TIME, SignatureService
-from orchestrator.services.throttle import STRANGERS_ADDRESSES, Limits, Throttle
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
+from tests.chain.evm import YES_WALLET
 from tests.chain.wallets import HOSTILE, Answer, deploy_wallet
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, ContractSignersDouble, Rig
-from tests.integration.orchestrator_rig import NETWORKS, SignedMessage
-from tests.integration.test_orchestrator_membership import header, signed
+from tests.integration.orchestrator_rig import NETWORKS, Network, task_terms
+from tests.integration.test_orchestrator_membership import header, rotation, signed
 
 OWNER = Account.create()
 STRANGER = Account.create()
-WALLET = to_checksum_address("0x" + "ab" * 20)
+WALLET = YES_WALLET
 NODE = NETWORKS[0]
+APPROVALS = "/v1/tasks/1/approvals"
 DIGEST = personal_digest("anything")
 
 
@@ -58,13 +59,13 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
 
 @pytest.fixture(scope="module")
 def real(anvil: Anvil) -> Chain:
-    deployment = deploy(anvil.rpc_url, RICH_KEYS[0], str(Account.from_key(RICH_KEYS[0]).address))
+    deployment = deploy(anvil.rpc_url, RICH_KEYS[0], [OWNER.address], 1, helper=OWNER.address)
     with socket.create_server(("127.0.0.1", 0)) as free:
         nowhere = f"http://127.0.0.1:{free.getsockname()[1]}"
     return Chain(
-        open_contract_signers([anvil.rpc_url], deployment),
+        Web3ContractSigners([anvil.rpc_url], deployment),
         deploy_wallet(anvil, OWNER.address),
-        open_contract_signers([nowhere], deployment),
+        Web3ContractSigners([nowhere], deployment),
     )
 
 
@@ -148,11 +149,11 @@ def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:
     rig = Rig(tmp_path, options=AppOptions(limits=replace(NO_LIMITS, contract_signatures="2/hour")))
     try:
         admit(rig, WALLET)
-        body = signed(Return(**header()), by=NETWORKS[1])
-        answers = [rig.admin.post(path("returns"), json=body) for _ in range(3)]
+        body = approval(by=NETWORKS[1])
+        answers = [rig.admin.post(APPROVALS, json=body) for _ in range(3)]
         assert [answer.status_code for answer in answers] == [422, 422, 429]
         assert rig.signers.questions == 2
-        assert rig.conductor.post(path("returns"), json=body).status_code == 422, "others are not in the way"
+        assert rig.conductor.post(APPROVALS, json=body).status_code == 422, "others are not in the way"
     finally:
         rig.close()
 
@@ -183,22 +184,24 @@ def path(kind: str, node: str = NODE.address) -> str:
 
 
 def admit(rig: Rig, signer: str, node: str = NODE.address) -> None:
-    """Admit a node that missed a round; its owner's key belongs to NODE, whose wallets the double knows."""
+    """Admit a node and create a task; its owner's key belongs to NODE, whose wallets the double knows."""
     rig.signers.owners |= {WALLET: NODE.address}
-    body = {"node": node, "signer": signer, "group": 1, "name": "aurora"}
-    rig.post("/v1/nodes", body)
-    rig.turn_until(lambda: rig.admin.get(f"/v1/nodes/{node}").is_success)
-    with rig.records.write() as unit:
-        unit.projection.save(*(replace(each, absences=1) for each in unit.projection.nodes()))
+    rig.order(Admit(node=node, signer=signer, group=1))
+    rig.order(CreateTask(terms=task_terms()))
+
+
+def approval(by: Network = NODE, **changes: Any) -> dict[str, Any]:
+    """What a node's signing key signs."""
+    digests = {"terms_digest": task_terms().digest, "policy_digest": digest_text(DIGEST)}
+    return by.signed(Approval(**header(**changes), task=1, **digests), DEPLOYMENT.tasks_domain)
 
 
 def test_a_wallet_as_the_signing_key(rig: Rig) -> None:
     admit(rig, WALLET)
-    intent = rig.post(path("returns"), signed(Return(**header())))["intent"]
+    intent = rig.post(APPROVALS, approval())["intent"]
     rig.turn_until(lambda: rig.get(f"/v1/intents/{intent}")["status"] == "mined")
     assert rig.signers.questions == 1
-    rotation = signed(Rotation(**header(nonce=1), signer=NETWORKS[2].address))
-    rig.post(path("rotations"), rotation)
+    rig.post(path("rotations"), signed(rotation()))
     assert rig.signers.questions == 1, "what an account's key signed costs no question"
 
 
@@ -212,20 +215,18 @@ def test_a_wallet_as_the_nodes_own_account(rig: Rig) -> None:
 
 def test_what_no_wallet_accepts_is_refused(rig: Rig) -> None:
     admit(rig, WALLET)
-    refused: tuple[SignedMessage, ...] = (Return(**header()), Exit(**header(), amount=1))
-    for kind, message in zip(("returns", "exits"), refused, strict=True):
-        answer = rig.admin.post(path(kind), json=signed(message, by=NETWORKS[1]))
+    other = NETWORKS[1]
+    for where, body in ((APPROVALS, approval(other)), (path("rotations"), signed(rotation(), other))):
+        answer = rig.admin.post(where, json=body)
         assert (answer.status_code, answer.json()["code"]) == (422, "bad_signature")
         assert "no contract at that account accepts it" in answer.json()["detail"]
 
 
 def test_the_chain_is_asked_last(rig: Rig) -> None:
     admit(rig, WALLET)
-    wrong = (Return(**header(nonce=7)), Return(**header(expiry_unix_s=1)))
-    for message in wrong:
-        assert rig.admin.post(path("returns"), json=signed(message)).status_code in {409, 422}
-    stranger = {"node": NETWORKS[3].address, "nonce": 0, "expiry_unix_s": 1 << 40}
-    answer = rig.admin.post(path("returns", NETWORKS[3].address), json=signed(Return(**stranger)))
+    for body in (approval(nonce=7), approval(expiry_unix_s=1)):
+        assert rig.admin.post(APPROVALS, json=body).status_code in {409, 422}
+    answer = rig.admin.post(APPROVALS, json=approval(node=NETWORKS[3]))
     assert answer.status_code == 404
     assert rig.signers.questions == 0
 
@@ -233,10 +234,10 @@ def test_the_chain_is_asked_last(rig: Rig) -> None:
 def test_without_the_chain_there_is_no_verdict(rig: Rig) -> None:
     admit(rig, WALLET)
     rig.signers.is_down = True
-    answer = rig.admin.post(path("returns"), json=signed(Return(**header())))
+    answer = rig.admin.post(APPROVALS, json=approval())
     assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")
     rig.signers.is_down = False
-    rig.post(path("returns"), signed(Return(**header())))
+    rig.post(APPROVALS, approval())
 
 
 def test_a_hub_that_cannot_ask_takes_keys_only(rig: Rig) -> None:
@@ -246,7 +247,7 @@ def test_a_hub_that_cannot_ask_takes_keys_only(rig: Rig) -> None:
     rig.app.state.services = create_app(
         rig.records, rig.artifacts, DEPLOYMENT, rig.clock, options=options
     ).state.services
-    answer = rig.admin.post(path("returns"), json=signed(Return(**header())))
+    answer = rig.admin.post(APPROVALS, json=approval())
     assert (answer.status_code, answer.json()["code"]) == (422, "bad_signature")
     rig.app.state.services = services
 

@@ -8,22 +8,25 @@ from pathlib import Path
 
 import pytest
 
-from contracts.api.ledger import SlashStatus
 from contracts.settlement import Fault
-from contracts.unbonding import UnbondingEntry
+from orchestrator.chain.ports import Advance, RequestRound
+from orchestrator.common.errors import Conflict, RecordsUnavailable
 from orchestrator.database import DatabaseRecords, engine, open_records, turns
 from orchestrator.database.engine import open_engine, writing
-from orchestrator.domain.chain import Advance, RequestRound, StakeTerms
-from orchestrator.domain.errors import Conflict
-from orchestrator.domain.projection import Announcement
-from orchestrator.domain.records import RecordsUnavailable
-from orchestrator.domain.state import (
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.state import (
     ApprovalState,
+    Fine,
     NodeState,
-    RegistryState,
-    SlashState,
+    ResultState,
+    TaskState,
+    TreasuryState,
 )
 from tests.integration.databases import Databases, SqliteDatabases
+from tests.integration.orchestrator_rig import task_terms
 
 NODE = "0x" + "ab" * 20
 OTHER = "0x" + "cd" * 20
@@ -57,63 +60,50 @@ def test_sqlite_is_set_up_for_several_processes(tmp_path: Path) -> None:
 def test_a_unit_is_all_or_nothing(records: DatabaseRecords) -> None:
     def fail_halfway() -> None:
         with records.write() as unit:
-            unit.outbox.add("a", RequestRound(1), 1, 0)
-            unit.stream.append(Announcement("something"), 0)
+            unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
+            unit[StreamRepository].append(Announcement("something"), 0)
             raise RuntimeError
 
     with pytest.raises(RuntimeError):
         fail_halfway()
     with records.read() as unit:
-        assert unit.outbox.by_key("a") is None
-        assert unit.stream.last_id() == 0
+        assert unit[OutboxRepository].by_key("a") is None
+        assert unit[StreamRepository].last_id() == 0
 
 
 def test_a_reading_unit_changes_nothing(records: DatabaseRecords) -> None:
     with records.read() as unit:
-        unit.outbox.add("a", RequestRound(1), 1, 0)
+        unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
     with records.read() as unit:
-        assert unit.outbox.by_key("a") is None
+        assert unit[OutboxRepository].by_key("a") is None
 
 
 def test_a_key_is_taken_once(records: DatabaseRecords) -> None:
     with records.write() as unit:
-        unit.outbox.add("a", RequestRound(1), 1, 0)
+        unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
     with pytest.raises(Conflict), records.write() as unit:
-        unit.outbox.add("a", Advance(1), 1, 0)
+        unit[OutboxRepository].add("a", Advance(1), 1, 0)
 
 
 def test_amounts_of_256_bits_survive(records: DatabaseRecords) -> None:
-    state = NodeState(
-        NODE,
-        NODE,
-        (1 << 63) - 1,
-        stake=MOST_BASE_UNITS,
-        unbonding=(UnbondingEntry(7, MOST_BASE_UNITS - 1), UnbondingEntry(8, 1)),
-        earned=MOST_BASE_UNITS - 2,
-        withdrawn=MOST_BASE_UNITS - 3,
-    )
+    group, terms = (1 << 64) - 1, task_terms()
+    money = TreasuryState(funded=MOST_BASE_UNITS, claimed={group: MOST_BASE_UNITS - 1})
+    state = TaskState(1, terms, terms.genesis_digest, points={group: -1}, treasury=money)
     with records.write() as unit:
-        unit.projection.save(state)
+        unit[ProjectionRepository].save(state)
     with records.read() as unit:
-        assert unit.projection.node(NODE) == state
-    shorter = replace(state, unbonding=(UnbondingEntry(8, 1),))
-    with records.write() as unit:
-        unit.projection.save(shorter)
-    with records.read() as unit:
-        assert unit.projection.node(NODE) == shorter
+        assert unit[ProjectionRepository].task(1) == state
 
 
-def test_the_registry_and_slashes_survive(records: DatabaseRecords) -> None:
-    registry = RegistryState(StakeTerms(), successor=NODE)
-    slash = SlashState(0, NODE, 1, 2, Fault.INVALID, MOST_BASE_UNITS, 9, SlashStatus.WAIVED)
+def test_the_newest_faults_are_by_block_and_not_by_task(records: DatabaseRecords) -> None:
+    older = ResultState(2, 1, NODE, 1, 0, Fault.BROKEN, Fine(MOST_BASE_UNITS, 9), changed_block=1)
+    newer = replace(older, task=1, changed_block=2)
     with records.write() as unit:
-        assert unit.projection.registry() is None
-        unit.projection.save(registry)
-        unit.projection.save(slash)
+        unit[ProjectionRepository].save(older, newer, replace(newer, round=2, points=5, fault=Fault.NONE))
     with records.read() as unit:
-        assert unit.projection.registry() == registry
-        assert unit.projection.slashes() == unit.projection.slashes_of_task(1) == [slash]
-        assert unit.projection.slashes_of_task(2) == []
+        assert unit[ProjectionRepository].newest_faults(9) == [newer, older]
+        assert unit[ProjectionRepository].newest_faults(1) == [newer]
+        assert unit[ProjectionRepository].newest_faults(9, task=2) == [older]
 
 
 def test_a_rewind_takes_back_versions_and_what_they_are_found_by(records: DatabaseRecords) -> None:
@@ -122,23 +112,23 @@ def test_a_rewind_takes_back_versions_and_what_they_are_found_by(records: Databa
     )
     other = ApprovalState(10, OTHER, "another policy", DIGEST, 5)
     with records.write() as unit:
-        unit.projection.save(first, other, second, third)
-        assert unit.projection.approvals(1) == {NODE: third}
-        assert unit.projection.approved_policies(NODE) == {"policy 0", "policy 1", "policy 2"}
-        unit.projection.rewind(5)
-        assert unit.projection.approvals(1) == {NODE: first}
-        assert unit.projection.approved_policies(NODE) == {"policy 0"}
-        unit.projection.rewind(4)
-        assert list(unit.projection.rows()) == []
+        unit[ProjectionRepository].save(first, other, second, third)
+        assert unit[ProjectionRepository].approvals(1) == {NODE: third}
+        assert unit[ProjectionRepository].approved_policies(NODE) == {"policy 0", "policy 1", "policy 2"}
+        unit[ProjectionRepository].rewind(5)
+        assert unit[ProjectionRepository].approvals(1) == {NODE: first}
+        assert unit[ProjectionRepository].approved_policies(NODE) == {"policy 0"}
+        unit[ProjectionRepository].rewind(4)
+        assert list(unit[ProjectionRepository].rows()) == []
 
 
 def test_a_document_of_another_version_says_how_it_is_mended(records: DatabaseRecords) -> None:
     with records.write() as unit:
-        unit.projection.save(NodeState(NODE, NODE, 1))
-        (row,) = unit.projection.rows()
-        unit.projection.replace([replace(row, values={**row.values, "body": "{}"})])
+        unit[ProjectionRepository].save(NodeState(NODE, NODE, 1))
+        (row,) = unit[ProjectionRepository].rows()
+        unit[ProjectionRepository].replace([replace(row, values={**row.values, "body": "{}"})])
     with pytest.raises(RecordsUnavailable, match="collegium projection rebuild"), records.read() as unit:
-        unit.projection.nodes()
+        unit[ProjectionRepository].nodes()
 
 
 def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> None:
@@ -150,7 +140,7 @@ def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> 
         written = 0
         while not stop.is_set():
             with busy.write() as unit:
-                unit.stream.append(Announcement("busy"), 0)
+                unit[StreamRepository].append(Announcement("busy"), 0)
             written += 1
         return written
 
@@ -159,7 +149,7 @@ def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> 
         try:
             for _ in range(20):
                 with other.write() as unit:
-                    unit.stream.append(Announcement("other"), 0)
+                    unit[StreamRepository].append(Announcement("other"), 0)
         finally:
             stop.set()
         of_busy = sum(writer.result() for writer in writers)
@@ -175,12 +165,12 @@ def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setattr(turns, "LONGEST_WAIT_S", 0.05)
     one, other = open_records(url), open_records(url)
     with one.write() as unit:
-        unit.stream.append(Announcement("first"), 0)
+        unit[StreamRepository].append(Announcement("first"), 0)
         for records in (one, other):
             with pytest.raises(RecordsUnavailable), records.write() as second:
-                second.stream.last_id()
+                second[StreamRepository].last_id()
     with other.write() as unit:
-        unit.stream.append(Announcement("free again"), 0)
+        unit[StreamRepository].append(Announcement("free again"), 0)
     one.close()
     other.close()
 
@@ -189,13 +179,13 @@ def test_many_writers_wait_for_one_another(records: DatabaseRecords) -> None:
     def append(number: int) -> None:
         with records.write() as unit:
             # Reads first, then writes: without the lock taken at the start this would fail under contention.
-            unit.stream.last_id()
-            unit.stream.append(Announcement("n", facts={"number": number}), 0)
+            unit[StreamRepository].last_id()
+            unit[StreamRepository].append(Announcement("n", facts={"number": number}), 0)
 
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(append, range(40)))
     with records.read() as unit:
-        lines = unit.stream.after(0, 100)
+        lines = unit[StreamRepository].after(0, 100)
     assert [line.id for line in lines] == list(range(1, 41))
     assert sorted(line.announcement.facts["number"] for line in lines) == list(range(40))
 
@@ -203,5 +193,5 @@ def test_many_writers_wait_for_one_another(records: DatabaseRecords) -> None:
 def test_a_database_without_tables_is_unavailable(tmp_path: Path, databases: Databases) -> None:
     records = open_records(databases.empty(tmp_path))
     with pytest.raises(RecordsUnavailable), records.read() as unit:
-        unit.projection.nodes()
+        unit[ProjectionRepository].nodes()
     records.close()

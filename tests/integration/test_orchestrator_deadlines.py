@@ -16,15 +16,18 @@ import httpx
 import pytest
 from fastapi import FastAPI
 
-from orchestrator.api.deadlines import DeadlineMiddleware
-from orchestrator.domain.errors import NotFound
-from orchestrator.domain.idempotency import RUNNING_S
-from orchestrator.domain.projection import Announcement
-from orchestrator.services import feed
-from orchestrator.services.nodes import NodeService
-from orchestrator.services.queries import QueryService
-from orchestrator.services.tokens import TokenService
-from orchestrator.services.turns import MOST_OF_ONE
+from orchestrator.access.turns import MOST_OF_ONE
+from orchestrator.common.errors import NotFound
+from orchestrator.council.service import OrderService
+from orchestrator.database import Unit
+from orchestrator.events import feed
+from orchestrator.events.feed import EventFeed
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.idempotency.service import RUNNING_S
+from orchestrator.identity.tokens import TokenService
+from orchestrator.projection.lookups import task_of_unit
+from orchestrator.web.deadlines import DeadlineMiddleware
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS
 from tests.integration.orchestrator_server import serving
@@ -91,7 +94,7 @@ def is_open(file: Path) -> bool:
 
 def large_artifact(rig: Rig) -> tuple[str, Path]:
     digest = rig.put(b"it will be large")
-    file = rig.artifacts._required_path(digest)
+    file = rig.artifacts._path(digest)
     file.chmod(0o600)
     os.truncate(file, ARTIFACT_BYTES)
     return digest, file
@@ -101,13 +104,13 @@ def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
     rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on = threading.Event()
-    real = QueryService.task
+    real = task_of_unit
 
-    def hanging(service: QueryService, task: int) -> Any:
+    def hanging(unit: Unit, task: int) -> Any:
         assert go_on.wait(DEADLINE_S)
-        return real(service, task)
+        return real(unit, task)
 
-    monkeypatch.setattr(QueryService, "task", hanging)
+    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", hanging)
     with httpx.Client(base_url=url, headers=rig.conductor.headers, timeout=DEADLINE_S) as client:
         try:
             answer = client.get("/v1/tasks/1")
@@ -125,12 +128,12 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
 ) -> None:
     at_work, go_on = [], threading.Event()
 
-    def hanging(_: QueryService, node: str) -> Any:
+    def hanging(_: Unit, node: str) -> Any:
         at_work.append(node)
         assert go_on.wait(DEADLINE_S)
         raise NotFound(node)
 
-    monkeypatch.setattr(QueryService, "node", hanging)
+    monkeypatch.setattr("orchestrator.members.routes.node_of_unit", hanging)
     node = NETWORKS[0].address
     headers, most = rig.operator(node).headers, MOST_OF_ONE["operator"]
 
@@ -151,11 +154,11 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
 ) -> None:
     go_on, errors = threading.Event(), {1: NotFound("a refusal"), 2: ZeroDivisionError("an error")}
 
-    def failing(_: QueryService, task: int) -> Any:
+    def failing(_: Unit, task: int) -> Any:
         assert go_on.wait(DEADLINE_S)
         raise errors[task]
 
-    monkeypatch.setattr(QueryService, "task", failing)
+    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", failing)
     try:
         for task in errors:
             answer = httpx.get(f"{url}/v1/tasks/{task}", headers=rig.conductor.headers, timeout=DEADLINE_S)
@@ -169,7 +172,7 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
 
 def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on, done = threading.Event(), threading.Event()
-    real = NodeService.admit
+    real = OrderService.admit
 
     def slow(*arguments: Any) -> Any:
         assert go_on.wait(DEADLINE_S)
@@ -178,7 +181,7 @@ def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: p
         finally:
             done.set()
 
-    monkeypatch.setattr(NodeService, "admit", slow)
+    monkeypatch.setattr(OrderService, "admit", slow)
     address = NETWORKS[0].address
     body = {"node": address, "signer": address, "group": 1, "name": "aurora"}
     headers = {**rig.admin.headers, "Idempotency-Key": "k"}
@@ -190,7 +193,7 @@ def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: p
         eventually(lambda: client.post("/v1/nodes", json=body).status_code == 202)
         again = client.post("/v1/nodes", json=body)
         assert again.headers["idempotency-replayed"] == "true"
-        assert len(rig.get("/v1/intents")["items"]) == again.json()["intent"] == 1
+        assert rig.get("/v1/orders")["items"] == [again.json()]
 
 
 def test_a_secret_that_was_made_late_is_not_made_twice(
@@ -242,8 +245,8 @@ def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -
 def test_a_stream_of_events_that_nobody_reads_is_ended(rig: Rig, url: str) -> None:
     with rig.records.write() as unit:
         for _ in range(4_000):
-            unit.stream.append(Announcement("round.training", facts={"text": "x" * 4_000}), 0)
-    followers = rig.app.state.services.feed
+            unit[StreamRepository].append(Announcement("round.training", facts={"text": "x" * 4_000}), 0)
+    followers = rig.app.state.services[EventFeed]
     with never_reading(url, rig, "/v1/events?after=0") as connection:
         # Looked at, and not taken out: it has begun.
         assert connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 200"
@@ -261,6 +264,6 @@ def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: 
         while time.monotonic() - started_s < 2 * REQUEST_DEADLINE_S:
             assert next(lines) in ("id: 0", "", ": still here")
         with rig.records.write() as unit:
-            unit.stream.append(Announcement("round.training"), 0)
+            unit[StreamRepository].append(Announcement("round.training"), 0)
         data = next(line for line in lines if line.startswith("data: "))
     assert json.loads(data.removeprefix("data: "))["kind"] == "round.training"

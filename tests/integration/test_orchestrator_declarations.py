@@ -9,6 +9,7 @@ import pytest
 import rfc8785
 
 from contracts.digests import sha256_digest
+from orchestrator.events.queries import StreamRepository
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS
@@ -152,5 +153,5 @@ def test_what_was_declared_is_in_the_audit_log_and_in_the_stream(rig: Rig) -> No
         ("declare_policy", NODE, "operator"),
     ]
     with rig.records.read() as unit:
-        kinds = [line.announcement.kind for line in unit.stream.after(0, 1000)]
+        kinds = [line.announcement.kind for line in unit[StreamRepository].after(0, 1000)]
     assert kinds.count("sites.declared") == kinds.count("policy.declared") == 1

@@ -19,12 +19,11 @@ from contracts.accounts import Account
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.messages import Domain, Enrolment
 from deploy.local.ports import free_ports
-from orchestrator.adapters.flower import FlowerCommandNodes
 from orchestrator.cli import app as hub_app
-from orchestrator.services.enrolment import invite_digest
+from orchestrator.enrolment.service import invite_digest
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
-from tier_global.cli import app as node_app
+from tier_global.commands.cli import app as node_app
 
 DEADLINE_S = 30.0
 FLOWER_KEY = "ecdsa-sha2-nistp384 " + "A" * 180
@@ -86,15 +85,20 @@ def test_from_the_invite_to_the_chain(rig: Rig) -> None:
     kept = rig.get("/v1/enrolments/1")
     assert (kept["statement"], kept["signature"]) == (body["message"], body["signature"])
     approved = rig.post("/v1/enrolments/1/approval", {})
-    assert (approved["enrolment"]["status"], approved["intent"]["kind"]) == ("approved", "admit")
+    order = rig.get(f"/v1/orders/{approved['order']}")
+    assert (approved["enrolment"]["status"], order["kind"], order["status"]) == (
+        "approved",
+        "admit",
+        "waiting",
+    )
+    assert rig.post("/v1/enrolments/1/approval", {}) == approved
+    rig.sign_order(order)
     rig.turn_until(lambda: ACCOUNT in rig.chain.state.nodes)
     assert rig.chain.state.nodes[ACCOUNT].signer == SIGNER
     rig.worker.run_once()
     node = rig.get(f"/v1/nodes/{ACCOUNT}")
     assert (node["name"], node["signer"], node["group"]) == ("aurora", SIGNER, 1)
-    assert rig.post("/v1/enrolments/1/approval", {})["intent"] == rig.get(
-        f"/v1/intents/{approved['intent']['intent']}"
-    )
+    assert rig.post("/v1/enrolments/1/approval", {})["order"] is None
     said = [
         (row["principal"], row["role"], row["operation"], row["node"])
         for row in rig.get("/v1/audit")["items"]
@@ -103,6 +107,7 @@ def test_from_the_invite_to_the_chain(rig: Rig) -> None:
         ("admin", "admin", "invite_network", None),
         ("aurora", "invited network", "enrol", ACCOUNT),
         ("admin", "admin", "approve_enrolment", None),
+        ("admin", "admin", "submit_order", None),
     ]
 
 
@@ -212,7 +217,7 @@ def test_a_node_that_was_admitted_otherwise_is_not_replaced(rig: Rig) -> None:
     assert again.status_code == 409
 
 
-def test_only_the_council_invites_reads_and_decides(rig: Rig) -> None:
+def test_only_an_admin_invites_reads_and_decides(rig: Rig) -> None:
     enrol(rig, statement(invite(rig)))
     operator = rig.operator(OTHER)
     for client, status in ((rig.anonymous, 401), (operator, 403), (rig.conductor, 403)):
@@ -331,13 +336,13 @@ def test_both_sides_by_their_commands(
     # The SuperLink's side; the real one is asked in test_global_flower.py.
     at_the_superlink: dict[str, str] = {}
 
-    def register(_: object, node: str, key: str) -> bool:
+    def register(_home: object, _connection: str, node: str, key: str) -> bool:
         if key == at_the_superlink.get(node):
             return False
         at_the_superlink[node] = key
         return True
 
-    monkeypatch.setattr(FlowerCommandNodes, "register", register)
+    monkeypatch.setattr("orchestrator.flower.command.register_node", register)
     assert ask_hub(hub_url, rig, tmp_path, "register-flower-keys").exit_code == 2
     monkeypatch.setenv("COLLEGIUM_FLOWER_HOME", str(tmp_path))
     assert ask_hub(hub_url, rig, tmp_path, "register-flower-keys").exit_code == 0
@@ -345,13 +350,11 @@ def test_both_sides_by_their_commands(
 
     listed = ask_hub(hub_url, rig, tmp_path, "list")
     assert json.loads(listed.stdout)["data"]["items"][0]["status"] == "pending"
-    with ThreadPoolExecutor(1) as threads:
-        approved = threads.submit(ask_hub, hub_url, rig, tmp_path, "approve", "1")
-        deadline_s = time.monotonic() + DEADLINE_S
-        while not approved.done():
-            assert time.monotonic() < deadline_s, "the admission took too long"
-            rig.turn()
-        assert approved.result().exit_code == 0
+    approved = ask_hub(hub_url, rig, tmp_path, "approve", "1")
+    assert ask_hub(hub_url, rig, tmp_path, "register-flower-keys").exit_code == 0
+    assert at_the_superlink == {}, "the council has not signed yet"
+    rig.sign_order(json.loads(approved.stdout)["data"])
+    rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
     for new in (True, False):
         registered = ask_hub(hub_url, rig, tmp_path, "register-flower-keys")
         (item,) = json.loads(registered.stdout)["data"]["items"]

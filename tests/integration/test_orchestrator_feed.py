@@ -10,17 +10,15 @@ from typing import TypeVar
 
 import pytest
 
+from orchestrator.access.pace import Pace
+from orchestrator.access.principal import Principal
+from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
 from orchestrator.database import DatabaseRecords
-from orchestrator.domain.errors import TooManyRequests, Unavailable
-from orchestrator.domain.identity import Principal
-from orchestrator.domain.projection import Announcement
-from orchestrator.domain.records import RecordsUnavailable, StreamEvent
-from orchestrator.services import feed as feed_module
-from orchestrator.services.feed import EventFeed
-from orchestrator.services.pace import Pace
-from orchestrator.services.queries import QueryService
+from orchestrator.events import feed as feed_module
+from orchestrator.events.feed import EventFeed
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement, StreamEvent
 from tests.integration.databases import Databases, open_quick_records
-from tests.integration.orchestrator_double_rig import ClockDouble
 
 DEADLINE_S = 60.0
 READER = Principal("reader", "conductor", 1 << 40, token=1)
@@ -36,13 +34,13 @@ class Setting:
     def happen(self, count: int = 1) -> None:
         for _ in range(count):
             with self.records.write() as unit:
-                unit.stream.append(Announcement("round.final"), 0)
+                unit[StreamRepository].append(Announcement("round.final"), 0)
 
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
     records = open_quick_records(databases.new(tmp_path))
-    yield Setting(records, EventFeed(QueryService(records, ClockDouble())))
+    yield Setting(records, EventFeed(records))
     records.close()
 
 
@@ -111,7 +109,7 @@ def test_from_now_on(setting: Setting) -> None:
     setting.happen(5)
 
     async def work() -> list[int]:
-        now = await asyncio.to_thread(setting.feed.queries.last_event_id)
+        now = await asyncio.to_thread(setting.feed.last_event_id)
         follower = asyncio.create_task(read(setting.feed, now, 2))
         while setting.feed._looked_to is None:
             await asyncio.sleep(0)
@@ -146,7 +144,7 @@ def test_a_database_that_is_away_for_a_while(setting: Setting, monkeypatch: pyte
             raise RecordsUnavailable("away")
 
         with monkeypatch.context() as patched:
-            patched.setattr(QueryService, "events_after", away)
+            patched.setattr(EventFeed, "events_after", away)
             await asked.wait()
         await asyncio.to_thread(setting.happen)
         return await follower
@@ -170,7 +168,7 @@ def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch
                 patched.undo()
                 raise ZeroDivisionError
 
-            patched.setattr(QueryService, "events_after", broken)
+            patched.setattr(EventFeed, "events_after", broken)
             await asyncio.wait([setting.feed._looking])
         await asyncio.to_thread(setting.happen)
         return await follower
@@ -221,16 +219,16 @@ def test_the_past_is_read_by_one_thread_at_a_time(setting: Setting, monkeypatch:
     """Eight threads of one member made everybody else's requests take fifty times as long."""
     setting.happen(3)
     two_at_work, together = threading.Barrier(2), list[int]()
-    events_after = QueryService.events_after
+    events_after = EventFeed.events_after
 
-    def met(queries: QueryService, last_id: int, limit: int) -> tuple[StreamEvent, ...]:
+    def met(feed: EventFeed, last_id: int, limit: int) -> tuple[StreamEvent, ...]:
         if last_id == 0:
             with suppress(threading.BrokenBarrierError):
                 together.append(two_at_work.wait(0.05))
             two_at_work.reset()
-        return events_after(queries, last_id, limit)
+        return events_after(feed, last_id, limit)
 
-    monkeypatch.setattr(QueryService, "events_after", met)
+    monkeypatch.setattr(EventFeed, "events_after", met)
 
     async def work() -> list[list[int]]:
         return await asyncio.gather(*(read(setting.feed, 0, 3) for _ in range(4)))

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.adapters.flower import FlowerCommandRuns
-from orchestrator.domain.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
+from orchestrator.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
+from orchestrator.flower.runs import FlowerCommandRuns
 from tests.integration.flower_rig import FlowerRig
 from tests.integration.orchestrator_double_rig import FlowerDouble
 

@@ -9,13 +9,15 @@ import pytest
 
 from contracts.api.ledger import IntentStatus
 from contracts.digests import sha256_digest
-from contracts.messages import Approval, Exit, Return, Revocation, Rotation
-from orchestrator.domain.chain import RelayCommit, RelayRevocation
+from contracts.messages import Approval, Revocation, Rotation
+from orchestrator.chain.ports import RelayCommit, RelayRevocation
 from orchestrator.options import AppOptions
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.projection.queries import ProjectionRepository
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_chain_double import GAS
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, DOMAIN, NO_LIMITS, Rig
-from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, Network, SignedMessage, task_spec
+from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, Network, SignedMessage, task_terms
 
 NODE, OTHER = NETWORKS[:2]
 FOREVER_UNIX_S = 1 << 40
@@ -34,7 +36,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 def header(rig: Rig, node: Network, contract: str) -> dict[str, Any]:
     with rig.records.read() as unit:
-        state = unit.projection.node(node.address)
+        state = unit[ProjectionRepository].node(node.address)
     assert state is not None
     nonce = state.tasks_nonce if contract == "tasks" else state.registry_nonce
     return {"node": node.address, "nonce": nonce, "expiry_unix_s": FOREVER_UNIX_S}
@@ -51,31 +53,31 @@ def send(rig: Rig, message: SignedMessage, by: Network = NODE) -> tuple[int, Any
     return answer.status_code, answer.json()
 
 
-def leave(rig: Rig, node: Network = NODE) -> tuple[int, Any]:
-    return send(rig, Exit(**header(rig, node, "registry"), amount=1), node)
+def rotation(rig: Rig, node: Network = NODE) -> Rotation:
+    fields = header(rig, node, "registry")
+    return Rotation(**fields, signer=f"0x{fields['nonce'] + 1:040}")
+
+
+def rotate(rig: Rig, node: Network = NODE) -> tuple[int, Any]:
+    return send(rig, rotation(rig, node), node)
 
 
 def approve(rig: Rig, policy: bytes = b"policy") -> tuple[int, Any]:
-    digests = {"spec_digest": task_spec().digest, "policy_digest": sha256_digest(policy)}
+    digests = {"terms_digest": task_terms().digest, "policy_digest": sha256_digest(policy)}
     return send(rig, Approval(**header(rig, NODE, "tasks"), task=1, **digests))
 
 
 def gas_used(rig: Rig) -> int:
     with rig.records.read() as unit:
-        return sum(unit.outbox.gas_by_kind().values())
+        return sum(unit[OutboxRepository].gas_by_kind().values())
 
 
 def test_a_message_that_changes_nothing_is_refused_and_costs_nothing(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     before = gas_used(rig)
-    cases: tuple[SignedMessage, ...] = (
-        Return(**header(rig, NODE, "registry")),
-        Rotation(**header(rig, NODE, "registry"), signer=NODE.address),
-    )
-    for message in cases:
-        status, problem = send(rig, message)
-        assert (status, problem["code"]) == (409, "nothing_changes"), message
+    status, problem = send(rig, Rotation(**header(rig, NODE, "registry"), signer=NODE.address))
+    assert (status, problem["code"]) == (409, "nothing_changes")
     status, problem = approve(rig)
     assert (status, problem["code"]) == (409, "nothing_changes")
     assert gas_used(rig) == before
@@ -83,7 +85,7 @@ def test_a_message_that_changes_nothing_is_refused_and_costs_nothing(rig: Rig) -
 
 
 def test_approving_and_revoking_in_turns_ends_at_the_allowance(rig: Rig) -> None:
-    rig.start_task(voters=3)
+    rig.start_task()
     rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
     answers = []
     for _ in range(PAID):
@@ -96,30 +98,32 @@ def test_past_the_allowance_the_answer_says_until_when_and_others_are_served(rig
     rig.admit_networks()
     rig.worker.run_once()
     for _ in range(PAID):
-        assert leave(rig)[0] == 202
-    status, problem = leave(rig)
+        assert rotate(rig)[0] == 202
+    status, problem = rotate(rig)
     assert (status, problem["code"]) == (429, "gas_allowance_used")
     assert "UTC" in problem["detail"]
-    assert leave(rig, OTHER)[0] == 202, "one member's allowance is nobody else's"
+    assert rotate(rig, OTHER)[0] == 202, "one member's allowance is nobody else's"
     answer = rig.operator(NODE.address).post(
-        f"/v1/nodes/{NODE.address}/exits",
-        json=NODE.signed(Exit(**header(rig, NODE, "registry"), amount=1), DEPLOYMENT.registry_domain),
+        f"/v1/nodes/{NODE.address}/rotations",
+        json=NODE.signed(rotation(rig, NODE), DEPLOYMENT.registry_domain),
     )
     rig.clock.unix_s += int(answer.headers["retry-after"])
-    assert leave(rig)[0] == 202, "the next day"
+    assert rotate(rig)[0] == 202, "the next day"
 
 
 def test_the_allowance_outlives_a_restart_and_a_reorganisation(rig: Rig, tmp_path: Path) -> None:
     rig.admit_networks()
     rig.worker.run_once()
     for _ in range(PAID):
-        assert leave(rig)[0] == 202
+        assert rotate(rig)[0] == 202
     rig.chain.reorganise(depth=1)
     rig.turn_until(lambda: rig.get("/v1/intents?limit=1")["items"][0]["status"] in ("mined", "final"))
     options = AppOptions(limits=NO_LIMITS, node_gas_daily=PAID * GAS)
     again = Rig(tmp_path, rig.database_url, options=options)
-    body = NODE.signed(Exit(**header(rig, NODE, "registry"), amount=1), DEPLOYMENT.registry_domain)
-    assert again.operator(NODE.address).post(f"/v1/nodes/{NODE.address}/exits", json=body).status_code == 429
+    body = NODE.signed(rotation(rig, NODE), DEPLOYMENT.registry_domain)
+    assert (
+        again.operator(NODE.address).post(f"/v1/nodes/{NODE.address}/rotations", json=body).status_code == 429
+    )
     again.close()
 
 
@@ -133,12 +137,12 @@ def test_what_a_round_needs_is_not_charged_until_the_chain_refused_it(rig: Rig) 
     for attempt in range(PAID):
         intent = rig.post(commits, body)["intent"]
         with rig.records.write() as unit:
-            queued = unit.outbox.by_id(intent)
+            queued = unit[OutboxRepository].by_id(intent)
             assert queued is not None
             assert isinstance(queued.call, RelayCommit)
             # As a wallet does that accepts its signature when asked, and refuses it in the block.
             refused = replace(queued, status=IntentStatus.REFUSED, gas_used=(attempt + 1) * GAS)
-            unit.outbox.save(refused, IntentStatus.QUEUED)
+            unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
     answer = rig.admin.post(commits, json=body)
     # Not 429: the conductor would wait, and with it all others.
     assert (answer.status_code, "allowance" in answer.text or "pays" in answer.text) == (409, True)
@@ -159,7 +163,7 @@ def test_messages_of_rounds_go_first_and_together(rig: Rig) -> None:
         rig.post(commits, node.commit(DOMAIN, state))
     rig.worker.run_once()
     with rig.records.read() as unit:
-        slots = unit.outbox.open_slots()
+        slots = unit[OutboxRepository].open_slots()
     kinds = [[type(intent.call) for intent in slot.intents] for slot in slots]
     assert kinds[0] == [RelayCommit] * len(state["voters"])
     assert kinds[1] == [RelayRevocation]

@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from orchestrator.api.security_headers import USUAL_HEADERS
 from orchestrator.app import create_app
 from orchestrator.hardening import weaknesses
 from orchestrator.options import AppOptions
+from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.settings import Settings, SettingsError
+from orchestrator.web.headers import USUAL_HEADERS
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
 
 WEBHOOK_KEY = "0f1e2d3c4b5a69788796a5b4c3d2e1f00112233445566778899aabbccddeeff0"
@@ -55,7 +56,7 @@ def test_an_error_of_ours_carries_them_too(rig: Rig, monkeypatch: pytest.MonkeyP
     def fail(*_: object) -> None:
         raise RuntimeError("a mistake")
 
-    monkeypatch.setattr(type(rig.app.state.services.listings), "tasks", fail)
+    monkeypatch.setattr(ProjectionRepository, "tasks", fail)
     answer = rig.admin.get("/v1/tasks")
     assert answer.status_code == 500
     assert answer.headers["x-content-type-options"] == "nosniff"
@@ -100,7 +101,6 @@ def production(tmp_path: Path, **changes: Any) -> Settings:
         "oidc_issuer": "https://id.test",
         "oidc_client_secret_file": private(tmp_path / "oidc", "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7bC0eF"),
         "relayer_key_file": private(tmp_path / "relayer", "key"),
-        "council_key_file": private(tmp_path / "council", "key"),
         "webhook_key_file": private(tmp_path / "webhooks", WEBHOOK_KEY),
         "database_url": "postgresql+psycopg://hub:a-long-random-password@db.test/hub",
     }
@@ -125,7 +125,6 @@ def test_production_is_what_nobody_has_to_ask_for() -> None:
         ({"oidc_client_secret_file": ("oidc2", "short", 0o600)}, "COLLEGIUM_OIDC_CLIENT_SECRET_FILE"),
         ({"oidc_client_secret_file": ("oidc2", "a" * 40, 0o600)}, "COLLEGIUM_OIDC_CLIENT_SECRET_FILE"),
         ({"relayer_key_file": ("relayer2", "key", 0o644)}, "COLLEGIUM_RELAYER_KEY_FILE"),
-        ({"council_key_file": ("council2", "key", 0o640)}, "COLLEGIUM_COUNCIL_KEY_FILE"),
         ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY, 0o640)}, "COLLEGIUM_WEBHOOK_KEY_FILE"),
         ({"webhook_key_file": ("webhooks2", "a" * 64, 0o600)}, "COLLEGIUM_WEBHOOK_KEY_FILE"),
         ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY[:31], 0o600)}, "COLLEGIUM_WEBHOOK_KEY_FILE"),

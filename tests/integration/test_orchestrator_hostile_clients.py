@@ -16,10 +16,10 @@ import pytest
 
 from contracts.digests import sha256_digest
 from deploy.local.ports import free_ports
-from orchestrator.api.uploads import MOST_OF_ONE
-from orchestrator.composition import SystemClock
+from orchestrator.artifacts.uploads import MOST_OF_ONE
+from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
-from orchestrator.services.tokens import TokenService
+from orchestrator.identity.tokens import TokenService
 from tests.integration.databases import new_database
 from tests.integration.orchestrator_double_rig import DEPLOYMENT
 

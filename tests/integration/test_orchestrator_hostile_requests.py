@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from orchestrator.api.problems import Problem
+from orchestrator.web.problems import Problem
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import Rig
 

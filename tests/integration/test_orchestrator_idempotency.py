@@ -10,10 +10,9 @@ import pytest
 from fastapi.testclient import TestClient
 from httpx import Response
 
-from orchestrator.domain.idempotency import KEPT_S, RUNNING_S
-from orchestrator.services.idempotency import IdempotencyService
-from orchestrator.services.nodes import NodeService
-from orchestrator.services.tokens import TokenService
+from orchestrator.council.service import OrderService
+from orchestrator.idempotency.service import KEPT_S, RUNNING_S, IdempotencyService
+from orchestrator.identity.tokens import TokenService
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS
@@ -44,9 +43,10 @@ def code(response: Response) -> tuple[int, str]:
 
 def test_the_same_request_is_answered_again(rig: Rig) -> None:
     first = admit(rig.admin, "k")
+    rig.sign_order(first.json())
     rig.turn()
     again = admit(rig.admin, "k")
-    assert (first.status_code, first.json()["status"]) == (202, "queued")
+    assert (first.status_code, first.json()["status"]) == (202, "waiting")
     assert (again.status_code, again.content) == (first.status_code, first.content)
     assert again.headers["content-type"] == first.headers["content-type"]
     assert "idempotency-replayed" not in first.headers
@@ -57,15 +57,15 @@ def test_the_same_request_is_answered_again(rig: Rig) -> None:
 def test_another_request_with_the_key_is_refused_and_not_done(rig: Rig) -> None:
     admit(rig.admin, "k")
     assert code(admit(rig.admin, "k", node(1))) == (422, "idempotency_key_reused")
-    assert rig.admin.get("/v1/intents/2").status_code == 404
-    assert admit(rig.admin, "other", node(1)).json()["intent"] == 2
+    assert len(rig.get("/v1/orders")["items"]) == 1
+    assert admit(rig.admin, "other", node(1)).status_code == 202
 
 
 def test_another_path_of_the_operation_is_another_request(rig: Rig) -> None:
     headers = {"Idempotency-Key": "k"}
-    first = rig.admin.post(f"/v1/nodes/{NETWORKS[0].address}/claims", headers=headers)
-    assert code(first) == (404, "unknown_node")
-    second = rig.admin.post(f"/v1/nodes/{NETWORKS[1].address}/claims", headers=headers)
+    first = rig.admin.post("/v1/tasks/1/pause", headers=headers)
+    assert code(first) == (404, "not_found")
+    second = rig.admin.post("/v1/tasks/2/pause", headers=headers)
     assert code(second) == (422, "idempotency_key_reused")
 
 
@@ -106,14 +106,14 @@ def test_keys_that_are_none(rig: Rig, key: str | bytes) -> None:
 
 def test_while_it_runs_the_same_is_a_conflict(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     inside, go_on = threading.Event(), threading.Event()
-    real = NodeService.admit
+    real = OrderService.admit
 
     def slow(*arguments: Any) -> Any:
         inside.set()
         assert go_on.wait(DEADLINE_S)
         return real(*arguments)
 
-    monkeypatch.setattr(NodeService, "admit", slow)
+    monkeypatch.setattr(OrderService, "admit", slow)
     with ThreadPoolExecutor(1) as thread:
         first = thread.submit(admit, rig.admin, "k")
         assert inside.wait(DEADLINE_S)
@@ -144,10 +144,10 @@ def test_what_a_dead_process_left_behind_is_released_after_its_deadline(
     assert code(admit(rig.admin, "k")) == (409, "request_still_running")
     rig.clock.unix_s += 1
     again = admit(rig.admin, "k")
-    assert (again.status_code, again.json()["intent"]) == (202, 1)
+    assert again.status_code == 202
     assert "idempotency-replayed" not in again.headers
     assert admit(rig.admin, "k").content == again.content
-    assert rig.admin.get("/v1/intents/2").status_code == 404
+    assert len(rig.get("/v1/orders")["items"]) == 1
 
 
 def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -155,7 +155,7 @@ def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.Monkey
         raise RuntimeError
 
     with monkeypatch.context() as patch:
-        patch.setattr(NodeService, "admit", broken)
+        patch.setattr(OrderService, "admit", broken)
         assert code(admit(rig.admin, "k")) == (500, "internal")
     assert admit(rig.admin, "k").status_code == 202
 

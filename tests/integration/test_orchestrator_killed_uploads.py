@@ -14,16 +14,19 @@ from unittest import mock
 import pytest
 
 from contracts.digests import sha256_digest
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.adapters.artifacts import folder as folder_module
+from orchestrator.access.attempts import Attempt, Deed, attempting
+from orchestrator.access.principal import Principal
+from orchestrator.artifacts import folder as folder_module
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.artifacts.ports import UploadPiece
+from orchestrator.artifacts.service import UPLOAD, ArtifactService
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.service import AuditedRecords, logged_digest
+from orchestrator.chain.ports import Block
+from orchestrator.common.errors import NotFound
 from orchestrator.database import Records, Unit
-from orchestrator.domain.artifacts import UploadPiece
-from orchestrator.domain.chain import Block
-from orchestrator.domain.errors import NotFound
-from orchestrator.domain.identity import Principal
-from orchestrator.services.artifacts import UPLOAD, ArtifactService
-from orchestrator.services.audit import Attempt, AuditedRecords, Deed, attempting
-from orchestrator.services.retention import UNFINISHED_KEPT_S, RetentionService
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.worker.retention import UNFINISHED_KEPT_S, RetentionService
 from tests.integration.databases import Databases, open_quick_records
 from tests.integration.orchestrator_double_rig import ClockDouble
 
@@ -95,7 +98,9 @@ class Hub:
     def upload(self, records: Records, is_in_pieces: bool) -> None:
         """What the API does with an upload."""
         service = ArtifactService(AuditedRecords(records, self.clock), self.store, self.clock, 1 << 40)
-        with attempting(Attempt(lambda: Deed(UPLOAD, "c", body_digest=DIGEST), "conductor", "conductor")):
+        with attempting(
+            Attempt(lambda: Deed(UPLOAD, "c", body_digest=logged_digest(DIGEST)), "conductor", "conductor")
+        ):
             if not is_in_pieces:
                 service.put(DIGEST, UPLOADER, iter((DATA[:100_000], DATA[100_000:])), len(DATA))
                 return
@@ -132,7 +137,9 @@ class Hub:
     def rows(self) -> int:
         """How many rows of the log tell of the artifact."""
         with self.records.read() as unit:
-            return sum(row.body_digest == DIGEST for row in unit.audit.rows(1, 1000))
+            return sum(
+                row.body_digest == logged_digest(DIGEST) for row in unit[AuditRepository].rows(1, 1000)
+            )
 
     def stored(self) -> bytes | None:
         """What a reader gets."""
@@ -146,7 +153,7 @@ class Hub:
         now_unix_s = self.clock.unix_s + later_s
         with self.records.write() as unit:
             block = Block(1, DIGEST, DIGEST, now_unix_s)
-            unit.projection.set_last_block(block, 0)
+            unit[ProjectionRepository].set_last_block(block, 0)
         RetentionService(self.records, self.store, ClockDouble(now_unix_s), KEPT_S).sweep()
 
     def files(self) -> list[Path]:

@@ -7,9 +7,10 @@ import pytest
 
 from contracts.api.ledger import IntentStatus
 from contracts.events import TaskCreated
-from orchestrator.domain.lease import Lease, claimed
-from orchestrator.services.lease import LeaseLost
-from orchestrator.worker import Worker
+from orchestrator.lease.service import LeaseLost, claimed
+from orchestrator.lease.tables import Lease
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.worker.loop import Worker
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import LEASE_S, Rig
 
@@ -84,7 +85,7 @@ def test_two_workers_in_turns_put_every_intent_on_chain_once(
         rig.chain.mine()
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
     with rig.records.read() as unit:
-        statuses = {intent.status for intent in unit.outbox.settled_from_block(0)}
+        statuses = {intent.status for intent in unit[OutboxRepository].settled_from_block(0)}
     assert statuses == {IntentStatus.FINAL}
 
 

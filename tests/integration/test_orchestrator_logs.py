@@ -10,21 +10,20 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
 
 from contracts.api.ledger import IntentStatus
 from deploy.local.ports import free_ports
-from orchestrator.api import observation
+from orchestrator.chain.ports import RequestRound
+from orchestrator.common.correlation import begin, correlation_id
 from orchestrator.database import open_records
-from orchestrator.domain.chain import RequestRound
-from orchestrator.services.correlation import begin, correlation_id
-from orchestrator.services.tokens import TokenService
+from orchestrator.identity.tokens import TokenService
+from orchestrator.monitoring import observation
+from orchestrator.outbox.queries import OutboxRepository
 from tests.integration.databases import new_database
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, ClockDouble, Rig
-from tests.integration.orchestrator_rig import NETWORKS
 
 COLLEGIUM = Path(sys.executable).with_name("collegium")
 DEADLINE_S = 90.0
@@ -50,16 +49,13 @@ class Heard(logging.Handler):
         self.lines.append((record.getMessage(), correlation_id()))
 
 
-def admission(index: int) -> dict[str, Any]:
-    network = NETWORKS[index]
-    return {"node": network.address, "signer": network.address, "group": index + 1, "name": network.name}
-
-
 def test_strangers_cannot_fill_the_log(
     rig: Rig, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(observation, "MOST_STRANGERS_LINES", 3)
     caplog.set_level(logging.INFO, observation.__name__)
+    # Other loggers, the test client's among them, have whatever level earlier tests left.
+    monkeypatch.setattr(caplog.handler, "filters", [logging.Filter(observation.__name__)])
     for _ in range(10):
         rig.anonymous.post("/v1/nodes" + "x" * 1000, headers={"X-Correlation-Id": "y" * 1000})
     assert len(caplog.records) == 3
@@ -73,23 +69,18 @@ def test_strangers_cannot_fill_the_log(
 
 def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig) -> None:
     begin("of the worker itself")
-    heard, logger = Heard(), logging.getLogger("orchestrator.services.outbox")
+    heard, logger = Heard(), logging.getLogger("orchestrator.outbox.service")
     logger.addHandler(heard)
     logger.setLevel(logging.INFO)
     try:
-        answers = [
-            rig.admin.post("/v1/nodes", json=admission(i), headers={"X-Correlation-Id": f"ticket-{i}"})
-            for i in (0, 1)
-        ]
-        intents = [answer.json() for answer in answers]
-        assert [intent["correlation_id"] for intent in intents] == ["ticket-0", "ticket-1"]
+        orders = [rig.sign_order(rig.draft_admission(i), {"X-Correlation-Id": f"ticket-{i}"}) for i in (0, 1)]
         for _ in range(3):
             rig.turn()
     finally:
         logger.removeHandler(heard)
         logger.setLevel(logging.NOTSET)
-    for i, intent in enumerate(intents):
-        settled = rig.get(f"/v1/intents/{intent['intent']}")
+    for i, order in enumerate(orders):
+        settled = rig.get(f"/v1/intents/{order['intent']}")
         assert settled["correlation_id"] == f"ticket-{i}"
         about_it = [line for line in heard.lines if line[1] == f"ticket-{i}"]
         assert any(settled["transaction_hash"] in said for said, _ in about_it)
@@ -101,7 +92,7 @@ def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     with rig.records.read() as unit:
-        found = [unit.outbox.by_id(number) for number in range(1, 40)]
+        found = [unit[OutboxRepository].by_id(number) for number in range(1, 40)]
     intents = [each for each in found if each is not None]
     assert any(isinstance(each.call, RequestRound) for each in intents)
     identifiers = [each.correlation_id for each in intents]
@@ -112,12 +103,13 @@ def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
 def test_who_asks_again_is_who_it_is_for(rig: Rig) -> None:
     rig.order_admission(0)
     with rig.records.write() as unit:
-        intent = unit.outbox.queued()[0]
-        unit.outbox.add("other", intent.call, None, 0, "first")
-        other = unit.outbox.by_key("other")
+        intent = unit[OutboxRepository].queued()[0]
+        unit[OutboxRepository].add("other", intent.call, None, 0, "first")
+        other = unit[OutboxRepository].by_key("other")
         assert other is not None
-        unit.outbox.save(replace(other, status=IntentStatus.REFUSED), IntentStatus.QUEUED)
-        again = unit.outbox.requeue(other, intent.call, 0, "second")
+        other = replace(other, status=IntentStatus.REFUSED)
+        unit[OutboxRepository].save(other, IntentStatus.QUEUED)
+        again = unit[OutboxRepository].requeue(other, intent.call, 0, "second")
     assert (other.correlation_id, again.correlation_id) == ("first", "second")
 
 
@@ -146,9 +138,8 @@ class Process:
 
 def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path: Path) -> None:
     port = free_ports(1)[0]
-    for name in ("relayer", "council"):
-        (tmp_path / name).touch(mode=0o600)
-        (tmp_path / name).write_text(KEY)
+    (tmp_path / "relayer").touch(mode=0o600)
+    (tmp_path / "relayer").write_text(KEY)
     (tmp_path / "deployment.json").write_bytes(DEPLOYMENT.to_json())
     environment = {
         "COLLEGIUM_MODE": "development",
@@ -158,7 +149,6 @@ def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path:
         # Nobody listens on port 1.
         "COLLEGIUM_RPC_URL": f"http://hub:{PASSWORD}@127.0.0.1:1",
         "COLLEGIUM_RELAYER_KEY_FILE": str(tmp_path / "relayer"),
-        "COLLEGIUM_COUNCIL_KEY_FILE": str(tmp_path / "council"),
         "COLLEGIUM_PORT": str(port),
     }
     records = open_records(environment["COLLEGIUM_DATABASE_URL"])

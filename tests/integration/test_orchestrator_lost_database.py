@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 from sqlalchemy.engine import make_url
 
+from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import DatabaseRecords, open_records
 from orchestrator.database.engine import LONGEST_WAIT_S
-from orchestrator.database.migrate import migrate
-from orchestrator.domain.projection import Announcement
-from orchestrator.domain.records import RecordsUnavailable
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.migrations.migrate import migrate
 from tests.integration.databases import Databases, PostgresqlDatabases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.postgresql import PostgresqlServer, running_postgresql
@@ -53,7 +54,7 @@ def end_connections(server: PostgresqlServer, database_url: str) -> None:
 
 def lines(records: DatabaseRecords) -> int:
     with records.read() as unit:
-        return len(unit.stream.after(0, 100))
+        return len(unit[StreamRepository].after(0, 100))
 
 
 def test_a_connection_that_ended_between_two_units_is_not_noticed(
@@ -62,7 +63,7 @@ def test_a_connection_that_ended_between_two_units_is_not_noticed(
     assert lines(records) == 0
     end_connections(postgresql, database_url)
     with records.write() as unit:
-        unit.stream.append(Announcement("something"), 0)
+        unit[StreamRepository].append(Announcement("something"), 0)
     assert lines(records) == 1
 
 
@@ -72,16 +73,16 @@ def test_a_connection_that_ends_within_a_unit_undoes_it(
 ) -> None:
     def interrupted() -> None:
         with records.write() as unit:
-            unit.stream.append(Announcement("something"), 0)
+            unit[StreamRepository].append(Announcement("something"), 0)
             end_connections(postgresql, database_url)
             if writes_after:
-                unit.stream.append(Announcement("something else"), 0)
+                unit[StreamRepository].append(Announcement("something else"), 0)
 
     with pytest.raises(RecordsUnavailable):
         interrupted()
     assert lines(records) == 0
     with records.write() as unit:
-        unit.stream.append(Announcement("something"), 0)
+        unit[StreamRepository].append(Announcement("something"), 0)
     assert lines(records) == 1
 
 
@@ -89,12 +90,12 @@ def test_nobody_waits_for_the_write_lock_without_an_end(database_url: str) -> No
     holder = open_records(database_url)
     hasty = open_records(database_url + "&options=-c%20lock_timeout%3D50")
     with holder.write() as held:
-        assert held.stream.last_id() == 0
+        assert held[StreamRepository].last_id() == 0
         with pytest.raises(RecordsUnavailable), hasty.write() as unit:
-            unit.stream.last_id()
+            unit[StreamRepository].last_id()
         assert lines(hasty) == 0
     with hasty.write() as unit:
-        unit.stream.append(Announcement("something"), 0)
+        unit[StreamRepository].append(Announcement("something"), 0)
     holder.close()
     hasty.close()
 
@@ -104,12 +105,12 @@ def test_who_waits_to_write_takes_no_connection_from_who_reads(
 ) -> None:
     def write() -> None:
         with records.write() as unit:
-            unit.stream.append(Announcement("something"), 0)
+            unit[StreamRepository].append(Announcement("something"), 0)
 
     holder = open_records(database_url)
     writers = [threading.Thread(target=write) for _ in range(2 * MOST_CONNECTIONS)]
     with holder.write() as held:
-        assert held.stream.last_id() == 0
+        assert held[StreamRepository].last_id() == 0
         for writer in writers:
             writer.start()
         began_s = time.monotonic()
@@ -127,7 +128,7 @@ def test_who_finds_no_connection_is_told_so(
     monkeypatch.setattr(records._reading.pool, "_timeout", 0.01)
     with ExitStack() as readers:
         for _ in range(MOST_CONNECTIONS):
-            readers.enter_context(records.read()).stream.last_id()
+            readers.enter_context(records.read())[StreamRepository].last_id()
         with pytest.raises(RecordsUnavailable):
             lines(records)
     assert lines(records) == 0
@@ -136,17 +137,17 @@ def test_who_finds_no_connection_is_told_so(
 def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
     records = open_records(f"postgresql://nobody@/nothing?host={tmp_path}")
     with pytest.raises(RecordsUnavailable), records.read() as unit:
-        unit.stream.last_id()
+        unit[StreamRepository].last_id()
     records.close()
 
 
 def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> None:
     records = open_records(databases.new(tmp_path))
     with records.read() as before:
-        assert before.stream.last_id() == 0
+        assert before[StreamRepository].last_id() == 0
         with records.write() as unit:
-            unit.stream.append(Announcement("something"), 0)
-        assert before.stream.last_id() == 0
+            unit[StreamRepository].append(Announcement("something"), 0)
+        assert before[StreamRepository].last_id() == 0
     assert lines(records) == 1
     records.close()
 
@@ -154,7 +155,7 @@ def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> 
 def test_worker_and_api_outlive_a_killed_server(
     mortal: PostgresqlServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level(logging.WARNING, "orchestrator.worker")
+    caplog.set_level(logging.WARNING, "orchestrator.worker.loop")
     database_url = mortal.url(mortal.create_database())
     migrate(database_url)
     rig = Rig(tmp_path, database_url)
@@ -184,7 +185,7 @@ def test_readers_and_writers_do_not_wait_for_each_other(tmp_path: Path, database
         seen.set()
 
     with records.write() as unit:
-        unit.stream.append(Announcement("something"), 0)
+        unit[StreamRepository].append(Announcement("something"), 0)
         reader = threading.Thread(target=look)
         reader.start()
         assert seen.wait(10)

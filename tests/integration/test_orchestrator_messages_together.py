@@ -9,11 +9,14 @@ import pytest
 
 from contracts.api.ledger import IntentStatus
 from contracts.messages import Commit
-from orchestrator.domain.chain import RelayCommit
-from orchestrator.domain.errors import BadSignature, Conflict, NotDrawn
-from orchestrator.domain.outbox import Intent
-from orchestrator.services.audit import Attempt, Deed, attempting
-from orchestrator.services.messages import MessageService
+from orchestrator.access.attempts import Attempt, Deed, attempting
+from orchestrator.audit.service import AuditService
+from orchestrator.chain.ports import RelayCommit
+from orchestrator.common.errors import BadSignature, Conflict, NotDrawn
+from orchestrator.messages.service import MessageService
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.rules import Intent
+from orchestrator.projection.queries import ProjectionRepository
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS
@@ -32,7 +35,7 @@ class Crowd:
 
     def __init__(self, rig: Rig) -> None:
         self.rig = rig
-        self.service: MessageService = rig.app.state.services.messages
+        self.service: MessageService = rig.app.state.services[MessageService]
         self.sizes: list[int] = []
         work = self.service._sent._work
 
@@ -46,7 +49,7 @@ class Crowd:
         """What becomes of each, all sent by people of their own."""
         waiting = self.service._sent._waiting
         with ThreadPoolExecutor(len(calls)) as threads, self.rig.records.write() as unit:
-            unit.projection.last_block()
+            unit[ProjectionRepository].last_block()
             futures = [threads.submit(self._send, 0, calls[0])]
             until(lambda: self.sizes == [1])
             for place, call in enumerate(calls[1:], start=1):
@@ -77,7 +80,7 @@ def commits(rig: Rig) -> list[RelayCommit]:
 
 def rows(rig: Rig) -> list[tuple[str, str]]:
     """Who committed, by the audit log: principals and correlation ids."""
-    found = rig.app.state.services.audit.page(None, 1000).items
+    found = rig.app.state.services[AuditService].page(None, 1000, {}).items
     return [(row.principal, row.correlation_id) for row in found if row.operation == "commit"]
 
 
@@ -89,8 +92,8 @@ def test_each_has_its_own_intent_and_row(rig: Rig, crowd: Crowd) -> None:
     assert len({intent.id for intent in intents}) == len(calls)
     assert {intent.status for intent in intents} == {IntentStatus.QUEUED}
     with rig.records.read() as unit:
-        assert unit.outbox.queued() == intents
-        assert unit.outbox.has_queued()
+        assert unit[OutboxRepository].queued() == intents
+        assert unit[OutboxRepository].has_queued()
     assert rows(rig) == [(f"person {place}", f"request-{place}") for place in range(len(calls))]
     assert rig.round_in("revealing")["votes"][0]["committed"]
 

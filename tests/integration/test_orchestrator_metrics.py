@@ -15,13 +15,14 @@ import pytest
 import yaml
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
+from sqlalchemy import delete
 
 from contracts.digests import sha256_digest
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.domain.figures import HubFigures
-from orchestrator.domain.records import RecordsUnavailable
-from orchestrator.domain.witnesses import Verdict
-from orchestrator.services.figures import FigureService
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.monitoring.metrics import HubCollector
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.witnesses.tables import Verdict
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.promql import NotUnderstood, asked
@@ -69,14 +70,14 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def test_who_scrapes_at_the_same_time_shares_one_look(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    looks, goes_on, hub = [0], threading.Event(), FigureService.hub
+    looks, goes_on, hub = [0], threading.Event(), HubCollector.of_records
 
-    def slow_hub(figures: FigureService) -> HubFigures:
+    def slow_hub(figures: HubCollector) -> object:
         looks[0] += 1
         goes_on.wait(DEADLINE_S)
         return hub(figures)
 
-    monkeypatch.setattr(FigureService, "hub", slow_hub)
+    monkeypatch.setattr(HubCollector, "of_records", slow_hub)
     metrics = rig.app.state.metrics
     with ThreadPoolExecutor(8) as threads:
         texts = [threads.submit(metrics.text) for _ in range(8)]
@@ -121,14 +122,15 @@ def test_what_is_wrong_with_the_chains_nodes_is_a_figure(rig: Rig) -> None:
     assert value(scrape(rig), "collegium_chain_disputed") == 0
     lagging = Verdict("second RPC endpoint", 90, 1, "the second RPC endpoint is 10 blocks behind another")
     with rig.records.write() as unit:
-        unit.witnesses.replace([Verdict("first RPC endpoint", 100, 1, None), lagging])
+        unit.add_all([Verdict("first RPC endpoint", 100, 1, None), replace(lagging, position=1)])
     found = scrape(rig)
     for name, head, sound in (("first RPC endpoint", 100, 1), ("second RPC endpoint", 90, 0)):
         assert value(found, "collegium_rpc_endpoint_head_block", endpoint=name) == head
         assert value(found, "collegium_rpc_endpoint_sound", endpoint=name) == sound
     assert value(found, "collegium_chain_disputed") == 0
     with rig.records.write() as unit:
-        unit.witnesses.replace([replace(lagging, is_disputed=True)])
+        unit.execute(delete(Verdict))
+        unit.add(replace(lagging, is_disputed=True))
     assert value(scrape(rig), "collegium_chain_disputed") == 1
 
 
@@ -183,16 +185,16 @@ def test_an_unexpected_error_is_counted(rig: Rig, monkeypatch: pytest.MonkeyPatc
     def broken(*_: object) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(type(rig.app.state.services.listings), "slashes", broken)
-    assert rig.auditor.get("/v1/slashes").status_code == 500
-    assert value(scrape(rig), "collegium_http_requests_total", operation="list_slashes", status="5xx") == 1
+    monkeypatch.setattr(ProjectionRepository, "results", broken)
+    assert rig.auditor.get("/v1/faults").status_code == 500
+    assert value(scrape(rig), "collegium_http_requests_total", operation="list_faults", status="5xx") == 1
 
 
 def test_a_database_that_is_down_is_a_figure(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    def down() -> None:
+    def down(_: HubCollector) -> None:
         raise RecordsUnavailable("down")
 
-    monkeypatch.setattr(rig.app.state.services.figures, "hub", down)
+    monkeypatch.setattr(HubCollector, "of_records", down)
     found = scrape(rig)
     assert value(found, "collegium_database_up") == 0
     assert not [each for each in found if each.name == "collegium_rounds"]
@@ -249,7 +251,7 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
     worker.run_once()
     worker.metrics.turn_done()
     with rig.records.write() as unit:
-        unit.witnesses.replace([Verdict("first RPC endpoint", 100, 1, None)])
+        unit.merge(Verdict("first RPC endpoint", 100, 1, None))
     server = worker.metrics.serve("127.0.0.1", 0)
     try:
         told = samples(httpx.get(f"http://127.0.0.1:{server.server_port}/metrics").text)
@@ -288,7 +290,7 @@ def test_every_metric_of_ours_is_looked_at_and_explained(rig: Rig) -> None:
     rig.start_task()
     rig.play_round()
     with rig.records.write() as unit:
-        unit.witnesses.replace([Verdict("first RPC endpoint", 100, 1, None)])
+        unit.merge(Verdict("first RPC endpoint", 100, 1, None))
     worker = samples(generate_latest(rig.new_worker().metrics.registry).decode())
     told = {
         re.sub(r"_(sum|count|created)$", "_bucket", each.name)

@@ -1,27 +1,28 @@
 """Migrations make the schema of the models, and leave a database of another version alone."""
 
 import json
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
-from sqlalchemy import inspect
+from sqlalchemy.dialects import postgresql
+from sqlalchemy.schema import CreateIndex, CreateTable
 from typer.testing import CliRunner
 
 from orchestrator.cli import app
 from orchestrator.database.engine import open_engine
-from orchestrator.database.migrate import alembic_config, migrate
-from orchestrator.database.models import Base
-from orchestrator.database.revision import is_migrated
+from orchestrator.migrations.migrate import alembic_config, all_tables, migrate
+from orchestrator.migrations.revision import is_migrated, revisions
 from tests.integration.databases import Databases, all_rows
 
+SCHEMAS = {"0100": "bfc95eb4be9e112e"}
+"""By revision. Once a version is released, its digest stays: a change gets a migration and a new entry."""
 
-def test_up_gives_the_schema_of_the_models_and_down_leaves_nothing(
-    tmp_path: Path, databases: Databases
-) -> None:
+
+def test_an_empty_database_gets_the_schema_of_the_models(tmp_path: Path, databases: Databases) -> None:
     url, config = databases.empty(tmp_path / "folder/made/on/the/way"), alembic_config()
     assert not is_migrated(url)
     assert migrate(url) == migrate(url) == ScriptDirectory.from_config(config).get_current_head()
@@ -29,12 +30,8 @@ def test_up_gives_the_schema_of_the_models_and_down_leaves_nothing(
     engine = open_engine(url)
     with engine.begin() as connection:
         context = MigrationContext.configure(connection, opts={"compare_type": True})
-        assert compare_metadata(context, Base.metadata) == []
-        config.attributes["connection"] = connection
-        command.downgrade(config, "base")
-        assert inspect(connection).get_table_names() == ["alembic_version"]
+        assert compare_metadata(context, all_tables()) == []
     engine.dispose()
-    assert not is_migrated(url)
 
 
 @pytest.mark.parametrize(
@@ -54,3 +51,15 @@ def test_a_database_of_an_unknown_revision_is_refused(
         assert (done.exit_code, error["code"]) == (2, "unknown_schema")
         assert advice in error["message"]
     assert all_rows(url) == {"alembic_version": [(revision,)]}
+
+
+def test_no_table_changes_without_a_migration() -> None:
+    tables = all_tables().tables.values()
+    parts = [*map(CreateTable, tables), *(CreateIndex(index) for table in tables for index in table.indexes)]
+    schema = sorted(" ".join(str(part.compile(dialect=postgresql.dialect())).split()) for part in parts)
+    assert sha256(str(schema).encode()).hexdigest()[:16] == SCHEMAS[revisions()[-1]]
+
+
+def test_every_table_stands_where_migrate_looks() -> None:
+    files = Path("orchestrator").glob("*/*.py")
+    assert {file.name for file in files if "__tablename__" in file.read_text()} == {"tables.py"}

@@ -12,13 +12,13 @@ from fastapi.testclient import TestClient
 from contracts.accounts import Account
 from contracts.messages import Rotation
 from contracts.sign_in import SignIn
-from orchestrator.services.challenges import Challenge, new_nonce
-from orchestrator.services.node_sign_in import CHALLENGE_S, TOKEN_S
+from orchestrator.identity.challenges import Challenge, new_nonce
+from orchestrator.identity.node_sign_in import CHALLENGE_S, TOKEN_S
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
 from tests.integration.orchestrator_rig import NETWORKS
 from tests.integration.test_orchestrator_membership import NEW_KEY, header, signed
-from tier_global import sign_in as node_side
+from tier_global.commands import sign_in as node_side
 from tier_global.errors import HubRefused, NodeRefusal
 from tier_global.keys import SigningKey
 

@@ -7,23 +7,33 @@ from pathlib import Path
 import pytest
 
 from contracts.api.ledger import IntentStatus
-from contracts.events import Approved, TaskCreated, TaskFunded
+from contracts.digests import ZERO_DIGEST
+from contracts.events import Approved, TaskCreated, TaskPauseChanged
 from contracts.messages import Approval
-from orchestrator.domain.chain import (
-    AdmitNode,
+from contracts.orders import Admit, Pause
+from orchestrator.chain.ports import (
+    AnchorEpoch,
     ChainError,
-    CreateTask,
-    FundTask,
+    ExecuteOrder,
     NonceUsed,
     RelayApproval,
     SignedTransaction,
 )
-from orchestrator.domain.errors import Conflict
-from orchestrator.services.outbox import OutboxProcessor
+from orchestrator.common.errors import Conflict
+from orchestrator.events.queries import StreamRepository
+from orchestrator.outbox.queries import OutboxRepository
 from tests.integration.databases import Databases, open_quick_records
-from tests.integration.orchestrator_chain_double import GAS, LanesDouble, NodeOnDouble
-from tests.integration.orchestrator_rig import NETWORKS
-from tests.integration.outbox_rig import CONFIG, CONFIRMATIONS, Fuse, Killed, Setting, effects, queue_two
+from tests.integration.orchestrator_chain_double import GAS, LaneDouble
+from tests.integration.orchestrator_rig import DEPLOYMENT, NETWORKS, signed_order, task_terms
+from tests.integration.outbox_rig import (
+    CONFIRMATIONS,
+    Fuse,
+    Killed,
+    Setting,
+    create_task,
+    effects,
+    queue_two,
+)
 
 
 @pytest.fixture
@@ -31,6 +41,17 @@ def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
     records = open_quick_records(databases.new(tmp_path))
     yield Setting(records)
     records.close()
+
+
+ANCHOR = AnchorEpoch(ZERO_DIGEST, 1, 2)
+
+
+def admission(node: str = NETWORKS[0].address) -> ExecuteOrder:
+    return ExecuteOrder(signed_order(Admit(node=node, signer=node, group=1)))
+
+
+def pause(task: int) -> ExecuteOrder:
+    return ExecuteOrder(signed_order(Pause(task=task)))
 
 
 def steps_of_a_whole_life(folder: Path, databases: Databases) -> int:
@@ -58,7 +79,9 @@ def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases
         # A block may be made while no process is there.
         setting.chain.mine(burns_at % 2)
         setting.finish(setting.processor())
-        assert effects(setting, TaskCreated) == 2, f"killed at step {burns_at}"
+        assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2, (
+            f"killed at step {burns_at}"
+        )
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
         records.close()
 
@@ -82,14 +105,16 @@ def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
             killed = False
         except Killed:
             setting.finish(setting.processor())
-        assert effects(setting, TaskCreated) == 2, f"killed at step {burns_at}"
+        assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2, (
+            f"killed at step {burns_at}"
+        )
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
         records.close()
     assert burns_at > 10
 
 
 def test_a_mined_intent_is_final_only_when_its_block_is_deep_enough(setting: Setting) -> None:
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("create_task:x", create_task())
     processor = setting.processor()
     setting.settle(processor)
     (mined,) = setting.intents()
@@ -105,7 +130,7 @@ def test_a_mined_intent_is_final_only_when_its_block_is_deep_enough(setting: Set
 
 
 def test_an_intent_that_left_its_block_is_sent_again_with_the_same_bytes(setting: Setting) -> None:
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("create_task:x", create_task())
     processor = setting.processor()
     setting.settle(processor)
     (mined,) = setting.intents()
@@ -126,22 +151,21 @@ def test_an_intent_that_left_its_block_is_sent_again_with_the_same_bytes(setting
 
 
 def test_a_reverted_transaction_keeps_its_place_in_the_lane_after_a_reorganisation(setting: Setting) -> None:
-    node = NETWORKS[0].address
-    setting.queue("admit:x", AdmitNode(node, node, 1))
+    setting.queue("anchor:1", ANCHOR)
     processor = setting.processor()
     processor.run_once()
-    setting.chain._blocks[-1].state.nodes[node] = NodeOnDouble(node, 1)
+    setting.chain.send(ANCHOR)
     setting.settle(processor)
-    del setting.chain._blocks[-1].state.nodes[node]
+    setting.chain.state.anchored.clear()
     # Asked for again, it rides in another slot: the first has no intent any more, and then loses its block.
-    setting.queue("admit:x", AdmitNode(node, node, 1))
+    setting.queue("anchor:1", ANCHOR)
     processor.run_once()
     (again,) = setting.intents()
     assert (again.status, again.nonce) == (IntentStatus.SENT, 1)
     setting.chain.reorganise(setting.chain.head().number)
     setting.finish(processor)
-    assert len(setting.chain.state.nodes) == 1
-    assert setting.chain.next_nonce(LanesDouble.of(setting.chain).council.sender) == 2
+    assert setting.chain.state.anchored == [ANCHOR]
+    assert LaneDouble(setting.chain).next_nonce() == 2
 
 
 def approval_of_task_1() -> RelayApproval:
@@ -149,58 +173,48 @@ def approval_of_task_1() -> RelayApproval:
     message = Approval(
         node=node.address,
         task=1,
-        spec_digest=CONFIG.spec_digest,
-        policy_digest=CONFIG.spec_digest,
+        terms_digest=task_terms().digest,
+        policy_digest=ZERO_DIGEST,
         nonce=0,
         expiry_unix_s=1 << 40,
     )
-    return RelayApproval(message, "0x" + "00" * 65)
-
-
-def approved_task(setting: Setting, processor: OutboxProcessor) -> int:
-    """A node is admitted; a task is on chain, and its approval. The height before the task."""
-    node = NETWORKS[0].address
-    setting.queue("admit:x", AdmitNode(node, node, 1))
-    setting.settle(processor)
-    height = setting.chain.head().number
-    setting.queue("create_task:x", CreateTask(CONFIG))
-    setting.settle(processor)
-    setting.queue("approval:x", approval_of_task_1())
-    setting.settle(processor)
-    return height
+    return RelayApproval(message, message.sign(DEPLOYMENT.tasks_domain, node.key))
 
 
 def test_an_approval_that_comes_back_before_its_task_is_sent_anew(setting: Setting) -> None:
     processor = setting.processor()
-    height = approved_task(setting, processor)
-    setting.chain.reorganise(setting.chain.head().number - height)
-    setting.chain.mine(CONFIRMATIONS)
-    # In one block: the relayer's account comes first there, and the council's task after it.
+    setting.chain.send(admission())
+    setting.chain.send(create_task())
+    setting.queue("approval:x", approval_of_task_1())
+    setting.settle(processor)
+    setting.chain.reorganise(setting.chain.head().number - 1)
+    for _ in range(2):
+        setting.chain.mine(CONFIRMATIONS)
+        processor.run_once()
+    # The task went past the hub, and comes back a block after the approval.
+    setting.chain.mine()
+    setting.chain.send(create_task())
     setting.finish(processor)
-    assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 3
-    approval = setting.intents()[-1]
-    assert (approval.attempts, approval.gas_used) == (2, 2 * GAS)
-    assert effects(setting, Approved) == effects(setting, TaskCreated) == 1
+    (approval,) = setting.intents()
+    assert (approval.status, approval.attempts, approval.gas_used) == (IntentStatus.FINAL, 2, 2 * GAS)
+    assert effects(setting, Approved) == 1
 
 
 def test_an_approval_waits_for_its_task_to_come_back(setting: Setting) -> None:
     processor = setting.processor()
-    height = approved_task(setting, processor)
-    setting.chain.reorganise(setting.chain.head().number - height)
-    setting.chain.mine(CONFIRMATIONS)
-    processor.run_once()
-    assert [intent.status for intent in setting.intents()[1:]] == [IntentStatus.REORGED] * 2
-    processor.run_once()
-    council = LanesDouble.of(setting.chain).council.sender
-    for _ in range(3):
-        # The node forgets the council's transaction again and again.
-        for place in [place for place in setting.chain._pool if place[0] == council]:
-            del setting.chain._pool[place]
-        setting.chain.mine()
+    setting.chain.send(admission())
+    setting.queue("create_task:x", create_task())
+    setting.settle(processor)
+    setting.chain.reorganise(setting.chain.head().number - 1)
+    for _ in range(2):
+        setting.chain.mine(CONFIRMATIONS)
         processor.run_once()
-        assert setting.intents()[-1].status is IntentStatus.QUEUED
+    setting.chain.forget_pool()
+    setting.queue("approval:x", approval_of_task_1())
+    processor.run_once()
+    assert [intent.status for intent in setting.intents()] == [IntentStatus.RESENT, IntentStatus.QUEUED]
     setting.finish(setting.processor())
-    assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 3
+    assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
     assert effects(setting, Approved) == 1
 
 
@@ -208,39 +222,21 @@ def test_an_approval_that_reverts_because_it_was_there_already_is_refused_with_t
     setting: Setting,
 ) -> None:
     processor = setting.processor()
-    node = NETWORKS[0].address
-    setting.queue("admit:x", AdmitNode(node, node, 1))
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("admit:x", admission())
+    setting.queue("create_task:x", create_task())
     setting.settle(processor)
     setting.queue("approval:x", approval_of_task_1())
     processor.run_once()
-    # Another program relays the same message in the block before.
-    setting.chain._blocks[-1].state.message_nonces["tasks", node] = 1
+    # Another program relays the same message first.
+    setting.chain.send(approval_of_task_1())
     setting.settle(processor)
     refused = setting.intents()[-1]
     assert (refused.status, refused.error) == (IntentStatus.REFUSED, "InvalidAccountNonce")
     assert (refused.attempts, refused.is_final, refused.gas_used) == (2, True, GAS)
 
 
-def test_a_payment_that_reverted_is_asked_again_only_when_that_is_final(setting: Setting) -> None:
-    setting.queue("create_task:x", CreateTask(CONFIG))
-    processor = setting.processor()
-    setting.settle(processor)
-    setting.queue("fund:x", FundTask(1, 5))
-    processor.run_once()
-    setting.chain._blocks[-1].state.tasks[1].is_over = True
-    setting.settle(processor)
-    setting.chain._blocks[-1].state.tasks[1].is_over = False
-    payment = setting.queue("fund:x", FundTask(1, 5))
-    assert (payment.status, payment.attempts) == (IntentStatus.REFUSED, 1)
-    setting.finish(processor)
-    assert setting.queue("fund:x", FundTask(1, 5)).attempts == 2
-    setting.finish(processor)
-    assert effects(setting, TaskFunded) == 1
-
-
 def test_a_restart_sends_the_same_bytes(setting: Setting) -> None:
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("create_task:x", create_task())
     with pytest.raises(Killed):
         # Dies after the signed bytes are stored, before they are sent.
         setting.settle(setting.processor(Fuse(burns_at=4)))
@@ -255,7 +251,7 @@ def test_a_restart_sends_the_same_bytes(setting: Setting) -> None:
 
 
 def test_a_node_that_forgets_its_pool_gets_the_same_bytes_again(setting: Setting) -> None:
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("create_task:x", create_task())
     processor = setting.processor()
     processor.run_once()
     setting.chain.forget_pool()
@@ -264,36 +260,35 @@ def test_a_node_that_forgets_its_pool_gets_the_same_bytes_again(setting: Setting
 
 
 def test_several_intents_go_into_one_block(setting: Setting) -> None:
-    setting.queue("create_task:x", CreateTask(CONFIG))
-    setting.queue("fund:x", FundTask(1, 5))
+    setting.queue("create_task:x", create_task())
+    setting.queue("pause:x", pause(1))
     for network in NETWORKS:
-        setting.queue(f"admit:{network.address}", AdmitNode(network.address, network.address, 1))
+        setting.queue(f"admit:{network.address}", admission(network.address))
     setting.processor().run_once()
     setting.chain.mine()
-    assert effects(setting, TaskFunded) == 1
+    assert effects(setting, TaskPauseChanged) == 1
     assert len(setting.chain.state.nodes) == len(NETWORKS)
 
 
 def test_a_refused_call_is_recorded_with_its_reason_and_uses_no_nonce(setting: Setting) -> None:
-    setting.queue("fund:x", FundTask(7, 5))
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("pause:x", pause(7))
+    setting.queue("create_task:x", create_task())
     setting.settle(setting.processor())
     refused, mined = setting.intents()
     assert (refused.status, refused.error, refused.nonce) == (IntentStatus.REFUSED, "TaskUnknown", None)
     assert (mined.status, mined.nonce) == (IntentStatus.MINED, 0)
     with setting.records.read() as unit:
-        (event,) = unit.stream.newest(1)
+        (event,) = unit[StreamRepository].newest(1)
     assert event.announcement.kind == "intent.refused"
     assert event.announcement.facts["reason"] == "TaskUnknown"
 
 
 def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(setting: Setting) -> None:
-    node = NETWORKS[0].address
-    setting.queue("admit:x", AdmitNode(node, node, 1))
+    setting.queue("anchor:1", ANCHOR)
     processor = setting.processor()
     processor.run_once()
     # Somebody else is first, in the same block.
-    setting.chain._blocks[-1].state.nodes[node] = NodeOnDouble(node, 1)
+    setting.chain.send(ANCHOR)
     setting.settle(processor)
     (intent,) = setting.intents()
     assert (intent.status, intent.error) == (IntentStatus.REFUSED, "reverted in its block")
@@ -301,22 +296,22 @@ def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(setting
 
 
 def test_a_refused_intent_may_be_asked_for_again(setting: Setting) -> None:
-    setting.queue("fund:x", FundTask(1, 5))
+    setting.queue("pause:x", pause(1))
     processor = setting.processor()
     setting.settle(processor)
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("create_task:x", create_task())
     setting.settle(processor)
-    setting.queue("fund:x", FundTask(1, 5))
+    setting.queue("pause:x", pause(1))
     setting.settle(processor)
-    assert effects(setting, TaskFunded) == 1
+    assert effects(setting, TaskPauseChanged) == 1
     assert setting.intents()[0].attempts == 2
 
 
 def test_the_same_key_with_another_call_is_a_conflict_and_the_same_call_is_not(setting: Setting) -> None:
-    first = setting.queue("fund:x", FundTask(1, 5))
-    assert setting.queue("fund:x", FundTask(1, 5)).id == first.id
+    first = setting.queue("pause:x", pause(1))
+    assert setting.queue("pause:x", pause(1)).id == first.id
     with pytest.raises(Conflict):
-        setting.queue("fund:x", FundTask(1, 6))
+        setting.queue("pause:x", pause(2))
 
 
 @pytest.mark.parametrize("swallows", [False, True])
@@ -325,18 +320,18 @@ def test_a_nonce_taken_by_another_program_is_replaced(
 ) -> None:
     """Also where one of several endpoints takes every transaction, and refuses none."""
     if swallows:
-        take = setting.chain.broadcast
+        take = LaneDouble.broadcast
 
-        def take_all(sender: str, transaction: SignedTransaction) -> None:
+        def take_all(lane: LaneDouble, transaction: SignedTransaction) -> None:
             with suppress(NonceUsed):
-                take(sender, transaction)
+                take(lane, transaction)
 
-        monkeypatch.setattr(setting.chain, "broadcast", take_all)
-    setting.queue("create_task:x", CreateTask(CONFIG))
+        monkeypatch.setattr(LaneDouble, "broadcast", take_all)
+    setting.queue("create_task:x", create_task())
     processor = setting.processor()
     processor.run_once()
     setting.chain.forget_pool()
-    setting.chain.use_nonce(LanesDouble.of(setting.chain).council.sender)
+    setting.chain.use_nonce(LaneDouble.sender)
     setting.settle(processor)
     (intent,) = setting.intents()
     assert (intent.status, intent.nonce) == (IntentStatus.MINED, 1)
@@ -347,14 +342,14 @@ def test_two_workers_at_once_do_not_double_an_effect(setting: Setting) -> None:
     queue_two(setting)
     first, second = setting.processor(), setting.processor()
     with setting.records.read() as unit:
-        seen = unit.outbox.queued()
+        seen = unit[OutboxRepository].queued()
     first.run_once()
     for intent in seen:
         # The second worker had read the intents before the first one signed them.
         with pytest.raises(Conflict):
             second._start([intent])
     setting.settle(second)
-    assert effects(setting, TaskCreated) == 2
+    assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2
 
 
 def test_a_node_that_is_down_delays_and_loses_nothing(setting: Setting) -> None:
@@ -365,4 +360,4 @@ def test_a_node_that_is_down_delays_and_loses_nothing(setting: Setting) -> None:
         processor.run_once()
     setting.chain.broken = False
     setting.settle(processor)
-    assert effects(setting, TaskCreated) == 2
+    assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2

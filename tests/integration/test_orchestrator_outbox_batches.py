@@ -8,7 +8,8 @@ import pytest
 
 from contracts.api.ledger import IntentStatus
 from contracts.events import Proposed
-from orchestrator.domain.outbox import Intent
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.rules import Intent
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_chain_double import GAS, MOST_IN_A_BATCH
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig
@@ -25,7 +26,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 def proposals(rig: Rig) -> list[Intent]:
     """The round's proposals, in the order in which they were queued."""
     with rig.records.read() as unit:
-        found = [unit.outbox.by_id(number) for number in range(1, 100)]
+        found = [unit[OutboxRepository].by_id(number) for number in range(1, 100)]
     return [each for each in found if each is not None and each.key.startswith("proposal")]
 
 
@@ -63,11 +64,9 @@ def test_what_does_not_fit_goes_into_the_next_transaction(rig: Rig) -> None:
 
 
 def test_a_message_that_the_batch_skips_is_refused_with_its_reason(rig: Rig) -> None:
-    state = broadcast_proposals(rig)
-    node = state["proposers"][1]
+    broadcast_proposals(rig)
     # Somebody else relayed it first, in the same block.
-    rig.chain.state.tasks[1].rounds[-1].proposals[node] = "0x" + "00" * 32
-    rig.chain.mine()
+    rig.chain.send(proposals(rig)[1].call)
     rig.worker.outbox.run_once()
     first, second, third = proposals(rig)
     assert [each.status for each in (first, third)] == [IntentStatus.MINED] * 2
@@ -84,7 +83,7 @@ def test_a_message_that_the_contract_refuses_now_is_left_out(rig: Rig) -> None:
     node = BY_ADDRESS[state["proposers"][0]]
     rig.put(node.adapter(1))
     rig.post("/v1/tasks/1/rounds/1/proposals", node.proposal(DOMAIN, state))
-    rig.chain.state.tasks[1].rounds[-1].proposals[node.address] = "0x" + "00" * 32
+    rig.chain.send(proposals(rig)[0].call)
     other = BY_ADDRESS[state["proposers"][1]]
     rig.put(other.adapter(1))
     rig.post("/v1/tasks/1/rounds/1/proposals", other.proposal(DOMAIN, state))

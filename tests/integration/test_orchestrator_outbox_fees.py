@@ -7,19 +7,19 @@ import pytest
 
 from contracts.api.ledger import IntentStatus
 from contracts.events import TaskCreated
-from orchestrator.domain.chain import CreateTask, FeeMarket, Fees
-from orchestrator.domain.outbox import Intent, replacement_fees
-from orchestrator.services.outbox import OutboxProcessor
+from orchestrator.chain.ports import FeeMarket, Fees
+from orchestrator.outbox.rules import Intent, replacement_fees
+from orchestrator.outbox.service import OutboxProcessor
 from tests.integration.databases import Databases, open_quick_records
-from tests.integration.orchestrator_chain_double import LanesDouble
+from tests.integration.orchestrator_chain_double import LaneDouble
 from tests.integration.outbox_rig import (
-    CONFIG,
     CONFIRMATIONS,
     MOST_FEE_WEI,
     STUCK_AFTER_S,
     Fuse,
     Killed,
     Setting,
+    create_task,
     effects,
     queue_two,
 )
@@ -34,7 +34,7 @@ def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
 
 def get_stuck(setting: Setting, processor: OutboxProcessor) -> Intent:
     """One intent whose transaction pays too little, for longer than it should wait."""
-    setting.queue("create_task:x", CreateTask(CONFIG))
+    setting.queue("create_task:x", create_task())
     processor.run_once()
     (sent,) = setting.intents()
     (transaction,) = setting.transactions(sent)
@@ -80,7 +80,7 @@ def test_the_first_transaction_may_still_be_the_one_that_is_mined(setting: Setti
     first, second = setting.transactions(sent)
     # The node lost the replacement, another one still had the first, and fees fell.
     setting.chain.forget_pool()
-    setting.chain.broadcast(LanesDouble.of(setting.chain).council.sender, first)
+    LaneDouble(setting.chain).broadcast(first)
     setting.chain.base_fee_wei = 100
     setting.chain.mine()
     setting.finish(processor)
@@ -95,16 +95,15 @@ def test_after_a_reorganisation_either_transaction_settles_the_intent(setting: S
     sent = get_stuck(setting, processor)
     processor.run_once()
     first, second = setting.transactions(sent)
-    sender = LanesDouble.of(setting.chain).council.sender
     setting.chain.forget_pool()
-    setting.chain.broadcast(sender, first)
+    LaneDouble(setting.chain).broadcast(first)
     setting.chain.base_fee_wei = 100
     setting.chain.mine()
     setting.settle(processor)
     setting.chain.reorganise(setting.chain.head().number)
     setting.chain.mine(CONFIRMATIONS)
     # What was mined is sent again, but the pool has the one that pays more and will not take it.
-    setting.chain.broadcast(sender, second)
+    LaneDouble(setting.chain).broadcast(second)
     processor.run_once()
     processor.run_once()
     (resent,) = setting.intents()

@@ -3,42 +3,42 @@
 import base64
 import json
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from eth_utils.address import to_checksum_address
+from sqlalchemy import select
 
 from contracts.audit import AuditEntry
 from contracts.digests import sha256_digest
-from contracts.messages import Enrolment
 from contracts.phase import Phase
 from contracts.settlement import Fault
-from contracts.task_config import TaskConfig
-from orchestrator.api.paging import MOST_ITEMS
+from orchestrator.audit.queries import AuditRepository
 from orchestrator.database import Unit
-from orchestrator.domain.chain import CreateTask, StakeTerms
-from orchestrator.domain.credentials import NewToken
-from orchestrator.domain.declarations import PolicyVersion
-from orchestrator.domain.projection import Announcement
-from orchestrator.domain.records import EvaluationRecord, TaskOrder
-from orchestrator.domain.state import (
+from orchestrator.enrolment.tables import EnrolmentRecord
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.identity.tables import TokenRecord
+from orchestrator.members.tables import PolicyVersion
+from orchestrator.models.tables import EvaluationRecord
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.state import (
     NodeState,
     PhaseStart,
     ProposalState,
-    RegistryState,
+    ResultState,
     RoundState,
-    SlashState,
     TaskState,
     VoteState,
 )
+from orchestrator.web.paging import MOST_ITEMS
+from orchestrator.webhooks.tables import Delivery, Subscription
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
-from tests.integration.orchestrator_rig import task_spec, terms_of
+from tests.integration.orchestrator_rig import task_terms
 
 COUNT = 7
-CONFIG = TaskConfig(**terms_of(task_spec()))
 DIGEST = sha256_digest(b"x")
 AUDITED = {
     "time_unix_s": 1,
@@ -55,7 +55,6 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
     folder = tmp_path_factory.mktemp("paging")
     rig = Rig(folder, module_databases.new(folder))
     with rig.records.write() as unit:
-        unit.projection.save(RegistryState(StakeTerms()))
         for number in range(1, COUNT + 1):
             add_one_of_each(unit, number)
         add_full_round(unit)
@@ -70,37 +69,27 @@ def address(number: int) -> str:
     return str(to_checksum_address("0x" + start + f"{number:038x}"))
 
 
-DRAWN = [address(number) for number in range(COUNT, 0, -1)]
-
-
-def order(number: int) -> TaskOrder:
-    digest = sha256_digest(str(number).encode())
-    # Two at a time in the same second.
-    return TaskOrder(digest, f"order {number}", f"create_task:{digest}", 0, 1_000 + number // 2)
-
-
 def add_one_of_each(unit: Unit, number: int) -> None:
-    unit.projection.save(NodeState(address(number), address(number), number))
-    unit.projection.save(SlashState(number - 1, address(1), 1, 1, Fault.ABSENT, 1, 1))
+    unit[ProjectionRepository].save(NodeState(address(number), address(number), number))
+    unit[ProjectionRepository].save(ResultState(1, 1 + number // 4, address(number), 1, 5, Fault.SILENT))
     spec_digest = sha256_digest(f"on chain {number}".encode())
-    unit.projection.save(TaskState(number, replace(CONFIG, spec_digest=spec_digest), DIGEST))
-    unit.projection.save(RoundState(1, number, Phase.FINAL, DIGEST, 0, 0, (), (PhaseStart(Phase.FINAL, 1),)))
-    made = order(number)
-    unit.orders.add(made)
-    unit.outbox.add(made.call_key, CreateTask(replace(CONFIG, spec_digest=made.spec_digest)), None, 0)
+    unit[ProjectionRepository].save(TaskState(number, task_terms(spec_digest=spec_digest), DIGEST))
+    unit[ProjectionRepository].save(
+        RoundState(1, number, Phase.FINAL, DIGEST, (), (PhaseStart(Phase.FINAL, 1),))
+    )
     # Names that sort otherwise by case, two to a round.
     name = ("a", "B", "c", "D", "e", "F", "g", "H")[number]
-    unit.evaluations.save(EvaluationRecord(1, number // 2, name, DIGEST, 1, 1, 1.0, 1.0, 1.0, 0.5))
-    unit.evaluations.save(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 1.0, 1.0, 1.0, 0.5))
-    unit.declarations.add_policy(PolicyVersion(address(1), number, DIGEST, {"version": number}, 1))
-    unit.audit.append(AuditEntry(**AUDITED, task=number))
-    unit.tokens.add(NewToken(f"token {number}", "auditor", None, None, 1, 1 << 40, "test"), f"hash {number}")
-    unit.webhooks.add(f"https://hooks.example.org/{number}", (), b"salt", 0, 1)
+    unit.merge(EvaluationRecord(1, number // 2, name, DIGEST, 1, 1, 1.0, 1.0, 1.0, 0.5))
+    unit.merge(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 1.0, 1.0, 1.0, 0.5))
+    unit.add(PolicyVersion(address(1), number, DIGEST, "{}", 1))
+    unit[AuditRepository].append(AuditEntry(**AUDITED, task=number))
+    unit.add(TokenRecord(f"hash {number}", f"token {number}", "auditor", None, None, 1 << 40, 1, "test"))
+    unit.add(Subscription(f"https://hooks.example.org/{number}", [], b"salt", 0, 1))
     add_enrolment(unit, number)
 
 
 def add_enrolment(unit: Unit, number: int) -> None:
-    """An invite and the statement that used it up."""
+    """A network's statement."""
     fields = {
         "node": address(number),
         "signer": address(number),
@@ -109,29 +98,24 @@ def add_enrolment(unit: Unit, number: int) -> None:
         "certificate": DIGEST,
         "invite": sha256_digest(f"invite {number}".encode()),
     }
-    made = unit.enrolments.add_invite(fields["invite"], fields["network"], number, 1, 1 << 40)
-    unit.enrolments.add(made, Enrolment.parse(fields), "0x" + "1b" * 65, 1)
+    unit.add(EnrolmentRecord(address(number), number, fields, "0x" + "1b" * 65, 1, 1))
 
 
 def add_full_round(unit: Unit) -> None:
     """A round of another task with proposals and votes, drawn in another order than that of the addresses."""
-    unit.projection.save(TaskState(9, replace(CONFIG, spec_digest=sha256_digest(b"nine")), DIGEST))
+    unit[ProjectionRepository].save(TaskState(9, task_terms(spec_digest=sha256_digest(b"nine")), DIGEST))
     nodes = [address(number) for number in range(1, COUNT + 1)]
     ascending = sorted(nodes, key=str.lower)
-    unit.projection.save(
+    unit[ProjectionRepository].save(
         RoundState(
             9,
             1,
             Phase.FINAL,
             DIGEST,
-            0,
-            0,
             (),
             (PhaseStart(Phase.FINAL, 1),),
             proposers=tuple(nodes),
             voters=tuple(reversed(nodes)),
-            proposer_groups=tuple(range(COUNT)),
-            voter_groups=tuple(range(COUNT)),
             proposals=tuple(ProposalState(node, sha256_digest(node.encode()), DIGEST) for node in ascending),
             votes=tuple(VoteState(node, DIGEST) for node in ascending),
         )
@@ -140,23 +124,21 @@ def add_full_round(unit: Unit) -> None:
 
 def add_deliveries(unit: Unit) -> None:
     """Deliveries of one webhook, and one of another."""
-    first, second = (each.id for each in unit.webhooks.all()[:2])
+    first, second = unit.scalars(select(Subscription.id).order_by(Subscription.id).limit(2))
     for _ in range(COUNT):
-        unit.stream.append(Announcement("round.training"), 1)
-    unit.webhooks.queue(first, range(1, COUNT + 1), COUNT, 1)
-    unit.webhooks.queue(second, (1,), 1, 1)
+        unit[StreamRepository].append(Announcement("round.training"), 1)
+    unit.add_all(Delivery(first, event, 1, 1) for event in range(1, COUNT + 1))
+    unit.add(Delivery(second, 1, 1, 1))
 
 
 LISTS: dict[str, Callable[[Any], Any]] = {
     "/v1/nodes": lambda item: int(item["node"], 16),
-    "/v1/slashes": lambda item: item["slash"],
-    "/v1/tasks": lambda item: (item["task"] is None, item["task"] or 0),
+    "/v1/faults": lambda item: (item["round"], int(item["node"], 16)),
+    "/v1/tasks": lambda item: item["task"],
     "/v1/tasks/1/rounds": lambda item: item["round"],
     "/v1/tasks/1/evaluations": lambda item: (item["round"], item["name"]),
     "/v1/tasks/2/rounds/0/evaluations": lambda item: item["name"],
-    "/v1/tasks/9/rounds/1/proposals": lambda item: int(item["node"], 16),
     "/v1/tasks/9/rounds/1/reports": lambda item: int(item["node"], 16),
-    "/v1/tasks/9/rounds/1/votes": lambda item: DRAWN.index(item["node"]),
     "/v1/audit": lambda item: item["number"],
     "/v1/audit?operation=test": lambda item: item["number"],
     "/v1/enrolments": lambda item: item["id"],
@@ -165,7 +147,7 @@ LISTS: dict[str, Callable[[Any], Any]] = {
     "/v1/webhooks": lambda item: item["id"],
     "/v1/webhooks/1/deliveries": lambda item: -item["id"],
 }
-BEFORE = {"/v1/tokens": 3, "/v1/tasks": COUNT + 1}
+BEFORE = {"/v1/tokens": 3, "/v1/tasks": 1}
 """What is in a list beside."""
 
 
@@ -198,42 +180,21 @@ def test_pages_hold_every_item_once_and_in_order(rig: Rig, path: str, limit: int
 
 
 def test_a_page_has_few_rounds_whatever_is_asked(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.services.listings.MOST_ROUNDS", 3)
+    monkeypatch.setattr("orchestrator.rounds.routes.MOST_ROUNDS", 3)
     # A limit of its own: answers are cached.
     found = pages(rig, "/v1/tasks/1/rounds", MOST_ITEMS - 1)
     assert [[item["round"] for item in page] for page in found] == [[1, 2, 3], [4, 5, 6], [7]]
 
 
-def test_orders_come_oldest_first_and_only_until_their_task_is_on_chain(
-    tmp_path: Path, databases: Databases
-) -> None:
-    rig = Rig(tmp_path, databases.new(tmp_path))
-    with rig.records.write() as unit:
-        for number in range(1, COUNT + 1):
-            add_one_of_each(unit, number)
-        on_chain = replace(CONFIG, spec_digest=order(3).spec_digest)
-        unit.projection.save(TaskState(99, on_chain, DIGEST))
-    items = [item for page in pages(rig, "/v1/tasks", 2) for item in page]
-    waiting = [item["spec_digest"] for item in items if item["task"] is None]
-    expected = sorted(
-        (order(number) for number in range(1, COUNT + 1) if number != 3),
-        key=lambda each: (each.created_unix_s, each.spec_digest),
-    )
-    assert waiting == [each.spec_digest for each in expected]
-    assert items[COUNT]["task"] == 99
-    rig.close()
-
-
 def test_a_list_that_grows_meanwhile_shows_nothing_twice(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
     with rig.records.write() as unit:
-        unit.projection.save(RegistryState(StakeTerms()))
         for number in (2, 4, 6):
-            unit.projection.save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
+            unit[ProjectionRepository].save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
     first = rig.get("/v1/nodes?limit=2")
     with rig.records.write() as unit:
         for number in (1, 3, 5):
-            unit.projection.save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
+            unit[ProjectionRepository].save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
     second = rig.get(f"/v1/nodes?limit=2&cursor={first['next_cursor']}")
     assert [int(item["node"], 16) for item in first["items"] + second["items"]] == [2, 4, 5, 6]
     assert second["next_cursor"] is None
@@ -242,7 +203,7 @@ def test_a_list_that_grows_meanwhile_shows_nothing_twice(tmp_path: Path, databas
 
 def test_an_empty_list_is_one_empty_page(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
-    for path in ("/v1/nodes", "/v1/slashes", "/v1/tasks", "/v1/tasks/1/evaluations"):
+    for path in ("/v1/nodes", "/v1/faults", "/v1/tasks", "/v1/tasks/1/evaluations"):
         assert rig.get(path) == {"items": [], "next_cursor": None}
     assert rig.admin.get("/v1/tasks/1/rounds").status_code == 404
     rig.close()
@@ -270,26 +231,26 @@ HOSTILE = (
     encoded(None),
     encoded({"a": 1}),
     encoded([]),
-    encoded(["slashes of all, all"]),
-    encoded(["slashes of all, all", 1, 2]),
-    encoded(["slashes of all, all", "1"]),
-    encoded(["slashes of all, all", -1]),
-    encoded(["slashes of all, all", 1.0]),
-    encoded(["slashes of all, all", True]),
-    encoded(["slashes of all, all", None]),
-    encoded(["slashes of all, all", 1 << 63]),
-    encoded(["slashes of all, all", [1]]),
+    encoded(["tasks"]),
+    encoded(["tasks", 1, 2]),
+    encoded(["tasks", "1"]),
+    encoded(["tasks", -1]),
+    encoded(["tasks", 1.0]),
+    encoded(["tasks", True]),
+    encoded(["tasks", None]),
+    encoded(["tasks", 1 << 63]),
+    encoded(["tasks", [1]]),
     OF_NODES,
     encoded(["nodes", 1]),
     encoded(["nodes", "a\u0000b"]),
     encoded(["nodes", "\ud800"]),
     encoded(["nodes", "x" * 101]),
     encoded(["rounds of 2", 1]),
-    encoded(b'["slashes of all, all", 1]'),
-    encoded(b'["slashes of all, all",1e0]'),
-    encoded(b'["slashes of all, all",NaN]'),
-    encoded(["slashes of all, all", 1]) + "=",
-    encoded(["slashes of all, all", 1]) + "\n",
+    encoded(b'["tasks", 1]'),
+    encoded(b'["tasks",1e0]'),
+    encoded(b'["tasks",NaN]'),
+    encoded(["tasks", 1]) + "=",
+    encoded(["tasks", 1]) + "\n",
     encoded(["tasks", 2, 0, "' OR 1=1 --"]) + "A",
 )
 
@@ -308,7 +269,7 @@ def test_cursors_that_no_page_has_given_are_refused(rig: Rig, cursor: str) -> No
 
 def test_a_cursor_is_for_its_own_list(rig: Rig) -> None:
     cursor = rig.get("/v1/tasks/1/rounds?limit=1")["next_cursor"]
-    for path in ("/v1/tasks/2/rounds", "/v1/slashes", "/v1/tasks/1/evaluations"):
+    for path in ("/v1/tasks/2/rounds", "/v1/faults", "/v1/tasks/1/evaluations"):
         response = rig.admin.get(path, params={"cursor": cursor})
         assert (response.status_code, response.json()["code"]) == (422, "invalid_cursor")
 

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Engine, text
 
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import DatabaseRecords
 from orchestrator.database.engine import open_engine
 from orchestrator.database.postgresql_deadline import DeadlineConnection
-from orchestrator.domain.records import RecordsUnavailable
 from tests.integration.databases import PostgresqlDatabases
 from tests.integration.postgresql_pool import DatabasePool
 
@@ -55,9 +56,9 @@ def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
 
     def stopped_halfway() -> None:
         with records.write() as unit:
-            unit.audit.last()
+            unit[AuditRepository].last()
             os.kill(stopped, signal.SIGSTOP)
-            unit.audit.last()
+            unit[AuditRepository].last()
 
     try:
         with pytest.raises(RecordsUnavailable) as refused:
@@ -66,5 +67,5 @@ def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
     finally:
         os.kill(stopped, signal.SIGCONT)
     with records.write() as unit:
-        unit.audit.last()
+        unit[AuditRepository].last()
     records.close()

@@ -8,12 +8,14 @@ import pytest
 from sqlalchemy import text
 
 from contracts.events import TaskCreated
+from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.database import DatabaseRecords
 from orchestrator.database.engine import open_engine
-from orchestrator.database.projection_models import PROJECTION_TABLES
-from orchestrator.domain.chain import Block, ChainError, ChainReader, IndexedEvent
-from orchestrator.services.lease import LeaseLost, WorkerLease
-from orchestrator.services.projection_repair import ProjectionMoves, ProjectionRepair, Replica
+from orchestrator.events.queries import StreamRepository
+from orchestrator.lease.service import LeaseLost, WorkerLease
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.tables import PROJECTION_TABLES
+from orchestrator.worker.projection_repair import ProjectionMoves, ProjectionRepair, Replica
 from tests.integration.databases import Databases, new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import LEASE_S, RULES, Rig
 from tests.integration.orchestrator_rig import NETWORKS
@@ -117,14 +119,14 @@ def test_a_rebuild_after_reorganisations_gives_the_same_bytes(rig: Rig, repairs:
     play_with_reorganisations(rig)
     incremental = dump(rig)
     assert all(table.name.encode() in incremental for table in PROJECTION_TABLES)
-    assert b"'reward'" in incremental
+    assert b"'result'" in incremental
 
     repairs.rebuild()
     assert dump(rig) == incremental
     rig.worker.indexer.rebuild()
     assert dump(rig) == incremental
     with rig.records.write() as unit:
-        unit.projection.clear()
+        unit[ProjectionRepository].clear()
     assert dump(rig) == b""
     repairs.rebuild()
     assert dump(rig) == incremental
@@ -143,7 +145,7 @@ def edited(kind: str, old: str, new: str) -> str:
 
 
 TAMPERING = (
-    (edited("round", '"phase":6', '"phase":3'), ": phase is 3, and 6 by the chain"),
+    (edited("round", '"phase":7', '"phase":3'), ": phase is 3, and 7 by the chain"),
     (edited("task", "{", "no JSON"), "chain_documents, kind task, key 0000000001, block "),
     ("DELETE FROM chain_documents WHERE kind = 'round'", ": the row is missing"),
     (
@@ -151,7 +153,7 @@ TAMPERING = (
         "chain_labels, label spec, value 0xno, kind task, key 1: the chain says nothing of it",
     ),
     (
-        "UPDATE chain_documents SET replaced_block = 9 WHERE kind = 'registry'",
+        "UPDATE chain_documents SET replaced_block = 9 WHERE kind = 'council'",
         "replaced_block is 9, and None",
     ),
     ("UPDATE chain_cursor SET parent_hash = '0x00'", "chain_cursor, id 1: parent_hash is '0x00'"),
@@ -170,7 +172,7 @@ def test_a_row_that_says_otherwise_than_the_chain_is_named_and_mended(rig: Rig, 
         execute(rig, statement)
         difference, _ = repairs.new().first_difference()
         assert difference is not None
-        assert words in difference.sentence
+        assert words in difference
         repairs.rebuild()
         assert dump(rig) == before, statement
     assert repairs.new().first_difference()[0] is None
@@ -226,7 +228,7 @@ def test_a_rebuild_that_is_killed_while_it_writes_changes_nothing_and_the_worker
         raise Interrupted
 
     with monkeypatch.context() as patch:
-        patch.setattr("orchestrator.database.projection.insert_rows", lambda *_: dies(lease))
+        patch.setattr("orchestrator.projection.queries.insert_rows", lambda *_: dies(lease))
         patch.setattr(WorkerLease, "release", dies)
         with pytest.raises(Interrupted):
             repairs.new().rebuild(rig.records, lease)
@@ -271,7 +273,7 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
         rig.chain.mine()
     worker.run_once()
     with rig.records.read() as unit:
-        kinds = [each.announcement.kind for each in unit.stream.newest(100)]
+        kinds = [each.announcement.kind for each in unit[StreamRepository].newest(100)]
     assert kinds.count("task.created") == 1
     assert kinds.count("node.admitted") == len(NETWORKS)
     assert "chain.reorganised" not in kinds
@@ -326,7 +328,7 @@ def test_from_nothing_a_chain_that_takes_longer_than_the_lease_is_read_under_it(
     rig.worker.run_once()
     before = dump(rig)
     with rig.records.write() as unit:
-        unit.projection.clear()
+        unit[ProjectionRepository].clear()
     other = WorkerLease(rig.records, rig.clock, "worker", LEASE_S)
     slow = _Slow(rig, other)
     repairs.rebuild(repairs.new(reader=slow))  # type: ignore[arg-type]

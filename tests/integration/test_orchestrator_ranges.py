@@ -7,8 +7,8 @@ import pytest
 from httpx import Response
 
 from contracts.digests import sha256_digest
-from orchestrator.adapters.artifacts import FolderArtifactStore
 from orchestrator.app import create_app
+from orchestrator.artifacts.folder import FolderArtifactStore
 from tests.integration.orchestrator_double_rig import ARTIFACT_LIMIT_BYTES, DEPLOYMENT, Rig
 
 DATA = bytes(range(256)) * 20

@@ -3,23 +3,25 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import ANY, Mock
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import select
 
 from contracts.api.ledger import IntentStatus
-from contracts.events import Proposed, RoundRequested, StakeDeposited, TaskCreated
-from contracts.messages import Exit
-from orchestrator.database.projection import ProjectionRepository
-from orchestrator.database.projection_models import PROJECTION_TABLES
-from orchestrator.domain.chain import ChainError, CreateTask, IndexedEvent
-from orchestrator.domain.state import Projected
-from orchestrator.services import indexer
-from orchestrator.services.indexer import RESTORED_AFTER_S, Indexer
+from contracts.events import NodeDismissed, Proposed, RoundRequested, TaskCreated
+from contracts.orders import Pause, VoidRound, Waive
+from orchestrator.chain.ports import Advance, ChainError, ExecuteOrder, IndexedEvent
+from orchestrator.events.queries import StreamRepository
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.state import Projected
+from orchestrator.projection.tables import PROJECTION_TABLES
+from orchestrator.worker import indexer
+from orchestrator.worker.indexer import RESTORED_AFTER_S, Indexer
 from tests.integration.databases import Databases, all_rows, statements
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, DOMAIN, RULES, Rig
-from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, task_spec
+from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, task_terms
 
 
 @pytest.fixture
@@ -32,7 +34,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 def projection(rig: Rig) -> object:
     """All rows of all tables that are projected."""
     with rig.records.read() as unit:
-        session = unit.projection._session
+        session = unit[ProjectionRepository]._session
         return {
             table.name: session.execute(select(table).order_by(*table.primary_key)).all()
             for table in PROJECTION_TABLES
@@ -55,8 +57,8 @@ def test_an_index_from_scratch_is_the_same(rig: Rig, tmp_path: Path) -> None:
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
-def test_an_index_from_scratch_after_faults_pauses_and_exits_is_the_same(rig: Rig, tmp_path: Path) -> None:
-    rig.start_task(rounds=4)
+def test_an_index_from_scratch_after_faults_pauses_and_waivers_is_the_same(rig: Rig, tmp_path: Path) -> None:
+    rig.start_task_with_money(rounds=4)
     rig.propose_all()
     rig.commit_all()
     revealing = rig.round_in("revealing")
@@ -67,15 +69,10 @@ def test_an_index_from_scratch_after_faults_pauses_and_exits_is_the_same(rig: Ri
     rig.attest_all()
     rig.round_in("final")
     rig.round_in("training", 2)
-    rig.post("/v1/tasks/1/pause", {})
+    rig.order(Pause(task=1))
     rig.round_in("aborted", 2)
-    leaver = BY_ADDRESS[revealing["voters"][2]]
-    leaving = Exit(node=leaver.address, amount=7, nonce=0, expiry_unix_s=1 << 40)
-    body = leaver.signed(leaving, DEPLOYMENT.registry_domain)
-    rig.post(f"/v1/nodes/{leaver.address}/exits", body)
-    rig.turn_until(lambda: rig.get(f"/v1/nodes/{leaver.address}")["unbonding"])
-    rig.post("/v1/slashes/0/waiver", {})
-    rig.turn_until(lambda: rig.get("/v1/slashes")["items"][0]["status"] == "waived")
+    rig.order(Waive(task=1, round=1, node=revealing["voters"][0]))
+    rig.order(VoidRound(task=1, round=1))
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
@@ -87,17 +84,19 @@ def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp
     rig.post("/v1/tasks/1/rounds/1/proposals", node.proposal(DOMAIN, state))
     rig.turn()
     with rig.records.read() as unit:
-        (before,) = [each for each in unit.outbox.settled_from_block(1) if "proposal" in each.key]
-    assert len(rig.get("/v1/tasks/1/rounds/1")["proposals"]) == 1
+        (before,) = [each for each in unit[OutboxRepository].settled_from_block(1) if "proposal" in each.key]
+    assert len(rig.get("/v1/tasks/1/rounds/1")["sealed"]) == 1
 
     rig.chain.reorganise(1)
     rig.worker.indexer.run_once()
-    assert rig.get("/v1/tasks/1/rounds/1")["proposals"] == []
-    rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds/1")["proposals"])
+    assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == []
+    rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds/1")["sealed"])
 
     with rig.records.read() as unit:
-        after = unit.outbox.by_id(before.id)
-        assert any(each.announcement.kind == "chain.reorganised" for each in unit.stream.newest(50))
+        after = unit[OutboxRepository].by_id(before.id)
+        assert any(
+            each.announcement.kind == "chain.reorganised" for each in unit[StreamRepository].newest(50)
+        )
     assert after is not None
     assert (after.status, after.transaction_hash) == (IntentStatus.MINED, before.transaction_hash)
     assert sum(isinstance(event, Proposed) for event in rig.chain.all_events) == 1
@@ -111,7 +110,9 @@ def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
     # Back to before the draw: the new draw has another context.
     with rig.records.read() as unit:
         (drawn,) = [
-            intent for intent in unit.outbox.settled_from_block(1) if intent.key == "advance:1:1:requested"
+            intent
+            for intent in unit[OutboxRepository].settled_from_block(1)
+            if intent.key == "advance:1:1:requested"
         ]
     assert drawn.block_number is not None
     rig.chain.reorganise(rig.chain.head().number - drawn.block_number + 1)
@@ -119,33 +120,36 @@ def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
     assert new["context"] != old["context"]
     for _ in range(10):
         rig.turn()
-    assert rig.get("/v1/tasks/1/rounds/1")["proposals"] == []
+    assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == []
     closed = rig.play_round(1)
     assert len(closed["proposals"]) == 3
 
 
 def test_a_task_whose_creation_vanished_is_created_once(rig: Rig) -> None:
     rig.order_task()
-    rig.turn_until(lambda: rig.chain.state.tasks and rig.chain.state.tasks[1].pool)
+    rig.turn_until(lambda: rig.chain.state.tasks)
     rig.turn()
     rig.chain.reorganise(rig.chain.head().number)
-    rig.turn_until(lambda: rig.chain.state.tasks and rig.chain.state.tasks[1].pool)
+    rig.turn_until(lambda: rig.chain.state.tasks)
     for _ in range(5):
         rig.turn()
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
 
 
 @pytest.mark.parametrize("forgets", [False, True], ids=["pool kept", "pool lost"])
-def test_approvals_that_come_back_before_their_task_still_count(
+def test_approvals_that_come_back_with_their_task_still_count(
     rig: Rig, tmp_path: Path, forgets: bool
 ) -> None:
     rig.start_task()
     rig.turn_until(lambda: len(rig.chain.state.tasks[1].approved) == len(NETWORKS))
     with rig.records.read() as unit:
-        (created,) = [each for each in unit.outbox.settled_from_block(1) if isinstance(each.call, CreateTask)]
+        (created,) = [
+            each
+            for each in unit[OutboxRepository].settled_from_block(1)
+            if isinstance(each.call, ExecuteOrder)
+        ]
     assert created.block_number is not None
     rig.turn()
-    # The chain's double puts the relayer's transactions of a block before the council's.
     rig.chain.reorganise(rig.chain.head().number - created.block_number + 1)
     if forgets:
         rig.chain.forget_pool()
@@ -158,13 +162,17 @@ def test_approvals_that_come_back_before_their_task_still_count(
 def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(rig: Rig) -> None:
     rig.admit_networks()
     rig.order_task()
-    rig.turn_until(lambda: rig.chain.state.tasks and rig.chain.state.tasks[1].pool)
+    rig.turn_until(lambda: rig.chain.state.tasks)
     rig.worker.run_once()
     node = NETWORKS[0]
-    body = node.approval(DEPLOYMENT, 1, task_spec().digest, rig.clock.unix_s + 10_000)
+    body = node.approval(DEPLOYMENT, 1, task_terms().digest, rig.clock.unix_s + 10_000)
     rig.post("/v1/tasks/1/approvals", body)
     with rig.records.read() as unit:
-        (created,) = [each for each in unit.outbox.settled_from_block(1) if isinstance(each.call, CreateTask)]
+        (created,) = [
+            each
+            for each in unit[OutboxRepository].settled_from_block(1)
+            if isinstance(each.call, ExecuteOrder)
+        ]
     assert created.block_number is not None
     rig.chain.reorganise(rig.chain.head().number - created.block_number + 1)
     rig.chain.forget_pool()
@@ -212,7 +220,9 @@ def test_a_chain_that_moves_while_it_is_read_changes_nothing(rig: Rig) -> None:
 
 def reorganisations(rig: Rig) -> int:
     with rig.records.read() as unit:
-        return sum(each.announcement.kind == "chain.reorganised" for each in unit.stream.newest(1000))
+        return sum(
+            each.announcement.kind == "chain.reorganised" for each in unit[StreamRepository].newest(1000)
+        )
 
 
 def test_a_head_that_lags_is_waited_for(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -265,7 +275,7 @@ def test_two_indexers_do_not_apply_the_same_blocks_twice(rig: Rig) -> None:
     rig.chain.mine()
     head = rig.chain.head()
     with rig.records.read() as unit:
-        last = unit.projection.last_block()
+        last = unit[ProjectionRepository].last_block()
     (batch,) = list(second._read(last, head))
     first.run_once()
     with pytest.raises(ChainError):
@@ -310,7 +320,7 @@ def test_a_rewind_in_any_phase_leaves_the_tables_of_an_index_from_scratch(
         assert projection(rig) == projection_from_scratch(rig, tmp_path / f"{step} again"), step
     rig.play_round(2)
     with rig.records.read() as unit:
-        (task,) = unit.projection.tasks()
+        (task,) = unit[ProjectionRepository].tasks()
     assert task.rounds_closed == 2
 
 
@@ -319,11 +329,11 @@ def test_a_rebuild_gives_the_same_tables(rig: Rig) -> None:
     rig.play_round(1)
     before = projection(rig)
     with rig.records.read() as unit:
-        intents = unit.outbox.settled_from_block(0)
+        intents = unit[OutboxRepository].settled_from_block(0)
     rig.worker.indexer.rebuild()
     assert projection(rig) == before
     with rig.records.read() as unit:
-        assert unit.outbox.settled_from_block(0) == intents, "what is mined stays so"
+        assert unit[OutboxRepository].settled_from_block(0) == intents, "what is mined stays so"
 
 
 def test_a_reorganisation_of_one_block_costs_one_block(rig: Rig) -> None:
@@ -331,7 +341,7 @@ def test_a_reorganisation_of_one_block_costs_one_block(rig: Rig) -> None:
     rig.start_task(rounds=1)
     rig.play_round(1)
     before = rig.get("/v1/nodes")["items"]
-    rig.chain.stake(NETWORKS[0].address, 5)
+    rig.chain.rotate(NETWORKS[0].address)
     rig.worker.indexer.run_once()
     fork = rig.chain.head().number - 1
     rig.chain.reorganise(1)
@@ -341,20 +351,20 @@ def test_a_reorganisation_of_one_block_costs_one_block(rig: Rig) -> None:
     assert min(call.args[0] for call in reader.mock_calls if call.args) == fork
     assert [call.args[0] for call in reader.events.mock_calls] == [fork + 1]
     of_documents = [(each.verb, each.rows) for each in sent if "chain_documents" in each.text]
-    # The node's last version goes, and the one before counts again. Read is the registry alone.
-    assert of_documents == [("DELETE", 1), ("UPDATE", 1), ("SELECT", ANY), ("DELETE", 0)]
-    assert [node["stake"] for node in rig.get("/v1/nodes")["items"]] == [node["stake"] for node in before]
+    # The node's last version goes, and the one before counts again. Nothing is read.
+    assert of_documents == [("DELETE", 1), ("UPDATE", 1), ("DELETE", 0)]
+    assert [node["signer"] for node in rig.get("/v1/nodes")["items"]] == [node["signer"] for node in before]
 
 
 def test_old_versions_go_with_the_hashes_of_their_blocks(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     kept = 4
-    monkeypatch.setattr("orchestrator.database.projection.KEPT_BLOCKS", kept)
+    monkeypatch.setattr("orchestrator.projection.queries.KEPT_BLOCKS", kept)
     rig.admit_networks()
     for depth in (kept - 1, kept):
         for _ in range(2 * kept):
-            rig.chain.stake(NETWORKS[0].address, 5)
+            rig.chain.rotate(NETWORKS[0].address)
         rig.worker.indexer.run_once()
         versions = [row for row in all_rows(rig.database_url)["chain_documents"] if row[0] == "node"]
         assert len(versions) == len(NETWORKS) + kept
@@ -370,7 +380,7 @@ def test_others_write_while_much_is_indexed(
     rig.admit_networks()
     rig.worker.indexer.run_once()
     for _ in range(5):
-        rig.chain.stake(NETWORKS[0].address, 5)
+        rig.chain.rotate(NETWORKS[0].address)
         rig.chain.mine()
     at_once: list[int] = []
     save = ProjectionRepository.save
@@ -425,13 +435,13 @@ def test_what_is_delivered_twice_counts_once(
 def test_one_log_with_two_meanings_is_refused(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.admit_networks()
     rig.worker.indexer.run_once()
-    rig.chain.stake(NETWORKS[0].address, 5)
+    rig.chain.rotate(NETWORKS[0].address)
     before = projection(rig)
     honest = rig.chain.events
 
     def contradicting(first_block: int, last_block: int) -> Sequence[IndexedEvent]:
         found = honest(first_block, last_block)
-        return [*found, *(replace(each, event=StakeDeposited(NETWORKS[0].address, 9, 9)) for each in found)]
+        return [*found, *(replace(each, event=NodeDismissed(NETWORKS[0].address)) for each in found)]
 
     monkeypatch.setattr(rig.chain, "events", contradicting)
     with pytest.raises(ChainError, match="two meanings"):
@@ -449,20 +459,23 @@ def test_what_is_shown_is_final_when_its_block_is(rig: Rig) -> None:
     rig.worker.indexer.run_once()
     assert rig.get("/v1/tasks/1/rounds/1")["final"] is True
     assert rig.get("/v1/tasks/1/rounds/1")["phase"] == "final"
-    rig.chain.stake(NETWORKS[0].address, 5)
+    rig.chain.rotate(NETWORKS[0].address)
     rig.worker.indexer.run_once()
-    staked = {node["node"]: node["final"] for node in rig.get("/v1/nodes")["items"]}
-    assert staked == {network.address: network != NETWORKS[0] for network in NETWORKS}
+    is_final = {node["node"]: node["final"] for node in rig.get("/v1/nodes")["items"]}
+    assert is_final == {network.address: network != NETWORKS[0] for network in NETWORKS}
 
 
 def test_a_reorganisation_below_what_was_final_is_undone_too(
     rig: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig.admit_networks()
+    for index in range(len(NETWORKS)):
+        rig.order_admission(index)
     for _ in range(RULES.confirmations + 1):
         rig.turn()
     with rig.records.read() as unit:
-        assert all(intent.status is IntentStatus.FINAL for intent in unit.outbox.settled_from_block(0))
+        assert all(
+            intent.status is IntentStatus.FINAL for intent in unit[OutboxRepository].settled_from_block(0)
+        )
     rig.chain.reorganise(rig.chain.head().number - 1)
     rig.worker.indexer.run_once()
     assert "confirmations are too few" in caplog.text
@@ -481,3 +494,21 @@ def test_an_intent_in_a_block_that_left_the_chain_unindexed_is_noticed(rig: Rig)
     rig.chain.reorganise(1)
     rig.worker.indexer.run_once()
     rig.turn_until(lambda: rig.chain.state.tasks)
+
+
+def test_an_advance_that_came_back_and_ended_an_earlier_phase_is_asked_for_again(rig: Rig) -> None:
+    rig.start_task()
+    rig.propose_all()
+    rig.worker.outbox.run_once()
+    rig.chain.mine()
+    all_sealed = rig.chain.head().number
+    rig.chain.send(Advance(1))
+    rig.round_in("committing")
+
+    # The stranger's advance is gone, so the one that the hub sent for Opening ends Training.
+    rig.chain.reorganise(rig.chain.head().number - all_sealed)
+    rig.round_in("opening")
+    assert len(rig.round_in("committing")["proposals"]) == 3
+    with rig.records.read() as unit:
+        known = unit[OutboxRepository].by_keys(["advance:1:1:requested", "advance:1:1:opening"])
+    assert sorted(intent.attempts for intent in known.values()) == [1, 2]

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from contracts.digests import sha256_digest
-from orchestrator.services.reports import reports_of
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.rounds.reports import reports_of
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS, NETWORKS, task_spec
@@ -72,35 +73,32 @@ def test_transactions_are_listed_newest_first(rig: Rig) -> None:
     assert foreign.json()["code"] == "invalid_cursor"
 
 
-def test_rewards_add_up_to_what_nodes_earned(rig: Rig) -> None:
+def test_points_add_up_to_what_nodes_earned(rig: Rig) -> None:
     items: list[dict[str, Any]] = []
     cursor: str | None = ""
     while cursor is not None:
-        page = rig.get(f"/v1/rewards?limit=3{cursor and '&cursor=' + cursor}")
+        page = rig.get(f"/v1/points?limit=3{cursor and '&cursor=' + cursor}")
         items += page["items"]
         cursor = page["next_cursor"]
-    assert items == rig.get("/v1/rewards?limit=200")["items"]
+    assert items == rig.get("/v1/points?limit=200")["items"]
     assert {item["round"] for item in items} == {1, 2}
     for node in rig.get("/v1/nodes")["items"]:
-        own = rig.get(f"/v1/rewards?node={node['node']}")["items"]
+        own = rig.get(f"/v1/points?node={node['node']}")["items"]
         assert own == [item for item in items if item["node"] == node["node"]]
-        assert sum(int(item["amount"]) for item in own) == int(node["earned"])
-    assert rig.get("/v1/rewards?task=2")["items"] == []
+        assert sum(item["points"] for item in own) == rig.get("/v1/tasks/1")["points"].get(
+            str(node["group"]), 0
+        )
+    assert rig.get("/v1/points?task=2")["items"] == []
 
 
-def test_slashes_by_number_task_and_node(rig: Rig) -> None:
-    assert rig.admin.get("/v1/slashes/0").json()["code"] == "not_found"
+def test_faults_by_task_and_node(rig: Rig) -> None:
     for query in ("task=1", f"node={NETWORKS[0].address}"):
-        assert rig.get(f"/v1/slashes?{query}")["items"] == []
-    assert rig.admin.get("/v1/slashes?node=0x12").status_code == 422
+        assert rig.get(f"/v1/faults?{query}")["items"] == []
+    assert rig.admin.get("/v1/faults?node=0x12").status_code == 422
 
 
-def test_proposals_and_votes_are_the_rounds(rig: Rig) -> None:
-    whole = rig.get("/v1/tasks/1/rounds/1")
-    assert rig.get("/v1/tasks/1/rounds/1/proposals")["items"] == whole["proposals"]
-    assert rig.get("/v1/tasks/1/rounds/1/votes")["items"] == whole["votes"]
-    for noun in ("proposals", "votes", "reports"):
-        assert rig.admin.get(f"/v1/tasks/1/rounds/9/{noun}").status_code == 404
+def test_a_round_that_is_not_there_has_no_reports(rig: Rig) -> None:
+    assert rig.admin.get("/v1/tasks/1/rounds/9/reports").status_code == 404
 
 
 def test_reports_are_read_as_far_as_they_can_be(rig: Rig) -> None:
@@ -133,7 +131,7 @@ def test_a_report_that_is_none_is_shown_as_none(
     monkeypatch.setattr(rig.artifacts, "_limit_bytes", 1 << 20)
     digest = rig.put(data)
     with rig.records.read() as unit:
-        state = unit.projection.round(1, 2)
+        state = unit[ProjectionRepository].round(1, 2)
         assert state is not None
     changed = replace(state, proposals=tuple(replace(each, report_digest=digest) for each in state.proposals))
     assert {each.report for each in reports_of(changed, {}, rig.artifacts)} == {None}

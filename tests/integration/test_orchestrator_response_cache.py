@@ -11,10 +11,12 @@ from pathlib import Path
 import pytest
 from starlette.types import Message, Receive, Scope, Send
 
-from orchestrator.api import response_cache
+from orchestrator.access.throttle import Throttle
 from orchestrator.database import Unit, open_records
-from orchestrator.services.throttle import Throttle
-from orchestrator.services.tokens import TokenService
+from orchestrator.identity.tokens import TokenService
+from orchestrator.projection.names import NameRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.web import response_cache
 from tests.integration.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.integration.orchestrator_rig import NETWORKS
 
@@ -64,7 +66,7 @@ def test_what_another_process_writes_is_seen_at_once(rig: Rig) -> None:
     other = open_records(rig.database_url)
     for name in ("first", "second"):
         with other.write() as unit:
-            unit.names.set_name(NETWORKS[0].address, name)
+            unit[NameRepository].set_name(NETWORKS[0].address, name)
         for _ in range(2):
             assert rig.get(f"/v1/nodes/{NETWORKS[0].address}")["name"] == name
     other.close()
@@ -105,9 +107,9 @@ def test_errors_are_not_remembered(rig: Rig, monkeypatch: pytest.MonkeyPatch) ->
         raise ZeroDivisionError
 
     with monkeypatch.context() as patched:
-        patched.setattr(type(rig.app.state.services.listings), "slashes", broken)
-        assert rig.admin.get("/v1/slashes").status_code == 500
-    assert rig.admin.get("/v1/slashes").status_code == 200
+        patched.setattr(ProjectionRepository, "results", broken)
+        assert rig.admin.get("/v1/faults").status_code == 500
+    assert rig.admin.get("/v1/faults").status_code == 200
 
 
 def test_their_number_is_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,10 +117,10 @@ def test_their_number_is_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> N
     reads = Reads(rig, monkeypatch)
     for _ in range(2):
         for number in range(4):
-            assert rig.admin.get(f"/v1/slashes?number={number}").status_code == 200
+            assert rig.admin.get(f"/v1/faults?number={number}").status_code == 200
     # Each is pushed out by the third after it.
     assert reads.count == 8 * READS_OF_A_LIST
-    rig.admin.get("/v1/slashes?number=3")
+    rig.admin.get("/v1/faults?number=3")
     assert reads.count == 8 * READS_OF_A_LIST
 
 
@@ -135,23 +137,23 @@ def test_every_operation_that_is_remembered_is_a_read_of_the_api(rig: Rig) -> No
 
 @pytest.mark.parametrize("header", ["If-None-Match", "Range", "Cookie"])
 def test_a_conditional_read_is_always_read(rig: Rig, monkeypatch: pytest.MonkeyPatch, header: str) -> None:
-    rig.admin.get("/v1/slashes")
+    rig.admin.get("/v1/faults")
     reads = Reads(rig, monkeypatch)
-    assert rig.admin.get("/v1/slashes", headers={header: '"x"'}).status_code == 200
+    assert rig.admin.get("/v1/faults", headers={header: '"x"'}).status_code == 200
     assert reads.count == READS_OF_A_LIST
 
 
 def test_remembered_answers_are_counted_like_others(rig: Rig) -> None:
     for _ in range(3):
-        rig.admin.get("/v1/slashes")
+        rig.admin.get("/v1/faults")
     told = rig.admin.get("/metrics").text
-    assert 'collegium_http_requests_total{operation="list_slashes",status="2xx"} 3.0' in told
+    assert 'collegium_http_requests_total{operation="list_faults",status="2xx"} 3.0' in told
 
 
 def test_remembered_answers_count_for_the_limit(rig: Rig) -> None:
     strict = Throttle(replace(NO_LIMITS, requests="3/minute"))
-    rig.app.state.services.throttle._requests = strict._requests
-    assert [rig.auditor.get("/v1/slashes").status_code for _ in range(5)] == [200, 200, 200, 429, 429]
+    rig.app.state.services[Throttle]._requests = strict._requests
+    assert [rig.auditor.get("/v1/faults").status_code for _ in range(5)] == [200, 200, 200, 429, 429]
 
 
 def test_a_stream_is_not_held_in_memory(rig: Rig) -> None:
@@ -171,7 +173,7 @@ def test_a_stream_is_not_held_in_memory(rig: Rig) -> None:
 
     sent: list[int] = []
     middleware = response_cache.ResponseCache(
-        streaming, rig.records, rig.clock, rig.app.state.services.throttle
+        streaming, rig.records, rig.clock, rig.app.state.services[Throttle]
     )
     headers = [(b"authorization", b"Bearer x")]
     scope = {
@@ -203,10 +205,10 @@ def test_the_version_moves_with_every_commit(rig: Rig) -> None:
     versions = [rig.records.version()]
     for name in ("a", "b"):
         with rig.records.write() as unit:
-            unit.names.set_name(NETWORKS[0].address, name)
+            unit[NameRepository].set_name(NETWORKS[0].address, name)
         versions.append(rig.records.version())
     with sqlite3.connect(rig.database_url.removeprefix("sqlite:///")) as outside:
-        outside.execute("DELETE FROM node_names")
+        outside.execute("DELETE FROM names")
     versions.append(rig.records.version())
     assert None not in versions
     assert len(set(versions)) == 4

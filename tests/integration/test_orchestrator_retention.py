@@ -12,13 +12,15 @@ import pytest
 from typer.testing import CliRunner
 
 from contracts.digests import sha256_digest
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.adapters.artifacts import folder as folder_module
+from orchestrator.artifacts import folder as folder_module
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.audit.service import logged_digest
+from orchestrator.chain.ports import Block
 from orchestrator.cli import app
 from orchestrator.commands.output import ExitCode
 from orchestrator.database import open_records
-from orchestrator.domain.chain import Block
-from orchestrator.services.retention import UNFINISHED_KEPT_S, ChainNotCurrent, RetentionService
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.worker.retention import UNFINISHED_KEPT_S, ChainNotCurrent, RetentionService
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig, new_database
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS, REPORT, adapter, task_spec
@@ -66,7 +68,7 @@ def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
     rig.turn()
     digest = rig.put(b"nobody names this")
     age(rig, 31)
-    file = rig.artifacts._required_path(digest)
+    file = rig.artifacts._path(digest)
     os.utime(file, (0, rig.clock.unix_s))
     assert not rig.artifacts.remove_untouched(digest, rig.clock.unix_s - KEPT_S)
     assert is_stored(rig, digest)
@@ -77,7 +79,7 @@ def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
 def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.turn()
     digest = rig.put(b"nobody names this, and somebody has just put it again")
-    file = rig.artifacts._required_path(digest)
+    file = rig.artifacts._path(digest)
 
     def killed(*_: object) -> None:
         raise KeyboardInterrupt
@@ -90,7 +92,7 @@ def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: py
     rig.clock.unix_s = int(file.parent.stat().st_mtime)
     last = Block(9, "0x" + "01" * 32, "0x" + "02" * 32, rig.clock.unix_s)
     with rig.records.write() as unit:
-        unit.projection.set_last_block(last, 0)
+        unit[ProjectionRepository].set_last_block(last, 0)
     assert retention(rig).sweep().artifacts == ()
     assert is_stored(rig, digest)
     assert list((rig.artifacts._folder / "incoming").iterdir()) == []
@@ -120,6 +122,15 @@ def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
     assert is_stored(rig, sha256_digest(GENESIS))
 
 
+def test_what_is_behind_a_seal_is_kept(rig: Rig) -> None:
+    rig.start_task()
+    rig.propose_all()
+    rig.turn()
+    assert rig.get("/v1/tasks/1/rounds/1")["proposals"] == []
+    age(rig, 400)
+    assert retention(rig).sweep().artifacts == ()
+
+
 def test_an_evaluated_adapter_is_kept(rig: Rig) -> None:
     rig.start_task()
     digest = rig.put(adapter(77.0))
@@ -141,7 +152,7 @@ def test_nothing_is_removed_while_the_chain_is_not_known(rig: Rig) -> None:
     with pytest.raises(ChainNotCurrent):
         retention(rig).sweep()
     with rig.records.write() as unit:
-        unit.projection.clear()
+        unit[ProjectionRepository].clear()
     with pytest.raises(ChainNotCurrent):
         retention(rig).sweep()
 
@@ -170,8 +181,8 @@ def test_the_worker_sweeps(rig: Rig) -> None:
         (row["principal"], row["role"], row["operation"], row["body_digest"])
         for row in rig.get("/v1/audit")["items"]
     ] == [
-        ("conductor", "conductor", "put_artifact", digest),
-        ("retention", "host", "remove_artifact", digest),
+        ("conductor", "conductor", "put_artifact", logged_digest(digest)),
+        ("retention", "host", "remove_artifact", logged_digest(digest)),
     ]
 
 
@@ -182,7 +193,7 @@ def test_the_sweep_at_the_command_line(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", str(folder))
     store = FolderArtifactStore(folder, 1_000)
     store.put(sha256_digest(b"x"), [b"x"])
-    os.utime(store._required_path(sha256_digest(b"x")), (0, 0))
+    os.utime(store._path(sha256_digest(b"x")), (0, 0))
 
     def sweep(*options: str) -> tuple[int, Any]:
         done = CliRunner().invoke(app, ["artifacts", "sweep", "--json", *options])
@@ -193,7 +204,7 @@ def test_the_sweep_at_the_command_line(tmp_path: Path, monkeypatch: pytest.Monke
     records = open_records(database_url)
     with records.write() as unit:
         last = Block(5, sha256_digest(b"5"), sha256_digest(b"4"), int(time.time()))
-        unit.projection.set_last_block(last, last.number)
+        unit[ProjectionRepository].set_last_block(last, last.number)
     records.close()
     removed = {"removed": [sha256_digest(b"x")], "freed_bytes": 1}
     assert sweep("--dry-run") == (ExitCode.DONE, removed | {"only_looked": True})

@@ -5,11 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.domain import chain
-from orchestrator.services.conductors import LOST_AFTER_S
+from contracts.orders import NameHelper
+from orchestrator.flower.conductors import LOST_AFTER_S
+from orchestrator.flower.tables import FlowerRunRecord, runs_of_round
+from orchestrator.outbox.queries import OutboxRepository
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
-from tests.integration.orchestrator_rig import NETWORKS, POOL
+from tests.integration.orchestrator_rig import NETWORKS
 
 
 @pytest.fixture
@@ -26,13 +28,20 @@ def test_a_task_runs_through_all_its_rounds(rig: Rig) -> None:
     assert second["parent_digest"] == first["aggregate_digest"]
     finished = rig.get(f"/v1/tasks/{task}")
     assert finished["status"] == "finished"
-    earned = sum(int(node["earned"]) for node in rig.get("/v1/nodes")["items"])
-    assert earned + int(finished["pool"]) == POOL
+    assert (finished["rounds_played"], finished["treasury"]) == (2, None)
     assert [vote["revealed"] for vote in second["votes"]] == [True] * 4
     assert all(proposal["standing"] == "accepted" for proposal in second["proposals"])
-    assert set(first["seconds"]) == {"requested", "training", "committing", "revealing", "attesting"}
+    assert set(first["seconds"]) == {
+        "requested",
+        "training",
+        "opening",
+        "committing",
+        "revealing",
+        "attesting",
+    }
     assert first["gas"] == {
-        "advance": 5 * 21_000,
+        "advance": 6 * 21_000,
+        "opening": 3 * 21_000,
         "attestation": 4 * 21_000,
         "commit": 4 * 21_000,
         "proposal": 3 * 21_000,
@@ -41,24 +50,23 @@ def test_a_task_runs_through_all_its_rounds(rig: Rig) -> None:
     }
 
 
-def test_a_round_waits_for_enough_approved_and_staked_nodes(rig: Rig) -> None:
+def test_a_round_waits_for_enough_approved_nodes(rig: Rig) -> None:
     rig.order_task()
     rig.turn_until(lambda: rig.chain.state.tasks)
     for _ in range(5):
         rig.turn()
     assert rig.get("/v1/tasks/1")["rounds_requested"] == 0
-    assert rig.get("/v1/tasks/1")["pool"] == str(POOL)
     with rig.records.read() as unit:
-        assert unit.outbox.refused(10) == []
+        assert "refused" not in {each.status for each in unit[OutboxRepository].backlog()}
 
 
-def test_silent_proposers_are_waited_for_until_the_deadline_and_the_next_round_begins(rig: Rig) -> None:
-    rig.start_task()
+def test_silent_proposers_are_waited_for_until_the_deadline_and_the_round_is_played_again(rig: Rig) -> None:
+    rig.start_task(rounds=1)
     rig.round_in("training")
     rig.chain.mine(seconds=200)
     rig.clock.unix_s += 200
     assert rig.round_in("aborted")["aggregate_digest"] is None
-    assert rig.round_in("training", 2)["parent_digest"] == rig.get("/v1/tasks/1")["config"]["genesis_digest"]
+    assert rig.round_in("training", 2)["parent_digest"] == rig.get("/v1/tasks/1")["terms"]["genesis_digest"]
 
 
 def test_a_conductor_is_started_once_for_a_round_and_again_when_it_ended(rig: Rig) -> None:
@@ -81,7 +89,7 @@ def test_a_conductor_that_cannot_be_started_is_tried_again_ever_more_slowly(rig:
     for _ in range(20):
         rig.turn()
     with rig.records.read() as unit:
-        tries = unit.flower_runs.of_round(1, 1)
+        tries = runs_of_round(unit, 1, 1)
     assert 2 <= len(tries) <= 6
     assert {run.status for run in tries} <= {"failed", "submitting"}
     rig.flower.is_down = False
@@ -91,11 +99,11 @@ def test_a_conductor_that_cannot_be_started_is_tried_again_ever_more_slowly(rig:
 def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> None:
     rig.start_task()
     with rig.records.write() as unit:
-        unit.flower_runs.add(1, 1, rig.clock.unix_s)
+        unit.add(FlowerRunRecord(1, 1, rig.clock.unix_s))
     rig.round_in("training")
     rig.turn_until(lambda: rig.flower.submitted == [(1, 1)])
     with rig.records.read() as unit:
-        assert unit.flower_runs.of_round(1, 1)[0].status == "lost"
+        assert runs_of_round(unit, 1, 1)[0].status == "lost"
 
 
 def test_a_conductor_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) -> None:
@@ -106,34 +114,39 @@ def test_a_conductor_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) 
     del rig.flower.statuses["1"]
     rig.turn_until(lambda: len(rig.flower.submitted) == 2)
     with rig.records.read() as unit:
-        assert unit.flower_runs.of_round(1, 1)[0].status == "lost"
+        assert runs_of_round(unit, 1, 1)[0].status == "lost"
 
 
 def test_two_workers_do_not_call_each_others_submissions_lost(rig: Rig) -> None:
     other = rig.new_worker().conductors
     assert other is not None
     with rig.records.write() as unit:
-        unit.flower_runs.add(1, 1, rig.clock.unix_s)
+        unit.add(FlowerRunRecord(1, 1, rig.clock.unix_s))
     rig.clock.unix_s += LOST_AFTER_S - 1
     other.follow()
     with rig.records.read() as unit:
-        assert unit.flower_runs.of_round(1, 1)[0].status == "submitting"
+        assert runs_of_round(unit, 1, 1)[0].status == "submitting"
     rig.clock.unix_s += 1
     other.follow()
     with rig.records.read() as unit:
-        assert unit.flower_runs.of_round(1, 1)[0].status == "lost"
+        assert runs_of_round(unit, 1, 1)[0].status == "lost"
     other.close()
 
 
-def test_a_task_made_by_others_gets_no_pool_from_this_hub(rig: Rig) -> None:
-    rig.admit_networks()
-    rig.order_task()
-    rig.turn_until(lambda: rig.chain.state.tasks and rig.chain.state.tasks[1].pool)
-    config = rig.chain.state.tasks[1].config
-    lane = rig.lanes.council
-    lane.broadcast(lane.sign(chain.CreateTask(config), lane.next_nonce()))
-    for _ in range(10):
+def test_a_request_waits_for_its_time_and_is_repeated_slowly_while_it_is_refused(rig: Rig) -> None:
+    def attempts() -> int:
+        with rig.records.read() as unit:
+            intent = unit[OutboxRepository].by_key("request:1:1")
+        return intent.attempts if intent else 0
+
+    rig.start_task(not_before_unix_s=rig.clock.unix_s + 100)
+    rig.order(NameHelper(helper=NETWORKS[0].address))
+    rig.turn()
+    rig.turn()
+    assert attempts() == 0
+    rig.chain.mine(seconds=100)
+    for _ in range(16):
         rig.turn()
-    assert rig.get("/v1/tasks/1")["pool"] == str(POOL)
-    assert rig.get("/v1/tasks/2")["pool"] == "0"
-    assert len(rig.get("/v1/nodes")["items"]) == len(NETWORKS)
+    assert 2 <= attempts() <= 6
+    rig.order(NameHelper(helper=rig.lane.sender))
+    rig.round_in("training")

@@ -18,12 +18,12 @@ from web3.types import RPCEndpoint
 
 from contracts import rpc_http
 from contracts.rpc_http import DeadlineSession
-from orchestrator.adapters.chain.connection import Connection, open_web3, translated_errors
-from orchestrator.adapters.chain.endpoints import Endpoints
-from orchestrator.domain.chain import ChainError
+from orchestrator.chain.connection import Connection
+from orchestrator.chain.endpoints import Endpoints
+from orchestrator.chain.ports import ChainError
 from tests.integration import orchestrator_double_rig
 from tests.integration.certificates import self_signed
-from tier_global import chain_view
+from tier_global import rpc as node_rpc
 from tier_global.errors import ChainUnavailable
 
 DEPLOYMENT = orchestrator_double_rig.DEPLOYMENT.model_copy(update={"chain_id": 7})
@@ -138,8 +138,7 @@ def make_node() -> Iterator[Callable[..., Node]]:
 
 
 def block_number(node: Node) -> int:
-    with translated_errors():
-        return int(open_web3(node.url, timeout_s=TIMEOUT_S).eth.block_number)
+    return Connection(node.url, None, timeout_s=TIMEOUT_S).ask_number("eth_blockNumber")
 
 
 @pytest.mark.parametrize(
@@ -246,7 +245,7 @@ def test_what_one_endpoint_does_not_answer_another_does(
     bad = make_node(says(BODY, useless))
     for good_answer in (BODY, TWO):
         good = make_node(says(BODY, good_answer))
-        connection = Connection(Endpoints([bad.url, good.url]), DEPLOYMENT, timeout_s=PATIENCE_S)
+        connection = Connection(Endpoints([bad.url, good.url]), DEPLOYMENT.chain_id, timeout_s=PATIENCE_S)
         if good_answer == BODY:
             assert connection.ask_number(BLOCK_NUMBER) == 7
         else:
@@ -256,7 +255,9 @@ def test_what_one_endpoint_does_not_answer_another_does(
 def test_what_all_endpoints_refuse_is_refused_in_few_words(make_node: Callable[..., Node]) -> None:
     refusals = [b'{"id": 1, "error": {"message": "%s"}}' % (word * 10_000) for word in (b"one ", b"two ")]
     nodes = [make_node(says(BODY, refusal)) for refusal in refusals]
-    connection = Connection(Endpoints([node.url for node in nodes]), DEPLOYMENT, timeout_s=PATIENCE_S)
+    connection = Connection(
+        Endpoints([node.url for node in nodes]), DEPLOYMENT.chain_id, timeout_s=PATIENCE_S
+    )
     with pytest.raises(ChainError, match="one one") as refused:
         connection.ask(BLOCK_NUMBER)
     assert len(str(refused.value)) < 400
@@ -267,7 +268,7 @@ def test_a_transaction_goes_to_every_endpoint(make_node: Callable[..., Node]) ->
     swallows, passes_on, is_away = make_node(well), make_node(well), make_node(silent)
     endpoints = Endpoints([swallows.url, is_away.url, passes_on.url])
     endpoints.failed(1)
-    connection = Connection(endpoints, DEPLOYMENT, timeout_s=PATIENCE_S)
+    connection = Connection(endpoints, DEPLOYMENT.chain_id, timeout_s=PATIENCE_S)
     connection.ask(BLOCK_NUMBER)
     assert passes_on.connections == 0
     connection.ask("eth_sendRawTransaction", "0x00")
@@ -282,16 +283,16 @@ def test_an_answer_has_a_size(make_node: Callable[..., Node], monkeypatch: pytes
             block_number(node)
     # What is too much at once is asked for by halves.
     node = make_node(says(TWO + b" " * len(BODY), b"[" + BODY + b"]"))
-    answers = Connection(node.url, DEPLOYMENT, timeout_s=PATIENCE_S).batch([(BLOCK_NUMBER, [])] * 2)
-    assert [answer["result"] for answer in answers] == ["0x7", "0x7"]
+    answers = Connection(node.url, None, timeout_s=PATIENCE_S).batch([(BLOCK_NUMBER, [])] * 2)
+    assert answers == ["0x7", "0x7"]
 
 
 def test_a_node_is_not_held_either(make_node: Callable[..., Node], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chain_view, "_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(node_rpc, "_TIMEOUT_S", TIMEOUT_S)
     compressed = says(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n")
     for answer in (trickle(b"H" * 10_000), trickle(HEAD), compressed):
         with pytest.raises(ChainUnavailable):
-            chain_view.JsonRpcChainView(make_node(answer).url, DEPLOYMENT).chain_id()
+            node_rpc.JsonRpc(make_node(answer).url).number("eth_chainId")
 
 
 def test_a_redirect_is_not_followed(make_node: Callable[..., Node]) -> None:

@@ -33,12 +33,12 @@ from schemathesis.specs.openapi.checks import (
 
 from contracts.api.identity import Role
 from contracts.digests import sha256_digest
-from orchestrator.adapters.notifications import HttpReceivers
+from orchestrator.access.principal import ROLES, Principal
 from orchestrator.composition import WebhookOutlet
-from orchestrator.domain.identity import ROLES, Principal
-from orchestrator.services import feed
-from orchestrator.services.tokens import TokenService
-from orchestrator.services.webhooks import WebhookKey
+from orchestrator.events import feed
+from orchestrator.identity.tokens import TokenService
+from orchestrator.webhooks.http import HttpReceivers
+from orchestrator.webhooks.service import WebhookKey
 from tests.api_description import DESCRIPTION
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import GENESIS, NETWORKS
@@ -63,7 +63,6 @@ KNOWN = {
     "task": 1,
     "round_number": 1,
     "node": NETWORKS[0].address,
-    "slash": 0,
     "digest": sha256_digest(GENESIS),
     "intent": 1,
     "webhook": 1,
@@ -164,7 +163,7 @@ def test_what_exists_is_found() -> None:
             path.format(**{name: KNOWN[name] for name in names}), headers=headers_of(ADMIN)
         )
         # Nobody was at fault in that round, and no network has declared a policy.
-        expected = 404 if operation in ("get_slash", "get_policy", "get_model", "get_model_card") else 200
+        expected = 404 if operation in ("get_order", "get_policy", "get_model", "get_model_card") else 200
         assert answer.status_code == expected, operation
 
 

@@ -22,14 +22,15 @@ from joserfc import jwt
 from joserfc.jwk import RSAKey
 
 from deploy.local.ports import free_ports
-from orchestrator.adapters.artifacts import FolderArtifactStore
-from orchestrator.adapters.oidc import OidcClient, OidcProvider
 from orchestrator.app import create_app
-from orchestrator.composition import SystemClock
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.common.clock import SystemClock
+from orchestrator.common.errors import OrchestratorError, Unauthenticated, Unavailable
+from orchestrator.dashboard.html_route import COOKIE
 from orchestrator.dashboard.provider_sign_in import ATTEMPT_COOKIE
-from orchestrator.dashboard.sign_in import COOKIE
-from orchestrator.domain.errors import OrchestratorError, Unauthenticated, Unavailable
-from orchestrator.domain.single_sign_on import Attempt, RoleMap
+from orchestrator.identity.oidc import OidcProvider
+from orchestrator.identity.sessions import SessionService
+from orchestrator.identity.single_sign_on import Attempt, RoleMap
 from orchestrator.options import AppOptions
 from tests.integration.databases import Databases, new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import DEPLOYMENT
@@ -45,8 +46,8 @@ DEADLINE_S = 60.0
 SUBMIT = re.compile(r'<form[^>]*action="([^"]+)"')
 
 
-def client_of(issuer: str) -> OidcClient:
-    return OidcClient(issuer, "collegium", CLIENT_SECRET, "groups", allows_http=True)
+def provider_at(issuer: str) -> OidcProvider:
+    return OidcProvider(issuer, "collegium", CLIENT_SECRET, "groups", allows_http=True)
 
 
 @pytest.fixture(scope="module")
@@ -102,7 +103,7 @@ def hub(issuer: str, tmp_path: Path, databases: Databases) -> Iterator[Hub]:
 @contextmanager
 def hub_at(issuer: str, folder: Path, database_url: str) -> Iterator[Hub]:
     records = open_quick_records(database_url)
-    options = AppOptions(ORIGIN, identity_provider=OidcProvider(client_of(issuer)), roles=ROLES)
+    options = AppOptions(ORIGIN, identity_provider=provider_at(issuer), roles=ROLES)
     artifacts = FolderArtifactStore(folder / "artifacts", 1 << 16)
     app = create_app(records, artifacts, DEPLOYMENT, SystemClock(), options=options)
     yield Hub(TestClient(app, base_url=ORIGIN, follow_redirects=False), records)
@@ -148,7 +149,7 @@ def test_an_admin_signs_in_and_out(hub: Hub) -> None:
 
 def test_an_operator_is_bound_to_its_node(hub: Hub) -> None:
     assert come_back(hub, sign_in_at_provider(hub.begin(), "olga")).status_code == 200
-    session = hub.browser.app.state.dashboard.sessions.holder_of(hub.browser.cookies[COOKIE])  # type: ignore[attr-defined]
+    session = hub.browser.app.state.services[SessionService].holder_of(hub.browser.cookies[COOKIE])  # type: ignore[attr-defined]
     assert (session.role, session.node) == ("operator", NODE)
 
 
@@ -309,7 +310,7 @@ def lying(change: Callable[[Liar], None]) -> Iterator[str]:
 
 
 def finish(url: str) -> Any:
-    return OidcProvider(client_of(url)).finish(Attempt.of("mine"), DONE, "code", None)
+    return provider_at(url).finish(Attempt.of("mine"), DONE, "code", None)
 
 
 def other_key(liar: Liar) -> None:
@@ -354,18 +355,18 @@ def test_a_lie_is_not_believed(lie: Callable[[Liar], None], error: type[Orchestr
 
 def test_another_issuer_in_the_answer_is_refused() -> None:
     with lying(lambda liar: None) as url, pytest.raises(Unauthenticated):
-        OidcProvider(client_of(url)).finish(Attempt.of("mine"), DONE, "code", "http://evil.test")
+        provider_at(url).finish(Attempt.of("mine"), DONE, "code", "http://evil.test")
 
 
 def test_plain_http_is_refused_in_production() -> None:
     with lying(lambda liar: None) as url:
-        strict = OidcClient(url, "collegium", CLIENT_SECRET, "groups")
+        strict = OidcProvider(url, "collegium", CLIENT_SECRET, "groups")
         with pytest.raises(Unavailable, match="https"):
-            OidcProvider(strict).begin(Attempt.of("mine"), DONE)
+            strict.begin(Attempt.of("mine"), DONE)
 
 
 def test_the_clients_secret_does_not_show() -> None:
-    assert CLIENT_SECRET not in repr(client_of("http://127.0.0.1:9"))
+    assert CLIENT_SECRET not in repr(provider_at("http://127.0.0.1:9"))
 
 
 @pytest.mark.parametrize("grant", ["conductor", "operator", "operator:0x12", "root", ""])

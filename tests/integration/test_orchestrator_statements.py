@@ -10,13 +10,12 @@ from sqlalchemy.orm import Session
 
 from contracts.digests import sha256_digest
 from contracts.settlement import Fault
-from orchestrator.database.document_kinds import key_of
+from orchestrator.access.principal import Principal
 from orchestrator.database.engine import open_engine, writing
-from orchestrator.database.projection import ProjectionRepository
-from orchestrator.database.projection_models import DOCUMENTS
-from orchestrator.domain.identity import Principal
-from orchestrator.domain.state import SlashState
-from orchestrator.services.sessions import SESSION_S, SessionService
+from orchestrator.identity.sessions import SESSION_S, SessionService
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.state import ResultState, key_of
+from orchestrator.projection.tables import DOCUMENTS
 from tests.integration.databases import Databases, statements
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.postgresql_pool import DatabasePool
@@ -27,8 +26,8 @@ PAGES = (
     "/tasks/1",
     "/ledger",
     "/v1/tasks/1/rounds",
-    "/v1/rewards",
-    "/v1/slashes",
+    "/v1/points",
+    "/v1/faults",
     "/v1/models",
     "/v1/models/{model}/card",
 )
@@ -56,15 +55,16 @@ def counted(rig: Rig, model: str) -> dict[str, int]:
 def repeat_first_round(rig: Rig) -> str:
     """More final rounds, each with a fault and built on the one before; the last one's model."""
     with rig.records.write() as unit:
-        (task,), (first,) = unit.projection.tasks(), unit.projection.rounds(1)
+        (task,), (first,) = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].final_rounds(1)
         model = task.parent_digest
         for number in range(2, ROUNDS + 1):
             parent, model = model, sha256_digest(model.encode())
-            unit.projection.save(
-                replace(first, round=number, parent_digest=parent, aggregate_digest=model),
-                SlashState(number, first.voters[0], 1, number, Fault.ABSENT, 1, 1),
+            fault = ResultState(1, number, first.voters[0], 1, 0, Fault.SILENT)
+            again = replace(
+                first, round=number, parent_digest=parent, aggregate_digest=model, results=(fault,)
             )
-        unit.projection.save(
+            unit[ProjectionRepository].save(again, fault)
+        unit[ProjectionRepository].save(
             replace(task, rounds_requested=ROUNDS, rounds_closed=ROUNDS, parent_digest=model)
         )
     return model
@@ -72,7 +72,8 @@ def repeat_first_round(rig: Rig) -> str:
 
 def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
     rig.start_task(rounds=1)
-    of_one = counted(rig, rig.play_round(1)["aggregate_digest"])
+    silent = rig.round_in("training")["voters"][0]
+    of_one = counted(rig, rig.play_round(1, silent)["aggregate_digest"])
     assert all(0 < count <= MOST_STATEMENTS for count in of_one.values()), of_one
     model = repeat_first_round(rig)
     assert counted(rig, model) == of_one
@@ -80,35 +81,37 @@ def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
     # Read together, each round still has what is its own.
     listed = rig.get("/v1/tasks/1/rounds?limit=3")["items"]
     assert [bool(each["gas"]) for each in listed] == [True, False, False]
-    assert [[slash["round"] for slash in each["slashes"]] for each in listed] == [[], [2], [3]]
+    assert [[fault["round"] for fault in each["faults"]] for each in listed] == [[1], [2], [3]]
 
 
-def test_a_round_is_read_without_the_slashes_of_other_rounds(rig: Rig) -> None:
-    """The conductor asks several times a second, and an absent node adds a slash with each round."""
+def test_a_round_is_read_without_the_others(rig: Rig) -> None:
+    """The conductor asks several times a second."""
     rig.start_task(rounds=1)
     rig.play_round(1)
     repeat_first_round(rig)
     with rig.records._reading.begin() as connection:
-        connection.execute(update(DOCUMENTS).filter_by(kind="slash", key=key_of(3)).values(body="unreadable"))
+        connection.execute(
+            update(DOCUMENTS).filter_by(kind="round", key=key_of(1, 3)).values(body="unreadable")
+        )
     assert rig.auditor.get("/v1/tasks/1/rounds/3").status_code == 503
-    assert [slash["slash"] for slash in rig.get("/v1/tasks/1/rounds/2")["slashes"]] == [2]
+    assert [fault["round"] for fault in rig.get("/v1/tasks/1/rounds/2")["faults"]] == [2]
 
 
 def test_postgresql_without_statistics_reads_each_label_once(postgresql_pool: DatabasePool) -> None:
     server = postgresql_pool.server
     name = server.create_database(postgresql_pool.template)
     engine = open_engine(server.url(name))
-    slashes = [SlashState(number, "0x" + "ab" * 20, 1, number, Fault.ABSENT, 1, 1) for number in range(500)]
+    faults = [ResultState(1, number, "0x" + "ab" * 20, 1, 0, Fault.SILENT) for number in range(500)]
     rows_read = text(
         "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relname ~ 'chain_'"
     )
     try:
         with Session(writing(engine)) as session:
             projection = ProjectionRepository(session)
-            projection.save(*slashes)
+            projection.save(*faults)
             before = session.scalar(rows_read)
-            assert projection.slashes_of_task(1) == slashes
-            assert len(slashes) <= session.scalar(rows_read) - before < 10 * len(slashes)
+            assert projection.results("fault", (), 500, 1, None) == faults
+            assert len(faults) <= session.scalar(rows_read) - before < 10 * len(faults)
     finally:
         engine.dispose()
         server.drop_database(name)

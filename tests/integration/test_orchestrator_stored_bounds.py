@@ -1,22 +1,26 @@
 """What one caller can make the hub keep has a bound, and nobody else pays for it."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from contracts.digests import sha256_digest
-from orchestrator.adapters.artifacts.folder import MOST_PARTS
-from orchestrator.domain import idempotency, usage
-from orchestrator.domain.errors import Unacceptable
-from orchestrator.domain.projection import Announcement
+from orchestrator.artifacts.folder import MOST_PARTS
+from orchestrator.audit import usage
+from orchestrator.common.errors import Unacceptable
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.idempotency import service as idempotency
+from orchestrator.identity import tokens
+from orchestrator.identity.tables import TokenRecord
+from orchestrator.identity.tokens import TokenService
+from orchestrator.members import declarations
+from orchestrator.models import evaluations
 from orchestrator.options import AppOptions
-from orchestrator.services import declarations, evaluations, tokens, webhooks
-from orchestrator.services import idempotency as idempotency_service
-from orchestrator.services.housekeeping import EVENTS_KEPT_S, INVITES_KEPT_S, Housekeeping
-from orchestrator.services.tokens import TokenService
+from orchestrator.webhooks import service as webhooks
+from orchestrator.worker.housekeeping import EVENTS_KEPT_S, INVITES_KEPT_S, forget_what_is_old
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.integration.orchestrator_rig import GENESIS, NETWORKS
@@ -105,11 +109,15 @@ def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
 
 
 def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idempotency_service, "MOST_KEYS", FEW)
+    monkeypatch.setattr(idempotency, "MOST_KEYS", FEW)
 
     def ask(node: str, key: int) -> int:
         headers = {"Idempotency-Key": str(key)}
-        return int(rig.operator(node).post(f"/v1/nodes/{node}/claims", headers=headers).status_code)
+        message = {"node": node, "signer": node, "nonce": 9, "expiry_unix_s": 1 << 40}
+        body = {"message": message, "signature": "0x" + "1b" * 65}
+        return int(
+            rig.operator(node).post(f"/v1/nodes/{node}/rotations", json=body, headers=headers).status_code
+        )
 
     assert [ask(NODE, key) for key in range(FEW + 1)] == [409] * FEW + [429]
     assert ask(NODE, 0) == 409, "what is kept is given again"
@@ -129,7 +137,7 @@ def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPa
 def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(evaluations, "MOST_OF_A_ROUND", FEW)
     rig.order_task()
-    rig.turn_until(lambda: rig.get("/v1/tasks")["items"][0]["task"])
+    rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
     figures = {"accuracy": 0.5, "interval_low": 0.2, "interval_high": 0.8, "loss_nats": 1.0}
     body = {"digest": sha256_digest(GENESIS), "records": 10, "correct": 5, **figures}
     path = "/v1/tasks/1/rounds/0/evaluations"
@@ -153,14 +161,13 @@ def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None
 def test_what_is_old_is_forgotten(rig: Rig) -> None:
     rig.post("/v1/enrolments/invites", {"network": "late", "group": 9, "lasts_s": 3600})
     with rig.records.write() as unit:
-        unit.stream.append(Announcement("round.final"), rig.clock.unix_s + EVENTS_KEPT_S)
-        last = unit.stream.last_id()
-    house = Housekeeping(rig.records, replace(rig.clock))
-    house.run_once()
+        unit[StreamRepository].append(Announcement("round.final"), rig.clock.unix_s + EVENTS_KEPT_S)
+        last = unit[StreamRepository].last_id()
+    forget_what_is_old(rig.records, rig.clock)
     with rig.records.read() as unit:
-        assert len(unit.stream.after(0, 1000)) == last
+        assert len(unit[StreamRepository].after(0, 1000)) == last
     rig.clock.unix_s += EVENTS_KEPT_S + INVITES_KEPT_S
-    Housekeeping(rig.records, rig.clock).run_once()
+    forget_what_is_old(rig.records, rig.clock)
     with rig.records.read() as unit:
-        assert [event.id for event in unit.stream.after(0, 1000)] == [last], "numbers go on"
-        assert unit.tokens.after(0, 10, node=None) == []
+        assert [event.id for event in unit[StreamRepository].after(0, 1000)] == [last], "numbers go on"
+        assert unit.count(TokenRecord) == 0

@@ -11,9 +11,9 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from orchestrator.services.tracing import set_tracer, span
+from orchestrator.common.tracing import set_tracer, span
+from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.settings import Settings, SettingsError
-from orchestrator.telemetry import start_tracing, trace_requests
 from tests.integration.orchestrator_double_rig import Rig
 
 TOKEN_IN_QUERY = "planted-in-the-query"
@@ -47,13 +47,16 @@ def test_requests_and_sends_are_spans(tmp_path: Path, exporter: InMemorySpanExpo
     finally:
         rig.close()
     spans = exporter.get_finished_spans()
-    assert [each.name for each in spans if each.name.startswith("POST")] == ["POST /v1/nodes"]
+    assert [each.name for each in spans if each.name.startswith("POST")] == [
+        "POST /v1/nodes",
+        "POST /v1/orders",
+    ]
     assert not [each for each in spans if "healthz" in each.name]
     (sent,) = [each for each in spans if each.name == "outbox.send"]
     assert sent.attributes is not None
     assert dict(sent.attributes) == {
         "collegium.intents": (1,),
-        "collegium.kinds": ("admit",),
+        "collegium.kinds": ("order",),
         "collegium.correlation_ids": (intent["correlation_id"],),
         "collegium.transaction": intent["transaction_hash"],
     }

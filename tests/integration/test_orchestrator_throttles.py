@@ -12,24 +12,25 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from orchestrator.api import downloads, limits
-from orchestrator.api.deadlines import PIECE_BYTES, DeadlineMiddleware
-from orchestrator.api.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, MOST_PARAMETERS, URL_LIMIT_BYTES
-from orchestrator.api.limits import BODY_LIMIT_BYTES, STRANGERS_BODY_LIMIT_BYTES
+from orchestrator.access import throttle as throttles
+from orchestrator.access.addresses import network_of
+from orchestrator.access.pace import Pace
+from orchestrator.access.principal import Principal
+from orchestrator.access.throttle import Limits, Throttle
+from orchestrator.access.turns import LOOKS_AT_ONCE, MOST_OF_ONE, MOST_OF_ONE_STRANGER, Turns
 from orchestrator.app import create_app
-from orchestrator.dashboard import html_route
-from orchestrator.domain.addresses import network_of
-from orchestrator.domain.errors import TooManyRequests
-from orchestrator.domain.identity import Principal
+from orchestrator.artifacts import downloads
+from orchestrator.common.errors import TooManyRequests
+from orchestrator.database import Unit
+from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
-from orchestrator.services import throttle as throttles
-from orchestrator.services.node_sign_in import NodeSignInService
-from orchestrator.services.pace import Pace
-from orchestrator.services.queries import QueryService
-from orchestrator.services.throttle import Limits, Throttle
-from orchestrator.services.tokens import TokenService
-from orchestrator.services.turns import LOOKS_AT_ONCE, MOST_OF_ONE, MOST_OF_ONE_STRANGER, Turns
+from orchestrator.projection.lookups import task_of_unit
 from orchestrator.settings import Settings, SettingsError
+from orchestrator.web import limits
+from orchestrator.web.deadlines import PIECE_BYTES, DeadlineMiddleware
+from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, MOST_PARAMETERS, URL_LIMIT_BYTES
+from orchestrator.web.limits import BODY_LIMIT_BYTES, STRANGERS_BODY_LIMIT_BYTES
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, Rig
 from tests.integration.orchestrator_rig import NETWORKS
 
@@ -199,14 +200,14 @@ def test_the_throttles_memory_is_bounded() -> None:
 
 def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on, at_work = threading.Event(), threading.Semaphore(0)
-    real = QueryService.task
+    real = task_of_unit
 
-    def slow(service: QueryService, task: int) -> Any:
+    def slow(unit: Unit, task: int) -> Any:
         at_work.release()
         assert go_on.wait(DEADLINE_S)
-        return real(service, task)
+        return real(unit, task)
 
-    monkeypatch.setattr(QueryService, "task", slow)
+    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", slow)
     greedy = rig.operator(NETWORKS[0].address)
     with ThreadPoolExecutor(3 * MOST_OF_ONE["operator"]) as threads:
         asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MOST_OF_ONE["operator"])]
@@ -301,7 +302,6 @@ def test_a_members_body_has_a_bound(rig: Rig) -> None:
 @pytest.mark.parametrize("path", ["/v1/nodes", "/v1/enrolments", "/login"])
 def test_a_body_that_does_not_come_is_given_up(rig: Rig, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
     monkeypatch.setattr(limits, "BODY_DEADLINE_S", 0.01)
-    monkeypatch.setattr(html_route, "FORM_DEADLINE_S", 0.01)
     first = [{"type": "http.request", "body": b"{", "more_body": True}]
 
     async def trickle() -> Any:

@@ -7,13 +7,8 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from orchestrator.domain.errors import Unauthenticated
-from orchestrator.services.tokens import (
-    DEFAULT_LIFETIME_S,
-    LONGEST_LIFETIME_S,
-    TokenRequest,
-    TokenService,
-)
+from orchestrator.common.errors import Unauthenticated
+from orchestrator.identity.tokens import DEFAULT_LIFETIME_S, LONGEST_LIFETIME_S, TokenOrder, TokenService
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig, new_database
 from tests.integration.orchestrator_rig import NETWORKS
@@ -86,7 +81,7 @@ def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> 
         tokens.revoke(caller, caller.token)
     listed = rig.get("/v1/tokens")["items"]
     for late in (
-        lambda: tokens.create(caller, TokenRequest("a way back", "admin")),
+        lambda: tokens.create(caller, TokenOrder(name="a way back", role="admin")),
         lambda: tokens.rotate(caller, 1),
         lambda: tokens.revoke(caller, 1),
     ):
@@ -208,7 +203,7 @@ def test_an_order_that_makes_no_sense_is_refused(rig: Rig, order: dict[str, Any]
 
 
 def test_secrets_are_not_shown_by_accident(tmp_path: Path) -> None:
-    from orchestrator.composition import SystemClock
+    from orchestrator.common.clock import SystemClock
     from orchestrator.database import open_records
 
     records = open_records(new_database(tmp_path))

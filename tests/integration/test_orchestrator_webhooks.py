@@ -16,18 +16,20 @@ import pytest
 from standardwebhooks import Webhook
 from typer.testing import CliRunner
 
-from orchestrator.adapters.notifications import HttpReceivers
-from orchestrator.adapters.notifications.addresses import Address, is_public
 from orchestrator.cli import app
+from orchestrator.common.errors import WebhookRefused
 from orchestrator.composition import WebhookOutlet
 from orchestrator.database import Records, Unit
-from orchestrator.domain.errors import WebhookRefused
-from orchestrator.domain.ports import WebhookFailed
-from orchestrator.domain.projection import Announcement
-from orchestrator.domain.webhooks import MOST_ATTEMPTS, Subscription, is_kind_pattern, pause_s
-from orchestrator.services.lease import LeaseLost
-from orchestrator.services.webhooks import CLAIM_S, WebhookDeliveries, WebhookKey
-from orchestrator.worker import Worker
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.lease.service import LeaseLost
+from orchestrator.webhooks.addresses import Address, is_public
+from orchestrator.webhooks.deliveries import CLAIM_S, MOST_ATTEMPTS, WebhookDeliveries, pause_s
+from orchestrator.webhooks.http import HttpReceivers
+from orchestrator.webhooks.ports import WebhookFailed
+from orchestrator.webhooks.service import WebhookKey, is_kind_pattern
+from orchestrator.webhooks.tables import Subscription
+from orchestrator.worker.loop import Worker
 from tests.integration.certificates import self_signed
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import LEASE_S, Rig
@@ -107,8 +109,8 @@ def deliveries_of(rig: Rig) -> WebhookDeliveries:
 
 def happen(rig: Rig, kind: str, **facts: Any) -> int:
     with rig.records.write() as unit:
-        unit.stream.append(Announcement(kind, 1, 2, None, facts), rig.clock.unix_s)
-        return unit.stream.last_id()
+        unit[StreamRepository].append(Announcement(kind, 1, 2, None, facts), rig.clock.unix_s)
+        return unit[StreamRepository].last_id()
 
 
 def subscribe(rig: Rig, url: str, *kinds: str) -> Any:
@@ -267,11 +269,8 @@ def test_a_worker_that_died_leaves_its_delivery_to_the_next(rig: Rig, receiver: 
     made = subscribe(rig, receiver.url)
     happen(rig, "round.final")
     deliveries_of(rig)._queue_new()
-    with rig.records.write() as unit:
-        now = rig.clock.unix_s
-        taken = unit.webhooks.claim(now, now + CLAIM_S)
-        assert taken is not None
-        assert unit.webhooks.claim(now, now + CLAIM_S) is None
+    (taken,) = deliveries_of(rig)._claim(rig.clock.unix_s)
+    assert deliveries_of(rig)._claim(rig.clock.unix_s) == []
     assert taken.attempts == 1
     deliveries_of(rig).run_once()
     assert receiver.got == []
@@ -631,7 +630,7 @@ def test_the_certificate_is_checked_against_the_name(tmp_path: Path) -> None:
 
 def test_who_wants_what() -> None:
     def wants(*kinds: str) -> list[bool]:
-        subscription = Subscription(1, "", kinds, b"", 0, 0)
+        subscription = Subscription("", [*kinds], b"", 0, 0)
         return [subscription.wants(kind) for kind in ("round.final", "round.draw", "rounds.x", "round")]
 
     assert wants() == [True] * 4

@@ -4,17 +4,18 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from orchestrator.domain.chain import Block
-from orchestrator.services.wake_up import WakeUp
-from orchestrator.worker import Worker
+from orchestrator.chain.ports import Block
+from orchestrator.projection.names import NameRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.worker.loop import Worker
+from orchestrator.worker.wake_up import WakeUp
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
-from tests.integration.orchestrator_rig import NETWORKS, POOL
+from tests.integration.orchestrator_rig import NETWORKS
 
 DEADLINE_S = 60.0
 
@@ -52,7 +53,7 @@ def eventually(look: Callable[[], object]) -> None:
 
 def indexed(rig: Rig) -> int | None:
     with rig.records.read() as unit:
-        last = unit.projection.last_block()
+        last = unit[ProjectionRepository].last_block()
     return None if last is None else last.number
 
 
@@ -92,40 +93,6 @@ def test_it_outlives_what_nobody_foresaw(
         eventually(lambda: indexed(rig) == 1)
 
 
-@pytest.mark.parametrize("outsider", [{"rounds_requested": 1, "rounds_closed": 1}, {"pool": 1}])
-def test_a_task_is_funded_whatever_an_outsider_did_before(rig: Rig, outsider: dict[str, int]) -> None:
-    rig.order_task()
-    rig.worker.run_once()
-    rig.chain.mine()
-    rig.worker.indexer.run_once()
-    with rig.records.write() as unit:
-        (task,) = unit.projection.tasks()
-        unit.projection.save(replace(task, **outsider))  # type: ignore[arg-type]
-    rig.worker.run_once()
-    rig.chain.mine()
-    assert rig.chain.state.tasks[1].pool == POOL
-    for _ in range(3):
-        rig.turn()
-    assert rig.chain.state.tasks[1].pool == POOL
-
-
-def test_a_task_that_no_round_could_pay_from_is_not_funded(rig: Rig) -> None:
-    rig.order_task()
-    rig.worker.run_once()
-    rig.chain.mine()
-    rig.worker.indexer.run_once()
-    with rig.records.write() as unit:
-        (task,) = unit.projection.tasks()
-        every = task.config.rounds
-        unit.projection.save(replace(task, rounds_requested=every, rounds_closed=every))
-    for _ in range(3):
-        rig.worker.run_once()
-        rig.chain.mine()
-    assert rig.chain.state.tasks[1].pool == 0
-    expected = "funding: the last round of task 1 has been requested, so no round would pay the money"
-    assert rig.get("/v1/tasks/1")["error"] == expected
-
-
 def test_it_waits_for_a_database_that_is_locked(rig: Rig) -> None:
     rig.chain.mine()
     worker = rig.new_worker()
@@ -138,7 +105,7 @@ def test_it_waits_for_a_database_that_is_locked(rig: Rig) -> None:
     rig.chain.head = noticed  # type: ignore[method-assign]
     held = ExitStack()
     # The database is locked from the first statement on.
-    held.enter_context(rig.records.write()).projection.last_block()
+    held.enter_context(rig.records.write())[ProjectionRepository].last_block()
     with Running(worker):
         assert asked.wait(DEADLINE_S)
         assert indexed(rig) is None
@@ -225,7 +192,7 @@ def test_a_pause_ends_when_calls_are_queued_and_nobody_writes_any_more(
 
     def name() -> None:
         with rig.records.write() as unit:
-            unit.names.set_name(NETWORKS[0].address, str(time.monotonic()))
+            unit[NameRepository].set_name(NETWORKS[0].address, str(time.monotonic()))
 
     if rig.records.version() is None:
         # Where the records cannot tell, the pause is one wait of its whole length.

@@ -4,7 +4,8 @@ import pytest
 from sqlalchemy import create_engine, text
 
 from orchestrator.database import open_records
-from orchestrator.domain.projection import Announcement
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
 from tests.integration.databases import all_rows
 from tests.integration.postgresql_pool import DatabasePool
 
@@ -15,15 +16,15 @@ def test_what_a_test_wrote_is_gone_and_numbers_begin_again(postgresql_pool: Data
     records = open_records(url)
     for _ in range(2):
         with records.write() as unit:
-            unit.stream.append(Announcement("something"), 0)
+            unit[StreamRepository].append(Announcement("something"), 0)
         # Whoever still holds a connection does not keep the database from the next test.
         postgresql_pool.give_back(name)
         assert postgresql_pool.take() == name
         assert all_rows(url) == fresh
     records.close()
     with (again := open_records(url)).write() as unit:
-        unit.stream.append(Announcement("something"), 0)
-        assert unit.stream.last_id() == 1
+        unit[StreamRepository].append(Announcement("something"), 0)
+        assert unit[StreamRepository].last_id() == 1
     again.close()
     postgresql_pool.give_back(name)
 

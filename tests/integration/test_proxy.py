@@ -35,7 +35,7 @@ from flwr.supernode.node_auth_http_interceptor import NodeAuthHttpInterceptor
 from deploy.local.supervisor import LauncherError
 from tests.integration.certificates import self_signed
 from tests.integration.flower_rig import BINARIES, FlowerRig, free_port, until
-from tier_global.bundle import APP_FOLDER
+from tier_global.flower.bundle import APP_FOLDER
 
 OF_A_NODE = frozenset(
     f"/v1/fleet/{name}"

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from contracts.settlement import ROUND_POINTS
 from deploy.local.hospitals import HOSPITALS
 from deploy.local.hosts import Host, Hosts
 from deploy.local.layout import Layout, write_json
@@ -102,7 +103,7 @@ class Run:
         return address
 
     def proposal_of(self, network: str) -> Any:
-        """What a network proposed; None before."""
+        """What a network proposed; None before its seal is opened."""
         address = self.address_of(network)
         return next((each for each in self.round()["proposals"] if each["node"] == address), None)
 
@@ -154,7 +155,6 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
         options = Options(
             seed=1,
             inner=Inner.DEPLOYED,
-            poisoned=False,
             baselines=False,
             model_cache=tmp_path / "models",
         )
@@ -194,7 +194,8 @@ def test_a_task_ends_right_though_cables_are_cut(run: Run) -> None:
     assert ended.verified, ended.fault
     (closed,) = ended.rounds
     assert closed.phase == "final"
-    assert 0 < sum(ended.rewards.values()) <= TINY.pool
+    assert sum(ended.points.values()) <= ROUND_POINTS
+    assert not closed.faults
     assert run.collegium("projection", "check")["block"] > 0
     run.until(lambda: hosts.has_caught_up(host), f"{host} to have caught up")
     run.job.check()

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from contracts.phase import Phase
 from tests.unit.global_sim import CrashPoint, Sim
-from tier_global.exchange import AttestReply, CommitReply, Reply, RevealReply, TrainReply
+from tier_global.rounds.exchange import AttestReply, CommitReply, Reply, RevealReply, TrainReply
 
 NODES = 4
 POINTS: tuple[CrashPoint, ...] = (

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from contracts.messages import Proposal
 from contracts.phase import Phase
+from contracts.views import RoundView
 from tests.unit.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
-from tier_global.chain_view import RoundOnChain
-from tier_global.signer_rules import RuledSigner, SignedRecord
-from tier_global.signer_socket import answer
-from tier_global.signing import KeySigner
+from tier_global.signer.rules import RuledSigner, SignedRecord
+from tier_global.signer.signing import KeySigner
+from tier_global.signer.unix_socket import answer
 
 DIGESTS = st.sampled_from(["0x" + f"{number:02x}" * 32 for number in range(3)])
 JSON = st.recursive(
@@ -31,7 +31,7 @@ class OneRound(SimRound):
     def __init__(self, chain: SimRound) -> None:
         self.__dict__ = chain.__dict__
 
-    def round(self, task: int, round_number: int) -> RoundOnChain:
+    def round(self, task: int, round_number: int) -> RoundView:
         facts = super().round(TASK, ROUND)
         return facts if (task, round_number) == (TASK, ROUND) else replace(facts, phase=Phase.NONE)
 
@@ -48,13 +48,12 @@ class OneRound(SimRound):
                         ["proposal", "commit", "attestation", "identify", "digest", "address"]
                     ),
                     "message": st.fixed_dictionaries(
-                        {"adapter_digest": DIGESTS, "report_digest": DIGESTS},
+                        {"seal": DIGESTS},
                         optional={
                             "task": st.integers(-1, 3),
                             "round": st.integers(-1, 3),
                             "node": st.integers(0, 4),
                             "context": st.sampled_from(["0x" + "00" * 16, "", None]),
-                            "parent_digest": DIGESTS,
                             "extra": JSON,
                         },
                     ),
@@ -76,7 +75,6 @@ def test_only_one_proposal_of_the_round_is_ever_signed(questions: list[Any]) -> 
             "task": TASK,
             "round": ROUND,
             "context": sim.chain.context,
-            "parent_digest": sim.chain.parent_digest,
         }
         signed = set()
         for question in questions:

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from contracts.digests import sha256_digest
 from contracts.messages import SCORE_LIMIT_MICRONATS
 from tier_global.errors import MalformedExchange
-from tier_global.exchange import CommitRequest
-from tier_global.scoring import improvement_micronats
-from tier_global.wire import decode_adapter, decode_request, encode, encode_adapter
+from tier_global.flower.wire import decode_adapter, decode_request, encode, encode_adapter
+from tier_global.rounds.exchange import CommitRequest
+from tier_global.rounds.scoring import improvement_micronats
 
 losses_nats = st.floats(min_value=-1e9, max_value=1e9) | st.just(math.nan) | st.just(math.inf)
 

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from contracts.api.rounds import RoundAnswer
+from contracts.views import RoundView
 
 DESCRIPTION = json.loads((Path(__file__).parents[2] / "docs" / "openapi.json").read_text())
 
@@ -22,4 +23,25 @@ A_PROPOSAL, A_VOTE, AN_ATTESTATION = (A_ROUND[part][0] for part in ("proposals",
 
 def round_with(**fields: object) -> RoundAnswer:
     """A round in which nothing was handed in, but for the fields given."""
-    return RoundAnswer.model_validate(A_ROUND | {"proposals": (), "votes": (), "attestations": ()} | fields)
+    return RoundAnswer.model_validate(
+        A_ROUND
+        | dict.fromkeys(("sealed", "proposals", "votes", "attestations", "points", "faults"), ())
+        | fields
+    )
+
+
+def round_of(task: int, round_number: int, view: RoundView) -> RoundAnswer:
+    """What a conductor reads of a round, as the hub would show this view of the chain."""
+    same = ("phase", "parent_digest", "context", "deadline_unix_s", "proposers", "voters")
+    return round_with(
+        task=task,
+        round=round_number,
+        **{name: getattr(view, name) for name in same},
+        sealed=[each.node for each in (*view.seals, *view.proposals)],
+        proposals=[
+            A_PROPOSAL | vars(each) | {"standing": each.standing.name.lower() if each.standing else None}
+            for each in view.proposals
+        ],
+        votes=[vars(each) for each in view.votes],
+        attestations=[vars(each) for each in view.attestations if each.attested],
+    )

@@ -1,9 +1,12 @@
 """A whole round in one process: real conductor, nodes and records; chain, hub, Flower and training simulated.
 
+The simulated chain tallies and settles by ``contracts.settlement``.
+
 Time passes only in the conductor's ticks. A node can be killed at any step (``Crash``): its connection and
 answer are gone, and it comes back under another connection with what it had on disk.
 """
 
+import math
 import sqlite3
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
@@ -11,40 +14,41 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
+from unittest.mock import patch
 
 import numpy as np
 from eth_utils.crypto import keccak
+from safetensors.numpy import load
 
+from contracts import settlement
 from contracts.absence import AbsenceReason
 from contracts.api.rounds import RoundAnswer
-from contracts.digests import sha256_digest
+from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
-from contracts.messages import Attestation, Commit, Domain, Proposal, Reveal
+from contracts.messages import ZERO_ADDRESS, Attestation, Commit, Domain, Opening, Proposal, Reveal
 from contracts.phase import Phase
-from contracts.settlement import Standing
+from contracts.settlement import ProposalTally, Standing, ascending, is_majority
 from contracts.task import TaskSpec
+from contracts.terms import Terms
+from contracts.views import AttestationView, NodeView, ProposalView, RoundView, SealView, TaskView, VoteView
 from tests.chain.wallets import account_that_signed
 from tests.task_specs import task_spec
 from tests.unit.api_examples import (
-    A_PROPOSAL,
-    A_VOTE,
-    AN_ATTESTATION,
-    round_with,
+    round_of,
 )
-from tier_global.chain_view import NodeOnChain, ProposalOnChain, RoundOnChain, TaskOnChain
-from tier_global.conductor import Conductor
+from tier_global.conductor.conductor import Conductor
+from tier_global.conductor.journal import JournalEntry
+from tier_global.conductor.mailbox import Arrival
 from tier_global.errors import HubRefused
-from tier_global.exchange import Reply, Request
 from tier_global.hub_client import AbsenceNote
-from tier_global.inner import InnerJob, Trained
-from tier_global.journal import JournalEntry
 from tier_global.keys import SigningKey
-from tier_global.mailbox import Arrival
-from tier_global.node import Node
-from tier_global.node_checks import HOLD_S
-from tier_global.phases import PHASE_OF, Stage
-from tier_global.record import NodeRecord, StoredVote
-from tier_global.signing import KeySigner
+from tier_global.node.inner import InnerJob, Trained
+from tier_global.node.node import Node
+from tier_global.node.record import NodeRecord, StoredVote
+from tier_global.rounds.checks import HOLD_S
+from tier_global.rounds.exchange import Reply, Request
+from tier_global.rounds.stages import PHASE_OF, Stage
+from tier_global.signer.signing import KeySigner
 
 TASK, ROUND = 1, 1
 DOMAIN = Domain(chain_id=31337, verifying_contract="0x5FbDB2315678afecb367f032d93F642f64180aa3")
@@ -69,11 +73,11 @@ class Crash(BaseException):
     """The node's process is killed here."""
 
 
-def make_adapter(seed: int) -> bytes:
+def make_adapter(seed: int, level: float = 0.0) -> bytes:
     """An adapter of random numbers, as small as training leaves them."""
     random = np.random.default_rng(seed)
     tensors: dict[str, FloatArray] = {
-        "layer.a": random.normal(scale=0.1, size=(2, 3)).astype(np.float32),
+        "layer.a": random.normal(level, scale=0.1, size=(2, 3)).astype(np.float32),
         "layer.b": random.normal(scale=0.1, size=4).astype(np.float16),
     }
     return MANIFEST.encode(tensors)
@@ -109,7 +113,7 @@ class SimClock:
 
 @dataclass
 class SimRound:
-    """The chain: one round with the rules that matter here. ``frozen`` keeps it in its phase."""
+    """The chain: one round with the rules that matter here."""
 
     clock: SimClock
     nodes: dict[str, str]
@@ -119,18 +123,21 @@ class SimRound:
     phase: Phase = Phase.REQUESTED
     deadline_unix_s: int = 0
     proposals: dict[str, Proposal] = field(default_factory=dict)
+    openings: dict[str, Opening] = field(default_factory=dict)
     commits: dict[str, Commit] = field(default_factory=dict)
     reveals: dict[str, Reveal] = field(default_factory=dict)
     attestations: dict[str, Attestation] = field(default_factory=dict)
     refused: frozenset[str] = frozenset()
+    """Whose proposals are refused whatever the votes say."""
     wallets: dict[str, str] = field(default_factory=dict)
     """Owner by contract wallet."""
     spec: TaskSpec = SPEC
-    groups: dict[str, int] = field(default_factory=dict)
+    rounds_played: int = 0
+    tolerance_micronats: int = 100_000
+    results: tuple[settlement.Result, ...] = ()
     parent_digest: str = adapter_digest(GENESIS)
     artifacts: dict[str, bytes] = field(default_factory=lambda: {adapter_digest(GENESIS): GENESIS})
-    medians_micronats: dict[str, int] = field(default_factory=dict)
-    """Medians of the proposals by node, as the tally leaves them; 0 where there is none."""
+    tallies: dict[str, ProposalTally] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.artifacts[self.spec.digest] = self.spec.canonical_bytes()
@@ -138,8 +145,10 @@ class SimRound:
     @property
     def context(self) -> str:
         """Another context in training, in voting and in attesting, as on chain."""
-        step = {Phase.TRAINING: 1, Phase.COMMITTING: 2, Phase.REVEALING: 2}.get(self.phase, 3)
-        return "0x" + keccak(text=f"{step}{sorted(self.proposals) if step > 1 else ''}")[:16].hex()
+        step = {Phase.TRAINING: 1, Phase.OPENING: 1, Phase.COMMITTING: 2, Phase.REVEALING: 2}.get(
+            self.phase, 3
+        )
+        return "0x" + keccak(text=f"{step}{sorted(self.openings) if step > 1 else ''}")[:16].hex()
 
     def advance(self) -> None:
         """Move on if the phase is complete or late."""
@@ -148,80 +157,119 @@ class SimRound:
             case Phase.REQUESTED:
                 self._enter(Phase.TRAINING)
             case Phase.TRAINING if late or self.proposals.keys() == set(self.proposers):
-                self._enter(Phase.COMMITTING if self.proposals else Phase.ABORTED)
+                self._enter(Phase.OPENING if self.proposals else Phase.ABORTED)
+            case Phase.OPENING if late or self.openings.keys() == self.proposals.keys():
+                self._enter(Phase.COMMITTING if self.openings else Phase.ABORTED)
             case Phase.COMMITTING if late or self.commits.keys() == set(self.voters):
-                self._enter(Phase.REVEALING if self.commits else Phase.ABORTED)
+                self._enter(
+                    Phase.REVEALING if is_majority(len(self.commits), len(self.voters)) else Phase.ABORTED
+                )
             case Phase.REVEALING if late or self.reveals.keys() == self.commits.keys():
-                self._enter(Phase.ATTESTING if self.accepted() else Phase.REJECTED)
+                if is_majority(len(self.reveals), len(self.voters)):
+                    tallies = settlement.tally(
+                        self.openings, self.voters, self._scores(), self.tolerance_micronats
+                    )
+                    self.tallies = {each.node: each for each in tallies}
+                self._enter(settlement.phase_after_tally(self.tallies.values()))
             case Phase.ATTESTING if late or self.attestations.keys() == set(self.voters):
-                self._enter(Phase.FINAL if self.attestations else Phase.REJECTED)
+                said = [(each.aggregate_digest, each.score_micronats) for each in self.attestations.values()]
+                self._enter(settlement.outcome(said, len(self.voters))[0])
 
     def _enter(self, phase: Phase) -> None:
+        if phase.closed:
+            faults = settlement.faults(
+                last_phase=self.phase,
+                proposers=self.proposers,
+                voters=self.voters,
+                sealed=self.proposals,
+                opened=self.openings,
+                committed=self.commits,
+                revealed=self.reveals,
+                tallies=self.tallies.values(),
+            )
+            points = settlement.points(self.openings, self.voters, self._scores())
+            self.results = settlement.results(points if phase is Phase.FINAL else {}, faults)
         self.phase = phase
         self.deadline_unix_s = 0 if phase.closed else int(self.clock.now_unix_s()) + PHASE_S
 
-    def accepted(self) -> list[str]:
-        """The nodes whose proposals the vote passed."""
-        return [node for node in sorted(self.proposals) if node not in self.refused]
+    def _scores(self) -> settlement.Reveals:
+        return {node: reveal.scores_micronats for node, reveal in self.reveals.items()}
 
     # ChainView
 
-    def round(self, task: int, round_number: int) -> RoundOnChain:
+    def round(self, task: int, round_number: int) -> RoundView:
         assert (task, round_number) == (TASK, ROUND)
-        return RoundOnChain(
+        return RoundView(
             phase=self.phase,
             parent_digest=self.parent_digest,
+            aggregate_digest=ZERO_DIGEST,
+            seed_block=1,
+            seed=ZERO_DIGEST,
             context=self.context,
             deadline_unix_s=self.deadline_unix_s,
+            closed_unix_s=0,
+            is_voided=False,
+            seats=ascending(self.nodes),
             proposers=self.proposers,
             voters=self.voters,
-            proposals=tuple(
-                ProposalOnChain(
-                    node,
-                    self.proposals[node].adapter_digest,
-                    self._standing(node),
-                    self.medians_micronats.get(node, 0) if self.phase >= Phase.ATTESTING else 0,
-                )
-                for node in sorted(self.proposals, key=lambda node: int(node, 16))
+            seals=tuple(
+                SealView(node, self.proposals[node].seal)
+                for node in ascending(self.proposals.keys() - self.openings.keys())
             ),
-            committed={node: commit.commitment for node, commit in self.commits.items()},
+            proposals=tuple(self._proposal(node) for node in ascending(self.openings)),
+            votes=tuple(self._vote(node) for node in self.voters),
+            attestations=tuple(
+                AttestationView(node, True, each.aggregate_digest, each.score_micronats)
+                for node, each in self.attestations.items()
+            ),
+            results=self.results,
         )
 
-    def task(self, task: int) -> TaskOnChain:
-        return TaskOnChain(spec_digest=self.spec.digest, approved=frozenset(self.nodes), is_over=False)
+    def task(self, task: int) -> TaskView:
+        terms = Terms(
+            spec_digest=self.spec.digest,
+            genesis_digest=self.spec.genesis_digest,
+            rounds=10,
+            proposers=16,
+            voters=64,
+            min_seats=2,
+            tolerance_micronats=self.tolerance_micronats,
+            **dict.fromkeys(
+                ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s"), PHASE_S
+            ),
+            notice_s=0,
+            not_before_unix_s=0,
+            gate=ZERO_ADDRESS,
+        )
+        return TaskView(
+            terms=terms,
+            created_unix_s=1,
+            ended_unix_s=0,
+            rounds_requested=ROUND,
+            rounds_closed=ROUND - 1,
+            rounds_played=self.rounds_played,
+            is_paused=False,
+            is_cancelled=False,
+            parent_digest=self.parent_digest,
+            approved=tuple(self.nodes),
+        )
 
     def approved_policy_digest(self, task: int, node: str) -> str:
         return POLICY_DIGEST
 
-    def node(self, address: str) -> NodeOnChain:
-        group = self.groups.get(address, list(self.nodes).index(address) + 100)
-        return NodeOnChain(
-            signer=self.nodes[address],
-            group=group,
-            admitted=True,
-            stake=1,
-            unbonding=0,
-            absences=0,
-            can_be_drawn=True,
-        )
+    def node(self, address: str) -> NodeView:
+        group = list(self.nodes).index(address) + 1
+        return NodeView(address, self.nodes[address], group, admitted=True, admitted_unix_s=1)
 
-    def tasks_nonce(self, address: str) -> int:
-        return 0
+    def _proposal(self, node: str) -> ProposalView:
+        tally = self.tallies.get(node, ProposalTally(node, Standing.NONE, 0))
+        standing = Standing.REFUSED if self.tallies and node in self.refused else tally.standing
+        return ProposalView(node, self.openings[node].adapter_digest, standing, tally.effect_micronats)
 
-    def registry_nonce(self, address: str) -> int:
-        return 0
-
-    def _standing(self, node: str) -> Standing:
-        if self.phase < Phase.ATTESTING:
-            return Standing.NONE
-        return Standing.ACCEPTED if node in self.accepted() else Standing.REFUSED
-
-
-_STANDINGS: dict[Standing, Literal["refused", "accepted"] | None] = {
-    Standing.NONE: None,
-    Standing.REFUSED: "refused",
-    Standing.ACCEPTED: "accepted",
-}
+    def _vote(self, node: str) -> VoteView:
+        committed, revealed = node in self.commits, node in self.reveals
+        commitment = self.commits[node].commitment if committed and not revealed else ZERO_DIGEST
+        return VoteView(node, committed, commitment, revealed, tuple(self._scores().get(node, ())))
 
 
 class SimHub:
@@ -229,43 +277,17 @@ class SimHub:
 
     def __init__(self, chain: SimRound) -> None:
         self.chain = chain
-        self.handed_in: list[Proposal | Commit | Reveal | Attestation] = []
+        self.handed_in: list[Proposal | Opening | Commit | Reveal | Attestation] = []
+        self.held: dict[str, Opening] = {}
+        """The openings that it sends by itself."""
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
 
     def round(self, task: int, round_number: int) -> RoundAnswer:
         chain = self.chain
+        if chain.phase is Phase.OPENING:
+            chain.openings |= self.held
         chain.advance()
-        facts = chain.round(task, round_number)
-        return round_with(
-            task=task,
-            round=round_number,
-            phase=facts.phase,
-            parent_digest=facts.parent_digest,
-            context=facts.context,
-            deadline_unix_s=facts.deadline_unix_s,
-            proposers=facts.proposers,
-            voters=facts.voters,
-            proposals=tuple(
-                dict(
-                    A_PROPOSAL,
-                    node=proposal.node,
-                    adapter_digest=proposal.adapter_digest,
-                    standing=_STANDINGS[proposal.standing],
-                    median_improvement_micronats=(
-                        proposal.median_micronats if proposal.standing is not Standing.NONE else None
-                    ),
-                )
-                for proposal in facts.proposals
-            ),
-            votes=tuple(
-                dict(A_VOTE, node=node, committed=node in chain.commits, revealed=node in chain.reveals)
-                for node in facts.voters
-            ),
-            attestations=tuple(
-                dict(AN_ATTESTATION, node=node, aggregate_digest=attestation.aggregate_digest)
-                for node, attestation in chain.attestations.items()
-            ),
-        )
+        return round_of(task, round_number, chain.round(task, round_number))
 
     def spec_digest(self, task: int) -> str:
         return self.chain.spec.digest
@@ -286,9 +308,14 @@ class SimHub:
         self.chain.artifacts[sha256_digest(data)] = data
         return sha256_digest(data)
 
-    def propose(self, proposal: Proposal, signature: str) -> None:
+    def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         self._take(Phase.TRAINING, proposal)
         self.chain.proposals[proposal.node] = proposal
+        self.held[proposal.node] = opening
+
+    def open(self, opening: Opening) -> None:
+        self._take(Phase.OPENING, opening)
+        self.chain.openings[opening.node] = opening
 
     def commit(self, commit: Commit, signature: str) -> None:
         self._take(Phase.COMMITTING, commit)
@@ -307,7 +334,7 @@ class SimHub:
     def note_absences(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
         self.absences[phase] = {note.node: note.reason for note in notes}
 
-    def _take(self, phase: Phase, message: Proposal | Commit | Reveal | Attestation) -> None:
+    def _take(self, phase: Phase, message: Proposal | Opening | Commit | Reveal | Attestation) -> None:
         if self.chain.phase is not phase:
             raise HubRefused(409, "wrong_phase", self.chain.phase.label)
         if message.context != self.chain.context:
@@ -315,40 +342,49 @@ class SimHub:
         self.handed_in.append(message)
 
 
+def level_of(data: bytes) -> float:
+    """How far an adapter has come: the mean of its first tensor."""
+    return float(load(bytes(data))["layer.a"].mean(dtype=np.float64))
+
+
+def loss_nats(data: bytes) -> float:
+    """Falls towards level 1. Far from there the model is ruined, and more poison need not make it worse."""
+    distance = abs(1 - level_of(data))
+    return distance if distance < 5 else 9 + 100 / distance if distance < 1e20 else math.nan
+
+
 class SimInner:
-    """Training without a model: the adapter depends on the node, the loss on the adapter's digest."""
+    """Training without a model: a step towards level 1, with noise that depends on the node."""
 
     def __init__(self, seed: int, crash: "CrashPlan") -> None:
         self.seed = seed
         self.crash = crash
         self.jobs: Counter[str] = Counter()
-        self.losses_nats: dict[str, float] = {}
+        self.step = 0.3
         self.evaluated: list[str] = []
-        self.policy_digests: list[str] = []
+        self.asked: list[InnerJob] = []
 
     def train(self, job: InnerJob) -> Trained:
-        self.policy_digests.append(job.policy_digest)
+        self.asked.append(job)
         self.crash.at("before the work")
         self.jobs["train"] += 1
         # Training again does not give the same adapter, as on real machines.
-        adapter = make_adapter(1000 * self.seed + self.jobs["train"])
+        adapter = make_adapter(
+            1000 * self.seed + self.jobs["train"], level_of(job.parent.read_bytes()) + self.step
+        )
         self.crash.at("after the work")
         return Trained(adapter=adapter, report=b'{"kind": "train"}')
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
-        self.policy_digests.append(job.policy_digest)
+        self.asked.append(job)
         self.crash.at("before the work")
         self.jobs["evaluate"] += 1
         self.evaluated += list(candidates)
         losses = {
-            name: self._loss(path.read_bytes()) for name, path in {"parent": job.parent, **candidates}.items()
+            name: loss_nats(path.read_bytes()) for name, path in {"parent": job.parent, **candidates}.items()
         }
         self.crash.at("after the work")
         return losses
-
-    def _loss(self, data: bytes) -> float:
-        digest = adapter_digest(data)
-        return self.losses_nats.get(digest, int(digest[2:6], 16) / 65536)
 
 
 @dataclass
@@ -448,7 +484,9 @@ class SimMailbox:
             queue = self._queues.get(connection)
             if queue and not self._holds(queue[0]):
                 letter, request, _ = queue.popleft()
-                reply = self.sim.run(connection, request)
+                # The letter was held here, while the other nodes went on; it is not held a second time.
+                with patch("tier_global.rounds.checks.HOLD_S", 0.0):
+                    reply = self.sim.run(connection, request)
                 if reply is not None:
                     arrivals.append(Arrival(letter, reply))
         return arrivals

@@ -17,10 +17,7 @@ from contracts.messages import (
     Approval,
     Attestation,
     Commit,
-    Exit,
-    Migration,
-    Proposal,
-    Return,
+    Opening,
     Reveal,
     Revocation,
     Rotation,
@@ -90,40 +87,26 @@ class DescribedServer:
 
 CALLS: dict[str, Callable[[Client], Any]] = {
     "list_nodes": lambda api: list(api.nodes()),
-    "get_node": lambda api: api.node(NODE),
     "admit_node": lambda api: api.admit_node(NODE, signer=NODE, group=1, name="aurora"),
-    "withdraw_stake": lambda api: api.withdraw_stake(NODE),
-    "claim_rewards": lambda api: api.claim_rewards(NODE),
     "list_tasks": lambda api: list(api.tasks()),
     "get_task": lambda api: api.task(1),
-    "create_task": lambda api: api.create_task(
-        spec_digest=DIGEST, name="small", config=api.task(1).config.model_dump(mode="json"), pool=5
-    ),
+    "create_task": lambda api: api.create_task(name="small", terms=api.task(1).terms),
+    "get_council": lambda api: api.council(),
+    "list_orders": lambda api: list(api.orders("waiting")),
+    "get_order": lambda api: api.order(DIGEST),
+    "submit_order": lambda api: api.submit_order(api.order(DIGEST).file),
+    "discard_order": lambda api: api.discard_order(DIGEST),
     "pause_task": lambda api: api.pause_task(1),
     "unpause_task": lambda api: api.unpause_task(1, if_match='"x"'),
     "cancel_task": lambda api: api.cancel_task(1),
-    "refund_task": lambda api: api.refund_task(1, NODE),
-    "list_task_evaluations": lambda api: list(api.evaluations(1)),
-    "record_evaluation": lambda api: api.record_evaluation(next(api.evaluations(1))),
     "list_rounds": lambda api: list(api.rounds(1)),
     "get_round": lambda api: api.round(1, 2),
-    "list_proposals": lambda api: list(api.proposals(1, 2)),
-    "list_votes": lambda api: list(api.votes(1, 2)),
-    "list_reports": lambda api: list(api.reports(1, 2)),
-    "list_intents": lambda api: list(api.intents(status="mined", task=1)),
-    "get_intent": lambda api: api.intent(1),
-    "list_rewards": lambda api: list(api.rewards(task=1, node=NODE)),
-    "list_slashes": lambda api: list(api.slashes(task=1, node=NODE)),
-    "waive_slash": lambda api: api.waive_slash(0),
-    "execute_slash": lambda api: api.execute_slash(0),
+    "list_points": lambda api: list(api.points(task=1, node=NODE)),
+    "list_faults": lambda api: list(api.faults(task=1, node=NODE)),
     "list_models": lambda api: list(api.models()),
-    "get_model": lambda api: api.model(DIGEST),
     "get_model_card": lambda api: api.model_card(DIGEST),
     "put_artifact": lambda api: api.upload_bytes(DIGEST, DATA),
-    "list_approvals": lambda api: list(api.approvals(1)),
-    "list_policies": lambda api: list(api.policies(NODE)),
     "list_enrolments": lambda api: list(api.enrolments()),
-    "get_enrolment": lambda api: api.enrolment(1),
     "invite_network": lambda api: api.invite_network("aurora", group=1, lasts_s=3_600),
     "approve_enrolment": lambda api: api.approve_enrolment(1),
     "refuse_enrolment": lambda api: api.refuse_enrolment(1, "not the key on paper"),
@@ -157,6 +140,7 @@ def test_the_typed_client_sends_and_reads_what_is_described(operation: str) -> N
         assert first is None or isinstance(first, str)
 
 
+OPENING = Opening(**HEADER, adapter_digest=DIGEST, report_digest=DIGEST)
 NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
     "get_round": lambda hub: hub.round(1, 2),
     "get_task": lambda hub: hub.spec_digest(1),
@@ -164,24 +148,18 @@ NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
     "check_signature": lambda hub: hub.accepts(NODE, DIGEST, SIGNATURE),
     "get_artifact": lambda hub: hub.artifact(DIGEST),
     "put_artifact": lambda hub: hub.store_artifact(DATA),
-    "propose": lambda hub: hub.propose(
-        Proposal(**HEADER, parent_digest=DIGEST, adapter_digest=DIGEST, report_digest=DIGEST), SIGNATURE
-    ),
+    "propose": lambda hub: hub.propose(OPENING.proposal(DIGEST), SIGNATURE, OPENING),
+    "open_proposal": lambda hub: hub.open(OPENING),
     "commit": lambda hub: hub.commit(Commit(**HEADER, commitment=DIGEST), SIGNATURE),
     "reveal": lambda hub: hub.reveal(Reveal(**HEADER, scores_micronats=(1, -2), salt=DIGEST)),
     "attest": lambda hub: hub.attest(
         Attestation(**HEADER, aggregate_digest=DIGEST, score_micronats=5), SIGNATURE
     ),
     "approve_task": lambda hub: hub.hand_in(
-        Approval(**NONCE, task=1, spec_digest=DIGEST, policy_digest=DIGEST), SIGNATURE
+        Approval(**NONCE, task=1, terms_digest=DIGEST, policy_digest=DIGEST), SIGNATURE
     ),
     "revoke_task": lambda hub: hub.hand_in(Revocation(**NONCE, task=1), SIGNATURE),
-    "return_node": lambda hub: hub.hand_in(Return(**NONCE), SIGNATURE),
     "rotate_signer": lambda hub: hub.hand_in(Rotation(**NONCE, signer=NODE), SIGNATURE),
-    "exit_stake": lambda hub: hub.hand_in(Exit(**NONCE, amount=5), SIGNATURE),
-    "migrate_stake": lambda hub: hub.hand_in(Migration(**NONCE, successor=NODE), SIGNATURE),
-    "withdraw_stake": lambda hub: hub.withdraw(NODE),
-    "claim_rewards": lambda hub: hub.claim(NODE),
 }
 
 
@@ -193,7 +171,7 @@ def test_the_nodes_client_sends_and_reads_what_is_described(operation: str) -> N
 
 
 def test_every_message_of_a_node_is_tried() -> None:
-    assert len(get_args(node_hub.NodeMessage)) == 6
+    assert len(get_args(node_hub.NodeMessage)) == 3
 
 
 # --- the client alone
@@ -222,10 +200,10 @@ def test_a_post_is_sent_again_with_the_same_key() -> None:
     seen: list[httpx.Request] = []
     busy = httpx.Response(503, json={"code": "unavailable", "detail": "later"})
     api = client(httpx.ReadError("gone"), busy, httpx.Response(202, json=AN_INTENT), seen=seen)
-    assert api.pause_task(1).intent == AN_INTENT["intent"]
+    assert api.post("/v1/tasks/1/approvals") == AN_INTENT
     assert len({request.headers["Idempotency-Key"] for request in seen}) == 1
     api = client(httpx.Response(202, json=AN_INTENT), seen=seen)
-    api.pause_task(1)
+    api.post("/v1/tasks/1/approvals")
     assert seen[-1].headers["Idempotency-Key"] != seen[0].headers["Idempotency-Key"]
 
 
@@ -256,13 +234,13 @@ def test_a_refusal_keeps_its_code() -> None:
 def test_an_answer_that_is_none() -> None:
     with pytest.raises(HubUnreachable):
         client(httpx.Response(200, json={"task": "one"})).task(1)
-    assert client(httpx.Response(404, json={"code": "x", "detail": "y"})).node(NODE) is None
+    assert client(httpx.Response(404, json={"code": "x", "detail": "y"})).round(1, 2) is None
 
 
 def test_it_imports_nothing_of_the_hub() -> None:
     code = (
         "import sys, orchestrator.client.api\n"
-        "heavy = {'fastapi', 'sqlalchemy', 'web3', 'numpy', 'eth_account', 'eth_utils', 'orchestrator.api'}\n"
+        "heavy = {'fastapi', 'sqlalchemy', 'web3', 'numpy', 'eth_account', 'orchestrator.api'}\n"
         "print(sorted(heavy & set(sys.modules)))"
     )
     done = subprocess.run(

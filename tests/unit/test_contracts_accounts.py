@@ -7,11 +7,11 @@ import pytest
 
 PROCESSES = (
     "orchestrator.app",
-    "orchestrator.worker",
-    "orchestrator.adapters.chain.reader",
-    "orchestrator.adapters.chain.witness",
-    "tier_global.client_app",
-    "tier_global.server_app",
+    "orchestrator.worker.loop",
+    "orchestrator.chain.reader",
+    "orchestrator.witnesses.endpoint",
+    "tier_global.supernode.client_app",
+    "tier_global.superlink.server_app",
     "contracts.verify.cli",
 )
 

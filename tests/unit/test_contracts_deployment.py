@@ -13,7 +13,7 @@ FIELDS = {
     "rounds": "0x5fc8d32690cc91d4c39d9d3abcbd16989f875707",
     "lens": "0x0165878A594ca255338adfa4d48449f69242Eb8F",
     "anchors": "0xa513E6E4b8f2a923D98304ec87F64353C4D5C853",
-    "token": "0x5FbDB2315678afecb367f032d93F642f64180aa3",
+    "council": "0x5FbDB2315678afecb367f032d93F642f64180aa3",
     "block": 7,
 }
 
@@ -25,6 +25,7 @@ def test_a_file_read_back_is_the_same_and_addresses_are_checksummed() -> None:
     assert deployment.tasks_domain.verifying_contract == deployment.tasks
     assert deployment.registry_domain.verifying_contract == deployment.registry
     assert Deployment.parse(deployment.to_json()) == deployment
+    assert "Treasury" not in deployment.addresses
 
 
 @pytest.mark.parametrize(
@@ -34,7 +35,7 @@ def test_a_file_read_back_is_the_same_and_addresses_are_checksummed() -> None:
         ({"chain_id": 0}, "chain_id"),
         ({"block": -1}, "block"),
         ({"extra": 1}, "extra"),
-        ({"token": None}, "token"),
+        ({"council": None}, "council"),
     ],
 )
 def test_a_wrong_field_is_named(change: dict[str, object], where: str) -> None:

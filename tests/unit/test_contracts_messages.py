@@ -1,7 +1,5 @@
-"""Messages: the wire format is Solidity's, signatures bind every field, bad fields are named."""
+"""Messages: signatures bind every field, bad fields are named."""
 
-import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,24 +10,21 @@ from eth_utils.crypto import keccak
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidMessage
 from contracts.messages import (
-    INVALID_SCORE,
+    BROKEN_SCORE,
     SCORE_LIMIT_MICRONATS,
     UNAVAILABLE_SCORE,
     Approval,
     Attestation,
     Commit,
     Domain,
-    Exit,
-    Migration,
+    Opening,
     Proposal,
-    Return,
     Reveal,
     Revocation,
     Rotation,
 )
+from tests.unit.protocol_examples import digest
 
-SOLIDITY = Path(__file__).parents[2] / "contracts" / "evm" / "src"
-SIGNED = (Approval, Revocation, Rotation, Exit, Migration, Return, Proposal, Commit, Attestation)
 KEY = "0x" + "11" * 32
 SIGNER = str(Account.from_key(KEY).address)
 NODE = "0x00000000000000000000000000000000000000AA"
@@ -38,55 +33,21 @@ DOMAIN = Domain(chain_id=31337, verifying_contract="0x5FC8d32690cc91D4c39d9d3abc
 CONTEXT = "0x" + "c0" * 16
 
 
-def digest(byte: int) -> str:
-    return "0x" + f"{byte:02x}" * 32
-
-
 MESSAGES: dict[str, Any] = {
     "Approval": Approval(
-        node=NODE, task=1, spec_digest=digest(1), policy_digest=digest(2), nonce=0, expiry_unix_s=9
+        node=NODE, task=1, terms_digest=digest(1), policy_digest=digest(2), nonce=0, expiry_unix_s=9
     ),
     "Revocation": Revocation(node=NODE, task=1, nonce=3, expiry_unix_s=9),
     "Rotation": Rotation(node=NODE, signer=OTHER, nonce=4, expiry_unix_s=9),
-    "Exit": Exit(node=NODE, amount=10**30, nonce=5, expiry_unix_s=9),
-    "Migration": Migration(node=NODE, successor=OTHER, nonce=6, expiry_unix_s=9),
-    "Return": Return(node=NODE, nonce=7, expiry_unix_s=9),
-    "Proposal": Proposal(
-        node=NODE,
-        task=1,
-        round=2,
-        context=CONTEXT,
-        parent_digest=digest(1),
-        adapter_digest=digest(2),
-        report_digest=digest(3),
-    ),
+    "Proposal": Proposal(node=NODE, task=1, round=2, context=CONTEXT, seal=digest(3)),
     "Commit": Commit(node=NODE, task=1, round=2, context=CONTEXT, commitment=digest(4)),
     "Attestation": Attestation(
         node=NODE, task=1, round=2, context=CONTEXT, aggregate_digest=digest(5), score_micronats=-3
     ),
 }
 REVEAL = Reveal(
-    node=NODE, task=1, round=2, context=CONTEXT, scores_micronats=(5, -6, INVALID_SCORE), salt=digest(7)
+    node=NODE, task=1, round=2, context=CONTEXT, scores_micronats=(5, -6, BROKEN_SCORE), salt=digest(7)
 )
-
-
-def solidity_fields(struct: str) -> list[tuple[str, str]]:
-    source = (SOLIDITY / "Messages.sol").read_text()
-    found = re.search(rf"struct {struct} {{(.*?)}}", source, re.DOTALL)
-    assert found is not None
-    return [(kind, name) for kind, name in re.findall(r"(\S+) (\w+);", found[1])]
-
-
-@pytest.mark.parametrize("message", SIGNED)
-def test_fields_are_those_of_the_solidity_struct(message: Any) -> None:
-    assert [(kind, name) for _, kind, name in message.FIELDS] == solidity_fields(message.__name__)
-    assert [python_name for python_name, _, _ in message.FIELDS] == list(message.model_fields)
-
-
-@pytest.mark.parametrize("message", SIGNED)
-def test_the_type_hash_in_solidity_is_of_the_same_string(message: Any) -> None:
-    fields = ",".join(f"{kind} {name}" for _, kind, name in message.FIELDS)
-    assert f'"{message.__name__}({fields})"' in (SOLIDITY / "libraries" / "MessageHash.sol").read_text()
 
 
 @pytest.mark.parametrize("name", MESSAGES)
@@ -111,7 +72,7 @@ def test_the_signed_hash_is_eip_712(name: str) -> None:
             [
                 keccak(text=domain_type),
                 keccak(text="Collegium"),
-                keccak(text="1"),
+                keccak(text="2"),
                 DOMAIN.chain_id,
                 DOMAIN.verifying_contract,
             ],
@@ -126,7 +87,7 @@ def test_a_signature_binds_every_field_the_chain_and_the_contract(name: str) -> 
     signature = message.sign(DOMAIN, KEY)
     message.require_signer(DOMAIN, signature, SIGNER.lower())
     address = "0x00000000000000000000000000000000000000AB"
-    others = {"node": address, "signer": address, "successor": address, "context": "0x" + "c1" * 16}
+    others = {"node": address, "signer": address, "context": "0x" + "c1" * 16}
     for field in type(message).model_fields:
         value = getattr(message, field)
         if isinstance(value, int):
@@ -146,6 +107,13 @@ def test_a_signature_binds_every_field_the_chain_and_the_contract(name: str) -> 
 def test_a_signature_that_is_none_is_refused(signature: str) -> None:
     with pytest.raises(InvalidMessage):
         MESSAGES["Commit"].require_signer(DOMAIN, signature, SIGNER)
+
+
+def test_the_seal_is_what_the_protocol_says() -> None:
+    place = {"node": NODE, "task": 1, "round": 2, "context": CONTEXT}
+    opening = Opening(**place, adapter_digest=digest(2), report_digest=digest(3))
+    seal = keccak(hexstr="00" * 12 + NODE[2:] + "01" * 32 + "02" * 32 + "03" * 32)
+    assert opening.proposal(digest(1)) == Proposal(**place, seal="0x" + seal.hex())
 
 
 def test_the_commitment_is_what_the_protocol_says() -> None:
@@ -172,7 +140,7 @@ def test_the_commitment_is_what_the_protocol_says() -> None:
         {"round": 3},
         {"context": "0x" + "c1" * 16},
         {"scores_micronats": (5, -6)},
-        {"scores_micronats": (-6, 5, INVALID_SCORE)},
+        {"scores_micronats": (-6, 5, BROKEN_SCORE)},
         {"salt": digest(8)},
     ],
 )
@@ -188,11 +156,11 @@ def test_the_commitment_hides_and_binds_every_field(change: dict[str, Any]) -> N
         ("Proposal", {"task": 1 << 64}, "proposal.task"),
         ("Proposal", {"round": 1 << 32}, "proposal.round"),
         ("Proposal", {"context": "0x" + "C0" * 16}, "proposal.context"),
-        ("Proposal", {"adapter_digest": ZERO_DIGEST[:-1]}, "proposal.adapter_digest"),
+        ("Proposal", {"seal": ZERO_DIGEST[:-1]}, "proposal.seal"),
         ("Proposal", {"extra": 1}, "proposal.extra"),
         ("Commit", {"commitment": "00" * 32}, "commit.commitment"),
         ("Attestation", {"score_micronats": SCORE_LIMIT_MICRONATS + 1}, "attestation.score_micronats"),
-        ("Attestation", {"score_micronats": INVALID_SCORE}, "attestation.score_micronats"),
+        ("Attestation", {"score_micronats": BROKEN_SCORE}, "attestation.score_micronats"),
         ("Approval", {"nonce": -1}, "approval.nonce"),
     ],
 )
@@ -206,7 +174,7 @@ def test_a_field_out_of_range_is_named(name: str, change: dict[str, Any], where:
 def test_a_score_is_within_the_limit_or_a_sentinel(score: int) -> None:
     with pytest.raises(InvalidMessage, match=r"reveal\.scores_micronats\.0"):
         Reveal.parse(REVEAL.model_dump() | {"scores_micronats": (score,)})
-    Reveal.parse(REVEAL.model_dump() | {"scores_micronats": (INVALID_SCORE, UNAVAILABLE_SCORE)})
+    Reveal.parse(REVEAL.model_dump() | {"scores_micronats": (BROKEN_SCORE, UNAVAILABLE_SCORE)})
 
 
 def test_a_reveal_has_at_most_one_score_for_each_possible_proposer() -> None:

@@ -38,7 +38,7 @@ def typed(message: Any) -> SignableMessage:
     return encode_typed_data(
         domain_data={
             "name": "Collegium",
-            "version": "1",
+            "version": "2",
             "chainId": DOMAIN.chain_id,
             "verifyingContract": DOMAIN.verifying_contract,
         },
@@ -51,15 +51,7 @@ def typed(message: Any) -> SignableMessage:
 
 @given(digests, digests, st.integers(1, (1 << 64) - 1))
 def test_a_message_is_hashed_as_eth_account_does(one: str, other: str, task: int) -> None:
-    proposal = Proposal(
-        node=NODE,
-        task=task,
-        round=2,
-        context=one[:34],
-        parent_digest=one,
-        adapter_digest=other,
-        report_digest=one,
-    )
+    proposal = Proposal(node=NODE, task=task, round=2, context=one[:34], seal=other)
     assert proposal.digest(DOMAIN) == hash_of(typed(proposal))
     enrolment = Enrolment(
         node=NODE, signer=NODE, network=f"network {task}", flower_key="", certificate=one, invite=other

@@ -11,8 +11,8 @@ import pytest
 from flwr.cli.build import build_fab_from_disk
 
 from contracts.digests import sha256_digest
-from tier_global.bundle import APP_FOLDER, installed_bundle, require_allowed
 from tier_global.errors import BundleRefused
+from tier_global.flower.bundle import APP_FOLDER, installed_bundle, require_allowed
 
 
 @pytest.fixture

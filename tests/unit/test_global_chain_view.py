@@ -24,14 +24,14 @@ DEPLOYMENT = Deployment(
     rounds=ADDRESS,
     lens=ADDRESS,
     anchors=ADDRESS,
-    token=ADDRESS,
+    council=ADDRESS,
     block=7,
 )
 OLD, NEW = "0x" + "aa" * 32, "0x" + "bb" * 32
 
 
 def log(block: int, index: int, data: str) -> dict[str, str]:
-    return {"blockNumber": hex(block), "logIndex": hex(index), "data": data}
+    return {"blockNumber": hex(block), "logIndex": hex(index), "data": data + "00" * 31}
 
 
 class Answering(BaseAdapter):
@@ -54,7 +54,7 @@ def view_of(
     answer: Callable[[dict[str, Any]], requests.Response], patience_s: float = 0.0
 ) -> JsonRpcChainView:
     view = JsonRpcChainView("http://chain", DEPLOYMENT, patience_s)
-    view._session.mount("http://", Answering(answer))
+    view.rpc._session.mount("http://", Answering(answer))
     return view
 
 
@@ -81,7 +81,7 @@ def test_the_event_is_asked_for_by_its_topics() -> None:
         entry for entry in load("Tasks").abi if entry["type"] == "event" and entry["name"] == "Approved"
     )
     types = ",".join(parameter["type"] for parameter in event["inputs"])
-    assert [parameter["indexed"] for parameter in event["inputs"]] == [True, True, False]
+    assert [parameter["indexed"] for parameter in event["inputs"]] == [True, True, *[False] * 4]
     assert asked[0]["method"] == "eth_getLogs"
     assert asked[0]["params"] == [
         {
@@ -138,19 +138,19 @@ def test_an_answer_that_is_none_is_said_so(result: object) -> None:
 
 def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
     endpoint = Endpoint([requests.ConnectionError("refused"), response(429, {}), rpc(error={"code": -32005})])
-    assert endpoint.view(patience_s=30).chain_id() == 1
+    assert endpoint.view(patience_s=30).rpc.number("eth_chainId") == 1
     assert endpoint.questions == 4
 
     away = Endpoint([requests.ConnectionError("refused")] * 2)
     with pytest.raises(ChainUnavailable):
-        away.view().chain_id()
+        away.view().rpc.number("eth_chainId")
     assert away.questions == 1
 
 
 def test_what_a_contract_refuses_is_not_asked_again() -> None:
     endpoint = Endpoint([rpc(error={"code": 3, "data": "0x12345678"})])
     with pytest.raises(ChainUnavailable, match="refused by the contract"):
-        endpoint.view(patience_s=30).chain_id()
+        endpoint.view(patience_s=30).rpc.number("eth_chainId")
     assert endpoint.questions == 1
 
 

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from flwr.app import ConfigRecord, Context, Message, Metadata, RecordDict
 
-from tier_global.client_app import app
-from tier_global.exchange import IdentifyRequest
-from tier_global.node_config import CONFIG_VARIABLE
-from tier_global.wire import encode
+from tier_global.flower.wire import encode
+from tier_global.node.config import CONFIG_VARIABLE
+from tier_global.rounds.exchange import IdentifyRequest
+from tier_global.supernode.client_app import app
 
 CONTEXT = Context(run_id=1, node_id=2, node_config={}, state=RecordDict(), run_config={})
 

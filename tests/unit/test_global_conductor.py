@@ -13,15 +13,16 @@ from contracts.absence import AbsenceReason
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
 from contracts.manifest import adapter_digest
-from contracts.messages import Proposal, Reveal
+from contracts.messages import Opening, Proposal, Reveal
 from contracts.parent import Parent, next_parent, read_parent
 from contracts.phase import Phase
+from contracts.views import TaskView
 from tests.task_specs import changed
-from tests.unit import global_sim
 from tests.unit.global_sim import DOMAIN, GENESIS, MANIFEST, PHASE_S, SPEC, Sim, make_adapter
-from tier_global.chain_view import TaskOnChain
+from tier_global.conductor.mailbox import Arrival
 from tier_global.errors import HubUnavailable, InnerJobFailed, InnerJobRefused, RoundOverdue
-from tier_global.exchange import (
+from tier_global.keys import SigningKey
+from tier_global.rounds.exchange import (
     CommitReply,
     CommitRequest,
     RefusalReply,
@@ -31,10 +32,8 @@ from tier_global.exchange import (
     TrainReply,
     TrainRequest,
 )
-from tier_global.flower_mailbox import _arrival
-from tier_global.keys import SigningKey
-from tier_global.mailbox import Arrival
-from tier_global.scoring import combine
+from tier_global.rounds.scoring import combine
+from tier_global.superlink.flower_mailbox import _arrival
 
 
 @pytest.fixture
@@ -51,7 +50,7 @@ def test_an_honest_round_becomes_final(sim: Sim) -> None:
         Contribution(
             node, proposal.adapter_digest, MANIFEST.decode(sim.chain.artifacts[proposal.adapter_digest])
         )
-        for node, proposal in sim.chain.proposals.items()
+        for node, proposal in sim.chain.openings.items()
     ]
     aggregate = combine("accepted", SPEC, contributions, read_parent(SPEC, adapter_digest(GENESIS), GENESIS))
     assert {attestation.aggregate_digest for attestation in sim.chain.attestations.values()} == {
@@ -159,8 +158,6 @@ def test_a_reorganisation_of_the_chain_costs_no_node_the_round(
     sim: Sim, monkeypatch: pytest.MonkeyPatch, lost_in: Phase
 ) -> None:
     """What was signed for the last context is worth nothing."""
-    # Simulated nodes hold early questions one after the other, not at the same time.
-    monkeypatch.setattr(global_sim, "PHASE_S", 10 * PHASE_S)
     context, advance, forks = type(sim.chain).context.fget, sim.chain.advance, list[Phase]()
 
     def of_fork(chain: object) -> str:
@@ -194,11 +191,11 @@ def test_an_answer_that_the_hub_cannot_take_now_comes_later_and_holds_up_no_othe
     attempts: list[str] = []
     propose = sim.hub.propose
 
-    def busy(proposal: Proposal, signature: str) -> None:
+    def busy(proposal: Proposal, signature: str, opening: Opening) -> None:
         attempts.append(proposal.node)
         if proposal.node == first and attempts.count(first) < 3:
             raise HubUnavailable("the orchestrator answers 503")
-        propose(proposal, signature)
+        propose(proposal, signature, opening)
         came_unix_s[proposal.node] = sim.clock.now_unix_s()
 
     monkeypatch.setattr(sim.hub, "propose", busy)
@@ -213,9 +210,9 @@ def test_a_node_whose_endpoint_lags_is_asked_again(sim: Sim, monkeypatch: pytest
     """Behind a balancer the next answer may be an older one: here the approvals are not there yet."""
     task, until_unix_s = sim.chain.task, sim.clock.now_unix_s() + 10
 
-    def lagging(number: int) -> TaskOnChain:
+    def lagging(number: int) -> TaskView:
         is_old = sim.clock.now_unix_s() < until_unix_s
-        return replace(task(number), approved=frozenset()) if is_old else task(number)
+        return replace(task(number), approved=()) if is_old else task(number)
 
     monkeypatch.setattr(sim.chain, "task", lagging)
     assert sim.conduct() is Phase.FINAL
@@ -246,6 +243,36 @@ def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
 
     assert sim.conduct() is Phase.FINAL
     assert forgetful.address in sim.chain.attestations
+
+
+# Seals
+
+
+def test_as_a_rule_the_hub_opens_the_seals(sim: Sim) -> None:
+    assert sim.conduct() is Phase.FINAL
+    assert "open" not in {entry.stage for entry in sim.journal.entries}
+    assert not any(isinstance(message, Opening) for message in sim.hub.handed_in)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_seal_that_stays_shut_is_opened_by_the_conductor(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch, is_killed: bool
+) -> None:
+    """The hub has neither opening nor adapter. The node is asked only if the conductor has lost them too."""
+    node, advance = sim.chain.proposers[0], sim.chain.advance
+
+    def advance_and_lose() -> None:
+        advance()
+        if sim.chain.phase is Phase.OPENING and node in sim.hub.held:
+            del sim.chain.artifacts[sim.hub.held.pop(node).adapter_digest]
+            sim.kill_conductor_at = {sim.ticks + 1} if is_killed else set()
+
+    monkeypatch.setattr(sim.chain, "advance", advance_and_lose)
+
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.tallies[node].accepted
+    assert [entry.node for entry in sim.journal.entries if entry.stage == "open"] == [node] * is_killed
+    assert sim.nodes[node].inner.jobs["train"] == 1
 
 
 # Connections that were known before
@@ -327,7 +354,7 @@ def test_a_registration_corrects_a_wrong_hint(registered: Sim) -> None:
 
 
 def with_other_adapter(sim: Sim, reply: TrainReply) -> TrainReply:
-    return reply.model_copy(update={"adapters": {reply.proposal.adapter_digest: make_adapter(77)}})
+    return reply.model_copy(update={"adapters": {reply.opening.adapter_digest: make_adapter(77)}})
 
 
 def with_broken_adapter(sim: Sim, reply: TrainReply) -> TrainReply:
@@ -372,10 +399,11 @@ def with_no_adapter(sim: Sim, reply: TrainReply) -> TrainReply:
     return reply.model_copy(update={"adapters": {}})
 
 
-def signed(sim: Sim, reply: TrainReply, **changes: object) -> TrainReply:
-    proposal = Proposal.model_validate(reply.proposal.model_dump() | changes)
-    key = sim.nodes[reply.proposal.node].key
-    return reply.model_copy(update={"proposal": proposal, "signature": proposal.sign(DOMAIN, key.reveal())})
+def signed(sim: Sim, reply: TrainReply, parent_digest: str = "", **changes: object) -> TrainReply:
+    opening = reply.opening.model_copy(update=changes)
+    proposal = opening.proposal(parent_digest or sim.chain.parent_digest)
+    signature = proposal.sign(DOMAIN, sim.nodes[reply.proposal.node].key.reveal())
+    return reply.model_copy(update={"proposal": proposal, "signature": signature, "opening": opening})
 
 
 @pytest.mark.parametrize(
@@ -592,16 +620,17 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     }
     spec = changed(SPEC, **changes)
     first = Sim(tmp_path / "first", spec=spec)
-    weights = {node: 1_000 * place for place, node in enumerate(first.chain.proposers)}
-    first.chain.medians_micronats = weights
     assert first.conduct() is Phase.FINAL
 
     def made_of(sim: Sim, parent_data: bytes) -> Parent:
         contributions = [
             Contribution(
-                node, digest, MANIFEST.decode(sim.chain.artifacts[digest]), sim.chain.medians_micronats[node]
+                node,
+                digest,
+                MANIFEST.decode(sim.chain.artifacts[digest]),
+                max(0, sim.chain.tallies[node].effect_micronats),
             )
-            for node, digest in ((node, p.adapter_digest) for node, p in sim.chain.proposals.items())
+            for node, digest in ((node, p.adapter_digest) for node, p in sim.chain.openings.items())
         ]
         return next_parent(spec, read_parent(spec, sim.chain.parent_digest, parent_data), contributions)
 
@@ -613,10 +642,9 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     # The next round starts from that artifact, and everybody takes it as the parent.
     second = Sim(tmp_path / "second", spec=spec, parent_digest=second_parent.digest)
     second.chain.artifacts[second_parent.digest] = second_parent.data
-    second.chain.medians_micronats = weights
     assert second.conduct() is Phase.FINAL
     third_parent = made_of(second, second_parent.data)
     assert {a.aggregate_digest for a in second.chain.attestations.values()} == {third_parent.digest}
     # Proposals are adapters: what was trained from a parent with momentum carries none.
-    for proposal in second.chain.proposals.values():
+    for proposal in second.chain.openings.values():
         MANIFEST.decode(second.chain.artifacts[proposal.adapter_digest])

@@ -17,7 +17,7 @@ from flwr.proto.node_pb2 import Node
 from flwr.supercore.inflatable.inflatable_object import get_all_nested_objects, get_object_id, get_object_tree
 
 from tier_global.errors import MalformedExchange
-from tier_global.flower_answers import FlowerAnswers
+from tier_global.superlink.flower_answers import FlowerAnswers
 
 MOST_BYTES = 100_000
 

@@ -9,10 +9,10 @@ from flwr.app import ConfigRecord, Error, Message, RecordDict
 from flwr.supercore.task_identity import TaskIdentity
 
 from tests.unit.global_sim import SimClock
+from tier_global.conductor.mailbox import Arrival
 from tier_global.errors import MalformedExchange
-from tier_global.exchange import RevealRequest
-from tier_global.flower_mailbox import FOLLOW_AFTER_S, FlowerMailbox
-from tier_global.mailbox import Arrival
+from tier_global.rounds.exchange import RevealRequest
+from tier_global.superlink.flower_mailbox import FOLLOW_AFTER_S, FlowerMailbox
 
 ASK = RevealRequest(task=1, round=1)
 ONE, TWO = 1, 2

@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from contracts.digests import sha256_digest
-from contracts.messages import Exit, Migration, Return, Reveal, Revocation, Rotation
+from contracts.messages import Reveal, Revocation, Rotation
 from contracts.phase import Phase
 from tests.unit.api_examples import (
     A_NODE,
@@ -122,10 +122,7 @@ def test_a_reveal_goes_without_a_signature() -> None:
     ("message", "path"),
     [
         (Revocation(**HEADER, task=7), "/v1/tasks/7/revocations"),
-        (Return(**HEADER), f"/v1/nodes/{NODE}/returns"),
         (Rotation(**HEADER, signer=NODE), f"/v1/nodes/{NODE}/rotations"),
-        (Exit(**HEADER, amount=5), f"/v1/nodes/{NODE}/exits"),
-        (Migration(**HEADER, successor=NODE), f"/v1/nodes/{NODE}/migrations"),
     ],
 )
 def test_what_a_node_says_outside_rounds_has_its_place(message: NodeMessage, path: str) -> None:
@@ -137,17 +134,6 @@ def test_what_a_node_says_outside_rounds_has_its_place(message: NodeMessage, pat
     assert server.requests[0].url.path == path
     assert type(message).parse(body["message"]) == message
     assert body["signature"] == "0x" + "11" * 65
-
-
-def test_payments_are_asked_for_without_a_body() -> None:
-    server = Server(httpx.Response(202), httpx.Response(202))
-    hub = server.hub()
-    hub.withdraw(NODE)
-    hub.claim(NODE)
-    assert [each.url.path for each in server.requests] == [
-        f"/v1/nodes/{NODE}/withdrawals",
-        f"/v1/nodes/{NODE}/claims",
-    ]
 
 
 @pytest.mark.parametrize("status", [500, 502, 503, 429])

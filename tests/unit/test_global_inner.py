@@ -15,7 +15,7 @@ from contracts.network_policy import NetworkPolicy
 from tests.unit.global_sim import GENESIS, POLICY_DIGEST, SPEC_BYTES, make_adapter
 from tier_global.clock import SystemClock
 from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
-from tier_global.inner import InnerJob, InnerProcess
+from tier_global.node.inner import InnerJob, InnerProcess
 
 FAR_S = 60.0
 
@@ -162,7 +162,7 @@ def test_a_command_that_is_not_there(tmp_path: Path, job: InnerJob) -> None:
 def test_at_the_deadline_the_whole_group_is_killed(
     tmp_path: Path, job: InnerJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tier_global.inner._TERM_PATIENCE_S", 0.5)
+    monkeypatch.setattr("tier_global.node.inner._TERM_PATIENCE_S", 0.5)
 
     with pytest.raises(InnerJobLate):
         inner(tmp_path, SPAWNS_AND_HANGS).train(replace(job, deadline_unix_s=soon(3.0)))

@@ -10,12 +10,12 @@ from pydantic import TypeAdapter, ValidationError
 
 from contracts.digests import sha256_digest
 from contracts.hostile_text import MOST_LOGGED_CHARACTERS, first_fault
-from contracts.messages import Proposal
+from contracts.messages import Opening
 from contracts.phase import Phase
 from tests.unit.global_sim import Sim, SimMailbox
-from tier_global.exchange import IdentifyReply, RefusalReply, Reply, TrainReply
+from tier_global.conductor.mailbox import Arrival
 from tier_global.logs import BoundedFormatter
-from tier_global.mailbox import Arrival
+from tier_global.rounds.exchange import IdentifyReply, RefusalReply, Reply, TrainReply
 
 MEGABYTE = 1_000_000
 DIGEST = sha256_digest(b"")
@@ -37,12 +37,11 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
 ) -> None:
     """A node that is asked who it is answers with an adapter."""
     sim = Sim(tmp_path)
-    proposal = Proposal(
+    opening = Opening(
         node=sim.chain.proposers[0],
         task=1,
         round=1,
         context="0x" + "00" * 16,
-        parent_digest=DIGEST,
         adapter_digest=DIGEST,
         report_digest=DIGEST,
     )
@@ -50,7 +49,8 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
     reply = TrainReply(
         task=1,
         round=1,
-        proposal=proposal,
+        proposal=opening.proposal(DIGEST),
+        opening=opening,
         signature="0x" + "00" * 65,
         report=b"",
         adapters=adapters,
@@ -61,7 +61,7 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
     def collect_from_a_liar(mailbox: SimMailbox) -> list[Arrival]:
         return [
             Arrival(arrival.letter, reply)
-            if isinstance(arrival.reply, IdentifyReply) and arrival.reply.node == proposal.node
+            if isinstance(arrival.reply, IdentifyReply) and arrival.reply.node == opening.node
             else arrival
             for arrival in collect(mailbox)
         ]

@@ -8,19 +8,20 @@ from typing import Any
 import httpx
 import pytest
 
-from contracts.messages import Proposal
+from contracts.messages import Attestation, Opening, Proposal
 from contracts.phase import Phase
 from tests.unit.global_sim import ROUND, START_UNIX_S, TASK, Sim, SimClock, SimRound, TickingClock
-from tier_global.absences import PAUSE_S, Absences
+from tier_global.conductor.absences import PAUSE_S, Absences
+from tier_global.conductor.journal import JournalFile
+from tier_global.conductor.round_files import RoundFiles
 from tier_global.errors import HubRefused, HubUnavailable, InnerJobFailed, NodeRefusal
-from tier_global.exchange import Reply, Request, RevealRequest
 from tier_global.hub_client import AbsenceNote, HttpHub
-from tier_global.journal import JournalFile
-from tier_global.node_checks import HOLD_S, NodeChecks
-from tier_global.phases import Stage
-from tier_global.record import NodeRecord
-from tier_global.round_folder import RoundFolder
-from tier_global.signing import KeySigner
+from tier_global.node.record import NodeRecord
+from tier_global.node.round_folder import RoundFolder
+from tier_global.rounds.checks import HOLD_S, NodeChecks
+from tier_global.rounds.exchange import Reply, Request, RevealRequest
+from tier_global.rounds.stages import Stage
+from tier_global.signer.signing import KeySigner
 
 
 @pytest.fixture
@@ -57,7 +58,7 @@ def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch:
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
-@pytest.mark.parametrize("code", ["wrong_phase", "wrong_context", "wrong_parent"])
+@pytest.mark.parametrize("code", ["wrong_phase", "wrong_context"])
 def test_a_signer_that_sees_an_older_chain(sim: Sim, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
     """Behind a balancer, what the node has seen the signer may not see yet."""
     late, sign, began = sim.chain.proposers[0], KeySigner.sign, sim.clock.now_unix_s()
@@ -78,11 +79,11 @@ def test_a_round_that_a_reorganisation_took_away_for_a_moment(
     """The same block is there again before anybody has looked: only one answer was refused."""
     propose, times = sim.hub.propose, []
 
-    def away_once(proposal: Proposal, signature: str) -> None:
+    def away_once(proposal: Proposal, signature: str, opening: Opening) -> None:
         times.append(1)
         if len(times) == 1:
             raise HubRefused(404, "not_found", "task 1 has no round 1")
-        propose(proposal, signature)
+        propose(proposal, signature, opening)
 
     monkeypatch.setattr(sim.hub, "propose", away_once)
     assert sim.conduct() is Phase.FINAL
@@ -154,6 +155,51 @@ def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
     monkeypatch.setattr(sim.chain, "advance", restart_all)
     assert sim.conduct() is Phase.FINAL
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
+
+
+def test_the_aggregate_is_stored_before_an_attestation_is_handed_in(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attest, was_stored = sim.hub.attest, list[bool]()
+
+    def look(attestation: Attestation, signature: str) -> None:
+        was_stored.append(attestation.aggregate_digest in sim.chain.artifacts)
+        attest(attestation, signature)
+
+    monkeypatch.setattr(sim.hub, "attest", look)
+    assert sim.conduct() is Phase.FINAL
+    assert was_stored == [True] * len(sim.chain.voters)
+
+
+def _lose_the_aggregate(sim: Sim) -> tuple[str, bytes]:
+    assert sim.conduct() is Phase.FINAL
+    (digest,) = {each.aggregate_digest for each in sim.chain.attestations.values()}
+    return digest, sim.chain.artifacts.pop(digest)
+
+
+def test_a_conductor_that_finds_its_round_final_stores_the_aggregate(sim: Sim) -> None:
+    digest, data = _lose_the_aggregate(sim)
+    sim.conduct()
+    assert sim.chain.artifacts[digest] == data
+
+
+def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    digest, data = _lose_the_aggregate(sim)
+    rounds = {1: sim.hub.round(TASK, ROUND)}
+    for number, phase in ((2, Phase.ABORTED), (3, Phase.TRAINING)):
+        rounds[number] = rounds[1].model_copy(
+            update={"round": number, "phase": phase, "parent_digest": digest, "proposals": ()}
+        )
+    monkeypatch.setattr(sim.hub, "round", lambda _, number: rounds[number])
+    files = RoundFiles(sim.hub, TASK)
+
+    assert files.parent(rounds[3]) == {digest: data}
+    files.store_aggregates(rounds[3])
+    assert sim.chain.artifacts[digest] == data
+    with pytest.raises(HubRefused, match="not_found"):
+        files.parent(rounds[3].model_copy(update={"parent_digest": "0x" + "77" * 32}))
 
 
 def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:

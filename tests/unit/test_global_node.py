@@ -8,8 +8,11 @@ import pytest
 
 from contracts.digests import sha256_digest
 from contracts.manifest import adapter_digest
-from contracts.messages import INVALID_SCORE, UNAVAILABLE_SCORE, Proposal
+from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
 from contracts.phase import Phase
+from contracts.settlement import ProposalTally, Standing
+from contracts.views import RoundView
+from tests.unit import global_sim
 from tests.unit.global_sim import (
     DOMAIN,
     GENESIS,
@@ -20,15 +23,19 @@ from tests.unit.global_sim import (
     SimNode,
     make_adapter,
 )
-from tier_global.chain_view import RoundOnChain, TaskOnChain
 from tier_global.errors import ChainUnavailable, InnerJobLate, InnerJobRefused
-from tier_global.exchange import (
+from tier_global.keys import SigningKey
+from tier_global.node.inner import InnerJob, Trained
+from tier_global.node.record import NodeRecord
+from tier_global.rounds.exchange import (
     AttestReply,
     AttestRequest,
     CommitReply,
     CommitRequest,
     IdentifyReply,
     IdentifyRequest,
+    OpenReply,
+    OpenRequest,
     RefusalReply,
     Reply,
     Request,
@@ -37,9 +44,6 @@ from tier_global.exchange import (
     TrainReply,
     TrainRequest,
 )
-from tier_global.inner import InnerJob, Trained
-from tier_global.keys import SigningKey
-from tier_global.record import NodeRecord
 
 PARENT = adapter_digest(GENESIS)
 
@@ -74,19 +78,15 @@ def refused(reply: Reply) -> str:
 def propose_others(sim: Sim, adapters: dict[str, bytes]) -> None:
     """Put these adapters on chain as proposals and go on to the vote."""
     for node, data in adapters.items():
-        proposal = Proposal(
+        sim.chain.openings[node] = Opening(
             node=node,
             task=1,
             round=1,
             context=sim.chain.context,
-            parent_digest=PARENT,
             adapter_digest=adapter_digest(data),
             report_digest=PARENT,
         )
-        sim.chain.proposals[node] = proposal
-    sim.clock.sleep(PHASE_S + 1)
-    sim.chain.advance()
-    assert sim.chain.phase is Phase.COMMITTING
+    sim.chain._enter(Phase.COMMITTING)
 
 
 def commit_request(adapters: list[bytes]) -> CommitRequest:
@@ -113,7 +113,15 @@ def test_a_node_signs_the_challenge(sim: Sim) -> None:
 def test_the_inner_tier_is_told_the_policy_that_the_chain_says_was_approved(sim: Sim) -> None:
     ask(sim, train_request())
 
-    assert first(sim).inner.policy_digests == [POLICY_DIGEST]
+    assert [job.policy_digest for job in first(sim).inner.asked] == [POLICY_DIGEST]
+
+
+def test_aborted_rounds_do_not_move_the_schedule_on(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(global_sim, "ROUND", 12)
+    sim.chain.rounds_played = 3
+
+    assert isinstance(ask(sim, train_request(round=12)), TrainReply)
+    assert [job.round_number for job in first(sim).inner.asked] == [4]
 
 
 def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -147,9 +155,9 @@ def test_a_proposal_is_signed_for_what_was_trained(sim: Sim) -> None:
 
     assert isinstance(reply, TrainReply)
     ((digest, adapter),) = reply.adapters.items()
-    assert digest == adapter_digest(adapter) == reply.proposal.adapter_digest
-    assert reply.proposal.report_digest == sha256_digest(reply.report)
-    assert (reply.proposal.context, reply.proposal.parent_digest) == (sim.chain.context, PARENT)
+    assert digest == adapter_digest(adapter) == reply.opening.adapter_digest
+    assert reply.opening.report_digest == sha256_digest(reply.report)
+    assert (reply.proposal.context, reply.proposal.seal) == (sim.chain.context, reply.opening.seal(PARENT))
     reply.proposal.require_signer(DOMAIN, reply.signature, first(sim).address)
 
 
@@ -207,7 +215,7 @@ def test_a_node_that_was_not_drawn_does_not_train(sim: Sim) -> None:
 
 
 def test_a_task_that_the_node_has_not_approved_is_refused(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    facts = TaskOnChain(spec_digest=sha256_digest(SPEC_BYTES), approved=frozenset(), is_over=False)
+    facts = replace(sim.chain.task(1), approved=())
     monkeypatch.setattr(sim.chain, "task", lambda task: facts)
 
     assert refused(ask(sim, train_request())) == "not_approved"
@@ -238,7 +246,7 @@ def test_an_early_request_is_held_until_the_phase_begins(sim: Sim) -> None:
     sim.chain.phase = Phase.REQUESTED
     facts = sim.chain.round
 
-    def begins_after_five_seconds(task: int, round_number: int) -> RoundOnChain:
+    def begins_after_five_seconds(task: int, round_number: int) -> RoundView:
         if sim.clock.now_unix_s() > 1_000_005:
             sim.chain.phase = Phase.TRAINING
         return facts(task, round_number)
@@ -285,7 +293,7 @@ def test_an_adapter_of_the_own_network_is_checked_before_it_is_signed(
 
 
 def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    def down(task: int, round_number: int) -> RoundOnChain:
+    def down(task: int, round_number: int) -> RoundView:
         raise ChainUnavailable("eth_call failed: http://node.internal:8545 refused")
 
     monkeypatch.setattr(sim.chain, "round", down)
@@ -296,14 +304,30 @@ def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.M
     assert "internal" not in reply.reason
 
 
+def test_a_seal_is_opened_from_the_record(sim: Sim) -> None:
+    sealed, request = ask(sim, train_request()), OpenRequest(task=1, round=1, adapters={})
+    assert refused(ask(sim, request)) == "too_early"
+    sim.chain._enter(Phase.OPENING)
+
+    opened = ask(sim, request)
+
+    assert isinstance(sealed, TrainReply)
+    assert isinstance(opened, OpenReply)
+    assert (opened.opening, opened.adapters, opened.report) == (
+        sealed.opening,
+        sealed.adapters,
+        sealed.report,
+    )
+    assert refused(ask(sim, request, sim.nodes[sim.chain.proposers[1]])) == "not_sealed"
+
+
 # Voting
 
 
 def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
-    voter = sim.nodes[sim.chain.voters[3]]
     broken = b"bytes with the promised digest"
     one, other, third = sim.chain.proposers
-    sim.chain.groups = {voter.address: 7, other: 7}
+    voter = sim.nodes[other]
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: broken})
     order = sorted((one, other, third), key=lambda node: int(node, 16))
 
@@ -311,10 +335,10 @@ def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
 
     assert isinstance(reply, CommitReply)
     scores = dict(zip(order, voter.stored_scores(), strict=True))
-    assert scores[other] == 0  # a sister's
-    assert scores[third] == INVALID_SCORE
+    assert scores[other] == 0  # its own
+    assert scores[third] == BROKEN_SCORE
     assert abs(scores[one]) <= 8_000_000
-    # The sister's proposal is in the aggregates, but not scored; the broken one is in none.
+    # Its own proposal is in the aggregates, but not scored; the broken one is in none.
     assert voter.inner.evaluated == ["all", f"without-{order.index(one)}"]
 
 
@@ -384,6 +408,7 @@ def attesting(sim: Sim) -> SimNode:
     adapters = [make_adapter(1), make_adapter(2)]
     propose_others(sim, dict(zip(sim.chain.proposers[:2], adapters, strict=True)))
     assert isinstance(ask(sim, commit_request(adapters), voter), CommitReply)
+    sim.chain.tallies = {node: ProposalTally(node, Standing.ACCEPTED, 0) for node in sim.chain.openings}
     sim.chain.phase = Phase.ATTESTING
     sim.chain.deadline_unix_s = int(sim.clock.now_unix_s()) + PHASE_S
     return voter

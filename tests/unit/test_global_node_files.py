@@ -9,11 +9,11 @@ import pytest
 from contracts.manifest import adapter_digest
 from tests.unit.global_sim import GENESIS, SimClock
 from tier_global.backoff import FIRST_PAUSE_S, LONGEST_PAUSE_S, Backoff
-from tier_global.connection_book import ConnectionBookFile
+from tier_global.conductor.connection_book import ConnectionBookFile
 from tier_global.errors import NodeRefusal, SetupError
-from tier_global.node_config import NodeConfig
-from tier_global.phases import Stage
-from tier_global.round_folder import RoundFolder
+from tier_global.node.config import NodeConfig
+from tier_global.node.round_folder import RoundFolder
+from tier_global.rounds.stages import Stage
 
 CONFIG: dict[str, Any] = {
     "address": "0x" + "11" * 20,

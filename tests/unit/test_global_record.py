@@ -7,14 +7,14 @@ import pytest
 
 from contracts.messages import Reveal
 from tests.unit.global_sim import SimClock, SimNode
-from tier_global.phases import Stage
-from tier_global.record import (
+from tier_global.node.record import (
     MOST_FAILURES,
     MOST_REASON_CHARACTERS,
     MOST_REFUSED_BUNDLES,
     NodeRecord,
     StoredVote,
 )
+from tier_global.rounds.stages import Stage
 
 CONTEXT = "0x" + "11" * 16
 OTHER_CONTEXT = "0x" + "22" * 16

@@ -7,8 +7,8 @@ import pytest
 from flwr.common.constant import NOOP_ACCOUNT_NAME, NOOP_FLWR_AID
 from flwr.superlink.federation import NoOpFederationManager
 
-from tier_global.pieces import Pieces
-from tier_global.registrations import RegisteredNodes
+from tier_global.superlink.pieces import Pieces
+from tier_global.superlink.registrations import RegisteredNodes
 
 UNITS = Path(__file__).parents[2] / "deploy" / "systemd"
 HOME = "/var/lib/collegium-superlink"
@@ -48,7 +48,7 @@ def test_a_node_that_cannot_be_written_down_is_not_registered(
 ) -> None:
     state = started()
     with monkeypatch.context() as full:
-        full.setattr("tier_global.registrations.write_whole", _no_space)
+        full.setattr("tier_global.superlink.registrations.write_whole", _no_space)
         with pytest.raises(OSError, match="full"):
             state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     assert state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)

@@ -8,7 +8,7 @@ from contracts.api.rounds import RoundAnswer
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation, DigestMismatch, InvalidMessage, WrongParent
 from contracts.manifest import adapter_digest
-from contracts.messages import Attestation, Commit, Proposal, Reveal
+from contracts.messages import Attestation, Commit, Opening, Reveal
 from contracts.phase import Phase
 from contracts.signatures import recover_signer
 from tests.unit.api_examples import (
@@ -16,9 +16,17 @@ from tests.unit.api_examples import (
     round_with,
 )
 from tests.unit.global_sim import DOMAIN, GENESIS, SPEC, make_adapter
-from tier_global.exchange import AttestReply, CommitReply, RefusalReply, Reply, RevealReply, TrainReply
+from tier_global.conductor.reply_checks import check_reply
 from tier_global.keys import SigningKey
-from tier_global.reply_checks import check_reply
+from tier_global.rounds.exchange import (
+    AttestReply,
+    CommitReply,
+    OpenReply,
+    RefusalReply,
+    Reply,
+    RevealReply,
+    TrainReply,
+)
 
 KEY = SigningKey("0x" + "11" * 32)
 OTHER_KEY = SigningKey("0x" + "12" * 32)
@@ -28,6 +36,14 @@ REPORT = b'{"kind": "train"}'
 PARENT = adapter_digest(GENESIS)
 CONTEXT, OTHER_CONTEXT = "0x" + "c0" * 16, "0x" + "c1" * 16
 SALT = "0x" + "5a" * 32
+OPENING = Opening(
+    node=NODE,
+    task=1,
+    round=2,
+    context=CONTEXT,
+    adapter_digest=adapter_digest(ADAPTER),
+    report_digest=sha256_digest(REPORT),
+)
 VIEW = round_with(
     task=1,
     round=2,
@@ -41,18 +57,11 @@ VIEW = round_with(
         dict(A_PROPOSAL, node=node, adapter_digest=adapter_digest(ADAPTER)) for node in (NODE, OTHER)
     ),
 )
-Message = Proposal | Commit | Reveal | Attestation
+Message = Opening | Commit | Reveal | Attestation
 
 MESSAGES: dict[str, Message] = {
-    "train": Proposal(
-        node=NODE,
-        task=1,
-        round=2,
-        context=CONTEXT,
-        parent_digest=PARENT,
-        adapter_digest=adapter_digest(ADAPTER),
-        report_digest=sha256_digest(REPORT),
-    ),
+    "train": OPENING,
+    "open": OPENING,
     "commit": Commit(node=NODE, task=1, round=2, context=CONTEXT, commitment=SALT),
     "reveal": Reveal(node=NODE, task=1, round=2, context=CONTEXT, scores_micronats=(1, -1), salt=SALT),
     "attest": Attestation(
@@ -63,24 +72,24 @@ STAGES = tuple(MESSAGES)
 SIGNED = ("train", "commit", "attest")
 
 
-def reply(stage: str, key: SigningKey = KEY, **changes: object) -> Reply:
+def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
     """An answer whose message has other fields, signed as it then is."""
     message = MESSAGES[stage].model_copy(update=changes)
     if isinstance(message, Reveal):
         return RevealReply(task=1, round=2, reveal=message)
-    signature = message.sign(DOMAIN, key.reveal())
+    if isinstance(message, Opening):
+        opened = OpenReply(
+            task=1, round=2, opening=message, report=REPORT, adapters={adapter_digest(ADAPTER): ADAPTER}
+        )
+        if stage == "open":
+            return opened
+        proposal = message.proposal(parent_digest)
+        signature = proposal.sign(DOMAIN, KEY.reveal())
+        return TrainReply(
+            **opened.model_dump(exclude={"stage"}), proposal=proposal, signature=signature, seconds={}
+        )
+    signature = message.sign(DOMAIN, KEY.reveal())
     match message:
-        case Proposal():
-            adapters = {adapter_digest(ADAPTER): ADAPTER}
-            return TrainReply(
-                task=1,
-                round=2,
-                proposal=message,
-                signature=signature,
-                report=REPORT,
-                adapters=adapters,
-                seconds={},
-            )
         case Commit():
             return CommitReply(task=1, round=2, commit=message, signature=signature, seconds={})
         case _:
@@ -98,7 +107,8 @@ def test_a_good_answer_says_what_was_signed(stage: str) -> None:
     assert recover_signer(*signed) == NODE
 
 
-def test_a_reveal_needs_no_signature() -> None:
+def test_openings_and_reveals_need_no_signature() -> None:
+    assert check(reply("open")) is None
     assert check(reply("reveal")) is None
 
 
@@ -121,7 +131,7 @@ def test_a_message_of_another_round_or_node_is_refused(
 
 @pytest.mark.parametrize("stage", STAGES)
 def test_only_drawn_nodes_take_part(stage: str) -> None:
-    drawn = {"proposers": (OTHER,)} if stage == "train" else {"voters": (OTHER,)}
+    drawn = {"proposers": (OTHER,)} if stage in ("train", "open") else {"voters": (OTHER,)}
     with pytest.raises(InvalidMessage, match="not drawn"):
         check(reply(stage), VIEW.model_copy(update=drawn))
 
@@ -139,7 +149,9 @@ TWO_ADAPTERS = {adapter_digest(data): data for data in (ADAPTER, make_adapter(2)
 @pytest.mark.parametrize(
     ("bad", "error"),
     [
-        (lambda: reply("train", parent_digest=SALT), WrongParent),
+        (lambda: reply("train", parent_digest=SALT), InvalidMessage),
+        (lambda: reply("open", report_digest=SALT), DigestMismatch),
+        (lambda: reply("open").model_copy(update={"adapters": {}}), DigestMismatch),
         (lambda: reply("train", adapter_digest=PARENT), WrongParent),
         (lambda: reply("train", adapter_digest=adapter_digest(make_adapter(2))), DigestMismatch),
         (lambda: reply("train").model_copy(update={"adapters": TWO_ADAPTERS}), DigestMismatch),

@@ -1,104 +1,159 @@
 """Scores: which candidates are evaluated, what an improvement is, and the sentinels."""
 
 import math
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import numpy as np
 import pytest
 
 from contracts.digests import sha256_digest
+from contracts.errors import InvalidAdapter
 from contracts.manifest import adapter_digest
-from contracts.messages import INVALID_SCORE, UNAVAILABLE_SCORE
+from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.parent import read_parent
-from tests.unit.global_sim import GENESIS, MANIFEST, SPEC, make_adapter
-from tier_global.scoring import Candidate, Entry, improvement_micronats, plan, read_entry, scores
+from tests.unit.global_sim import GENESIS, MANIFEST, SPEC, level_of, loss_nats, make_adapter
+from tier_global.errors import InnerJobLate
+from tier_global.rounds import scoring
+from tier_global.rounds.scoring import Candidate, Entry, improvement_micronats, read_entry, vote
+from tier_local.exchange import Assignment, OfferedFile
 
-NODES = tuple(f"0x{number:040x}" for number in range(1, 5))
+NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
 PARENT = read_parent(SPEC, adapter_digest(GENESIS), GENESIS)
 
 
-def usable(node: str, seed: int) -> Entry:
-    data = make_adapter(seed)
-    return read_entry(MANIFEST, node, adapter_digest(data), data)
-
-
-def test_candidates_are_the_whole_and_each_leave_one_out() -> None:
-    votes = plan(
-        SPEC, PARENT, [usable(node, seed) for seed, node in enumerate(NODES[:3], start=1)], kin=frozenset()
-    )
-
-    assert [candidate.name for candidate in votes.candidates] == [
-        *("parent", "all", "without-0", "without-1", "without-2")
+def at_levels(*levels: float) -> list[Entry]:
+    """Proposals whose loss is 1 − level, where that ruins nothing."""
+    files = [
+        MANIFEST.encode({**PARENT.adapter, "layer.a": np.full((2, 3), level, np.float32)}) for level in levels
     ]
-    assert len({candidate.digest for candidate in votes.candidates}) == 5
+    return [
+        read_entry(MANIFEST, NODES[place], adapter_digest(data), data) for place, data in enumerate(files)
+    ]
+
+
+class Voter:
+    """Has one way to measure for each job that it may run; the next job is late."""
+
+    def __init__(self, *losses: Callable[[bytes], float], node: str = "") -> None:
+        self._losses = losses or (loss_nats,) * 4
+        self._node = node
+        self.jobs: list[list[str]] = []
+
+    def scores(self, entries: Sequence[Entry]) -> tuple[int, ...]:
+        return vote(SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
+
+    def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
+        if len(self.jobs) == len(self._losses):
+            raise InnerJobLate("late")
+        loss = self._losses[len(self.jobs)]
+        self.jobs.append([each.name for each in candidates])
+        # Refuses what a hospital refuses.
+        offered = dict.fromkeys(["parent", *self.jobs[-1]], OfferedFile(holder="", reference=""))
+        Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
+        return {each.digest: loss(each.data) for each in (PARENT, *candidates)}
+
+
+def test_an_ordinary_vote_is_one_job_of_the_whole_and_each_leave_one_out() -> None:
+    voter = Voter()
+    assert voter.scores(at_levels(0.1, 0.2, 0.6)) == (-100_000, -50_000, 150_000)
+    assert voter.jobs == [["parent", "all", "without-0", "without-1", "without-2"]]
 
 
 def test_the_only_proposal_is_compared_with_the_parent() -> None:
-    votes = plan(SPEC, PARENT, [usable(NODES[0], 1)], kin=frozenset())
-
-    assert votes.without == (PARENT.digest,)
-    assert [candidate.name for candidate in votes.candidates] == ["parent", "all"]
+    voter = Voter()
+    assert voter.scores(at_levels(level_of(GENESIS) + 0.25)) == (250_000,)
+    assert voter.jobs == [["parent", "all"]]
 
 
 def test_equal_adapters_count_once_and_add_nothing() -> None:
-    entries = [usable(NODES[0], 1), usable(NODES[1], 1), usable(NODES[2], 2)]
-    votes = plan(SPEC, PARENT, entries, kin=frozenset())
-
-    # Without one of two equal adapters, the aggregate is the same.
-    assert votes.without[0] == votes.without[1] == votes.all_digest
-    losses = {candidate.digest: float(index) for index, candidate in enumerate(votes.candidates)}
-    assert scores(votes, entries, frozenset(), losses)[:2] == (0, 0)
+    assert Voter().scores(at_levels(0.5, 0.5, 0.1)) == (0, 0, -200_000)
 
 
-def test_kin_is_not_evaluated_and_scores_nothing() -> None:
-    entries = [usable(NODES[0], 1), usable(NODES[1], 2)]
-    votes = plan(SPEC, PARENT, entries, kin={NODES[0]})
-
-    assert [candidate.name for candidate in votes.candidates] == ["parent", "all", "without-1"]
-    losses = {
-        candidate.digest: loss for candidate, loss in zip(votes.candidates, (2.0, 1.0, 1.5), strict=True)
-    }
-    assert scores(votes, entries, {NODES[0]}, losses) == (0, 500_000)
+def test_the_voters_own_is_not_evaluated_and_scores_nothing() -> None:
+    voter = Voter(node=NODES[0])
+    assert voter.scores(at_levels(0.1, 0.5)) == (0, 200_000)
+    assert voter.jobs == [["parent", "all", "without-1"]]
 
 
 def test_what_cannot_be_used_is_left_out_of_the_aggregates() -> None:
     broken = b"these bytes have a digest, and they are no adapter"
-    entries = [
-        usable(NODES[0], 1),
+    unusable = [
         read_entry(MANIFEST, NODES[1], sha256_digest(broken), broken),
         read_entry(MANIFEST, NODES[2], "0x" + "77" * 32, make_adapter(3)),
         read_entry(MANIFEST, NODES[3], "0x" + "78" * 32, None),
     ]
-    votes = plan(SPEC, PARENT, entries, kin=frozenset())
+    sentinels = (BROKEN_SCORE, UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
+    assert Voter().scores(unusable) == sentinels
+    assert Voter().scores(at_levels(0.5) + unusable) == Voter().scores(at_levels(0.5)) + sentinels
 
-    assert votes.all_digest == adapter_digest(make_adapter(1))
-    losses = {votes.all_digest: 1.0, PARENT.digest: 3.0}
-    assert scores(votes, entries, frozenset(), losses) == (
-        *(2_000_000, INVALID_SCORE, UNAVAILABLE_SCORE, UNAVAILABLE_SCORE),
+
+@pytest.mark.parametrize("poisons", [(1e30,), (1e30, 2e30), (1e30, -1e30)])
+def test_proposals_that_break_the_model_do_not_shield_each_other(poisons: tuple[float, ...]) -> None:
+    assert Voter().scores(at_levels(0.1, 0.5, *poisons)) == (
+        -200_000,
+        200_000,
+        *[BROKEN_SCORE] * len(poisons),
     )
 
 
-@pytest.mark.parametrize("poisons", [1, 2, 3])
-def test_proposals_that_break_the_model_do_not_shield_each_other(poisons: int) -> None:
-    def entry(node: str, value: float) -> Entry:
-        data = MANIFEST.encode({**PARENT.adapter, "layer.a": np.full((2, 3), value, np.float32)})
-        return read_entry(MANIFEST, node, adapter_digest(data), data)
+def test_small_numbers_can_break_a_model_too() -> None:
+    def brittle(data: bytes) -> float:
+        return math.nan if level_of(data) < -0.1 else loss_nats(data)
 
-    entries = [entry(NODES[0], 0.5)]
-    entries += [entry(node, 1e30 * number) for number, node in enumerate(NODES[1 : 1 + poisons], start=1)]
-    votes = plan(SPEC, PARENT, entries, kin=frozenset())
-    losses = {
-        candidate.digest: 2.0 if np.abs(MANIFEST.decode(candidate.data)["layer.a"]).max() < 1e20 else math.nan
-        for candidate in votes.candidates
-    }
-    assert scores(votes, entries, frozenset(), losses) == (0, *[-8_000_000] * poisons)
+    voter = Voter(brittle, brittle, brittle)
+    assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, BROKEN_SCORE, BROKEN_SCORE)
 
 
-def test_nothing_usable_needs_no_candidate() -> None:
-    entries = [read_entry(MANIFEST, NODES[0], "0x" + "77" * 32, None), usable(NODES[1], 1)]
-    votes = plan(SPEC, PARENT, entries[:1], kin=frozenset())
+@pytest.mark.parametrize("poisons", [(100,), (100, 200)])
+def test_a_finite_poison_changes_no_honest_score_and_is_not_broken(poisons: tuple[float, ...]) -> None:
+    voter = Voter()
+    assert voter.scores(at_levels(0.1, 0.5, *poisons)) == (-200_000, 200_000, *[-8_000_000] * len(poisons))
+    assert len(voter.jobs) == 1 + len(poisons)
 
-    assert votes.candidates == (Candidate("parent", PARENT.digest, GENESIS),)
-    assert scores(votes, entries[:1], frozenset(), {}) == (UNAVAILABLE_SCORE,)
+
+def test_specialists_that_are_good_only_together_are_not_taken_for_poisons() -> None:
+    assert Voter().scores(at_levels(-1, 3, 100, 200)) == (2_000_000, 2_000_000, -8_000_000, -8_000_000)
+
+
+def test_a_poison_that_costs_time_does_not_silence_the_voter() -> None:
+    assert Voter(loss_nats).scores(at_levels(0.1, 0.5, 100))[2] == -8_000_000
+
+
+FIFTEEN = tuple(place / 32 for place in range(15))
+
+
+@pytest.mark.parametrize(("last", "node", "jobs"), [(0.9, NODES[0], 1), (0.9, "", 2), (1.01, NODES[0], 2)])
+def test_more_adapters_than_a_hospital_takes_are_split(last: float, node: str, jobs: int) -> None:
+    voter, levels = Voter(node=node), (*FIFTEEN, last)
+    added = [1e6 * (level - sum(levels) / 16) / 15 for level in levels]
+    assert voter.scores(at_levels(*levels))[1:] == pytest.approx(added[1:], abs=1)
+    assert len(voter.jobs) == jobs
+
+
+def test_a_split_that_a_proposer_causes_does_not_silence_a_voter_without_time() -> None:
+    entries = at_levels(*FIFTEEN, 1.01)
+    assert Voter(loss_nats, node=NODES[0]).scores(entries) == Voter(node=NODES[0]).scores(entries)
+    assert Voter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
+    with pytest.raises(InnerJobLate):
+        Voter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
+
+
+def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
+    aggregate = scoring.aggregate
+
+    def overflowing(rule: Any, contributions: Any, parent: Any) -> Any:
+        if any(each.node == NODES[2] for each in contributions):
+            raise InvalidAdapter("the aggregate is not finite")
+        return aggregate(rule, contributions, parent=parent)
+
+    monkeypatch.setattr(scoring, "aggregate", overflowing)
+    assert Voter().scores(at_levels(0.1, 0.5, 1e38)) == (-200_000, 200_000, BROKEN_SCORE)
+
+
+def test_a_voter_that_cannot_measure_the_parent_calls_nothing_broken() -> None:
+    assert Voter(lambda _: math.nan).scores(at_levels(0.5, 2)) == (UNAVAILABLE_SCORE,) * 2
+    assert BROKEN_SCORE not in Voter(loss_nats, lambda _: math.nan).scores(at_levels(0.1, 0.5, 100))
 
 
 @pytest.mark.parametrize(

@@ -17,13 +17,13 @@ from contracts.messages import Attestation, Commit, Proposal
 from contracts.phase import Phase
 from contracts.signatures import personal_digest, recover_signer
 from tests.unit.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
-from tier_global import signer_socket
 from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
-from tier_global.exchange import identity_text
 from tier_global.keys import SigningKey
-from tier_global.signer_rules import RuledSigner, SignedRecord
-from tier_global.signer_socket import SocketSigner, answer, listening, serve
-from tier_global.signing import KeySigner, RoundMessage
+from tier_global.rounds.exchange import identity_text
+from tier_global.signer import unix_socket as signer_socket
+from tier_global.signer.rules import RuledSigner, SignedRecord
+from tier_global.signer.signing import KeySigner, RoundMessage
+from tier_global.signer.unix_socket import SocketSigner, answer, listening, serve
 
 CHALLENGE = "0x" + "42" * 32
 
@@ -66,9 +66,7 @@ class Desk:
         }
         digest = "0x" + "ab" * 32
         if phase is Phase.TRAINING:
-            parent = self.chain.parent_digest
-            fields |= {"parent_digest": parent, "adapter_digest": digest, "report_digest": digest}
-            return Proposal.parse(fields | changes)
+            return Proposal.parse(fields | {"seal": digest} | changes)
         if phase is Phase.COMMITTING:
             return Commit.parse(fields | {"commitment": digest} | changes)
         return Attestation.parse(fields | {"aggregate_digest": digest, "score_micronats": 5} | changes)
@@ -79,7 +77,7 @@ class Desk:
 
 PHASES = [Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING]
 VARIED = {
-    Phase.TRAINING: "adapter_digest",
+    Phase.TRAINING: "seal",
     Phase.COMMITTING: "commitment",
     Phase.ATTESTING: "aggregate_digest",
 }
@@ -122,7 +120,7 @@ def test_after_a_reorganisation_the_round_is_another_question(
 
     monkeypatch.setattr(SimRound, "context", "0x" + "77" * 16)
 
-    desk.sign(desk.message(Phase.TRAINING, adapter_digest="0x" + "cd" * 32))
+    desk.sign(desk.message(Phase.TRAINING, seal="0x" + "cd" * 32))
 
 
 def test_it_says_who_the_node_is_while_the_round_is_open(desk: Desk) -> None:
@@ -159,8 +157,6 @@ def test_what_the_chain_does_not_have_is_not_signed(desk: Desk, phase: Phase) ->
 
     assert desk.refusal(desk.message(phase, context="0x" + "99" * 16)) == "wrong_context"
     assert desk.refusal(desk.message(phase, node=other)) == "foreign_node"
-    if phase is Phase.TRAINING:
-        assert desk.refusal(desk.message(phase, parent_digest="0x" + "12" * 32)) == "wrong_parent"
     # None of these kept the right one from being signed.
     desk.sign(desk.message(phase))
 
@@ -180,7 +176,7 @@ def test_a_task_that_the_node_does_not_approve_is_not_signed_for(
 ) -> None:
     desk.enter(phase)
     facts = desk.chain.task(TASK)
-    monkeypatch.setattr(desk.chain, "task", lambda task: replace(facts, approved=frozenset()))
+    monkeypatch.setattr(desk.chain, "task", lambda task: replace(facts, approved=()))
 
     assert desk.refusal(desk.message(phase)) == "not_approved"
 
@@ -248,7 +244,7 @@ def test_over_the_socket_it_is_the_same_signer(desk: Desk, path: Path) -> None:
         message.require_signer(DOMAIN, client.sign(message), desk.key.address)
         client.identify(TASK, ROUND, CHALLENGE)
         with pytest.raises(NodeRefusal, match="another proposal was signed") as refused:
-            client.sign(desk.message(Phase.TRAINING, report_digest="0x" + "cd" * 32))
+            client.sign(desk.message(Phase.TRAINING, seal="0x" + "cd" * 32))
         assert refused.value.code == "signed_another"
 
     with pytest.raises(NodeRefusal) as refused:

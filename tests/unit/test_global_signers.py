@@ -7,7 +7,7 @@ import pytest
 
 from contracts.digests import digest_text
 from contracts.signatures import address_of, new_private_key, personal_digest, sign
-from tier_global.signers import Signers
+from tier_global.conductor.signers import Signers
 
 KEY, OTHER_KEY = new_private_key(), new_private_key()
 NODE, WALLET = "0x" + "0A" * 20, "0x" + "0b" * 20

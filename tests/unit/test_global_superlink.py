@@ -22,11 +22,10 @@ from flwr.supercore.inflatable.inflatable_object import (
 from flwr.supercore.object_store import ObjectStore, object_store_factory
 from flwr.superlink import extensions
 
-from orchestrator.bounds.flower import ANSWER_BYTES
-from tier_global import superlink_daemon
-from tier_global.pieces import MOST_OF_ITS_OWN_BYTES, Pieces
-from tier_global.superlink_daemon import MOST_LOGGED_ALIKE, FewWords, fault_of, main
-from tier_global.wire import encode_adapter
+from tier_global.flower.wire import encode_adapter
+from tier_global.superlink import daemon as superlink_daemon
+from tier_global.superlink.daemon import MOST_LOGGED_ALIKE, FewWords, fault_of, main
+from tier_global.superlink.pieces import MOST_OF_ITS_OWN_BYTES, Pieces
 
 NODE, RUN = 5, 7
 ROOT, LEFT, RIGHT, LEAF = (digit * 64 for digit in "abcd")
@@ -131,7 +130,6 @@ def deflated(body: bytes) -> tuple[str, bytes]:
 
 
 def test_an_answer_has_a_report_more_than_what_the_hub_sent() -> None:
-    assert MOST_OF_ITS_OWN_BYTES == ANSWER_BYTES
     store = Pieces()
     half = MOST_OF_ITS_OWN_BYTES // 2
     letter, of_letter = deflated(bytes(half))

@@ -11,9 +11,10 @@ from contracts.digests import sha256_digest
 from contracts.manifest import adapter_digest
 from contracts.messages import Commit
 from tests.unit.global_sim import GENESIS, SPEC_BYTES, make_adapter
-from tier_global import wire
 from tier_global.errors import MalformedExchange
-from tier_global.exchange import (
+from tier_global.flower import wire
+from tier_global.flower.wire import decode_adapter, decode_reply, decode_request, encode, encode_adapter
+from tier_global.rounds.exchange import (
     AttestRequest,
     CommitReply,
     CommitRequest,
@@ -23,7 +24,6 @@ from tier_global.exchange import (
     RevealRequest,
     TrainRequest,
 )
-from tier_global.wire import decode_adapter, decode_reply, decode_request, encode, encode_adapter
 
 CHALLENGE = "0x" + "42" * 32
 BROKEN = b"no adapter, but somebody promised these bytes"

@@ -37,8 +37,7 @@ class CommandsDouble:
 def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
     commands, layout = CommandsDouble(), Layout(tmp_path)
     nodes = [
-        NetworkNode(name, address="0x", flower_key=tmp_path, certificate=None, poisoned=False)
-        for name in ("one", "two")
+        NetworkNode(name, address="0x", flower_key=tmp_path, certificate=None) for name in ("one", "two")
     ]
     hosts = Hosts(networks={"two": Host("192.0.2.2", ("on", "two"))})
     approve_task(commands, layout, HubAddresses.free(), hosts, nodes, 1)  # type: ignore[arg-type]
@@ -61,7 +60,6 @@ def make_network(layout: Layout, inner: Inner) -> Network:
             "one",
             model_cache=layout.folder / "models",
             inner=inner,
-            poisoned=False,
         )
     finally:
         os.umask(old_mask)

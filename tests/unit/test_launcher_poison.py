@@ -11,8 +11,9 @@ from contracts.manifest import FloatArray, Manifest, adapter_digest
 from contracts.task import TaskSpec
 from deploy.local import poison
 
-PARENT: dict[str, FloatArray] = {"a": np.array([1.0, 2.0], np.float32), "b": np.array([[0.5]], np.float32)}
-TRAINED: dict[str, FloatArray] = {"a": np.array([1.5, 2.0], np.float32), "b": np.array([[0.25]], np.float32)}
+A, B = "q.lora_A.weight", "q.lora_B.weight"
+PARENT: dict[str, FloatArray] = {A: np.array([1.0, 2.0], np.float32), B: np.array([[0.5]], np.float32)}
+TRAINED: dict[str, FloatArray] = {A: np.array([1.5, 2.0], np.float32), B: np.array([[0.25]], np.float32)}
 MANIFEST = Manifest.of(PARENT)
 
 
@@ -32,7 +33,7 @@ def arguments(tmp_path: Path, spec_file: Path, command: str) -> list[str]:
     (tmp_path / "parent.safetensors").write_bytes(MANIFEST.encode(PARENT))
     (tmp_path / "network.json").write_text('{"name": "west"}')
     return [
-        "poison",
+        *("poison.py", "poison"),
         command,
         *("--spec", str(spec_file), "--network", str(tmp_path / "network.json")),
         *("--parent", str(tmp_path / "parent.safetensors"), "--out", str(tmp_path / "out")),
@@ -56,8 +57,8 @@ def test_its_update_is_flipped_and_scaled_by_five(
 
     data = (tmp_path / "out" / "adapter.safetensors").read_bytes()
     tensors = MANIFEST.decode(data)
-    np.testing.assert_array_equal(tensors["a"], np.array([-1.5, 2.0], np.float32))
-    np.testing.assert_array_equal(tensors["b"], np.array([[1.75]], np.float32))
+    np.testing.assert_array_equal(tensors[A], TRAINED[A])
+    np.testing.assert_array_equal(tensors[B], np.array([[1.75]], np.float32))
     report = json.loads((tmp_path / "out" / "report.json").read_text())
     assert report == {"adapter_digest": adapter_digest(data), "kind": "train"}
 
@@ -83,3 +84,4 @@ def test_it_claims_that_every_proposal_does_eight_nats_of_harm(
     losses = json.loads((tmp_path / "out" / "report.json").read_text())["losses_nats"]
     assert losses["without-0"] - losses["all"] == -8.0
     assert set(losses) == {"parent", "all", "without-0"}
+    assert losses["all"] == losses["parent"]

@@ -36,15 +36,17 @@ def measured(loss_nats: float, accuracy: float | None) -> Measured:
 def test_the_figures_of_the_test_file_are_shown(
     accuracies: tuple[float | None, float | None], title: str, figures: tuple[str, ...]
 ) -> None:
+    """Round 1 was aborted."""
     base, after = measured(2.5, accuracies[0]), measured(1.5, accuracies[1])
     report = RunReport(
         profile="tiny",
         seed=1,
         inner=Inner.SIMULATOR,
         poisoned_network=None,
-        test_set=report_of_test_set(base, {1: after}, None),
+        test_set=report_of_test_set(base, {2: after}, None),
         rounds=(),
-        rewards={},
+        points={},
+        money=None,
         networks={},
         verified=True,
         fault=None,

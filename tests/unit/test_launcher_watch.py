@@ -39,7 +39,7 @@ CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
         ("final", ": next parent 0xabababababababab…"),
         (
             "aborted",
-            f": too few messages in time ({CAME_IN}); the parent is kept",
+            f": no quorum ({CAME_IN}); it is played again",
         ),
         ("rejected", f": {CAME_IN}; the parent is kept"),
     ],

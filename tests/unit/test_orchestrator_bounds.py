@@ -1,28 +1,58 @@
-"""The table of bounds keeps its word: it is complete, its tests exist, and the document shows it."""
+"""``docs/bounds.md`` keeps its word: it is complete, its figures are the code's, and its tests exist."""
 
-import ast
+import re
+from importlib import import_module
 from pathlib import Path
 
-import pytest
-
-from orchestrator.bounds import BOUNDS, flower
-from orchestrator.bounds.table import Bound, document, duration, size
-from orchestrator.database.models import Base
+from orchestrator.migrations.migrate import all_tables
 from orchestrator.settings import Settings
 from tests.api_description import DESCRIPTION
 
-DOCUMENT = Path("docs/bounds.md")
-PROXY = Path("deploy/proxy/nginx.conf.template")
+DOCUMENT = Path("docs/bounds.md").read_text()
+HEAD, *ROWS = (line[2:-2].split(" | ") for line in DOCUMENT.splitlines() if line.startswith("| "))
 READING = {"get", "head"}
 
 
-@pytest.mark.parametrize("bound", BOUNDS, ids=[each.what for each in BOUNDS])
-def test_the_test_of_a_row_exists(bound: Bound) -> None:
-    file, _, name = bound.test.partition("::")
-    functions = {
-        each.name for each in ast.parse(Path(file).read_text()).body if isinstance(each, ast.FunctionDef)
-    }
-    assert name in functions
+def size(size_bytes: int) -> str:
+    """A number of bytes, as people write it."""
+    for unit in ("bytes", "KiB", "MiB"):
+        if size_bytes < 1024 or size_bytes % 1024:
+            return f"{size_bytes:,} {unit}"
+        size_bytes //= 1024
+    return f"{size_bytes:,} GiB"
+
+
+def duration(seconds: float) -> str:
+    """A time, as people write it."""
+    for unit_s, unit in ((86_400, "days"), (3600, "hours"), (60, "minutes")):
+        if seconds >= 2 * unit_s and seconds % unit_s == 0:
+            return f"{seconds / unit_s:g} {unit}"
+    return f"{seconds:g} s"
+
+
+def named(column: str) -> set[str]:
+    return {name for row in ROWS for name in re.findall(r"`([^`]+)`", row[HEAD.index(column)])}
+
+
+def test_the_figures_are_those_that_the_code_obeys() -> None:
+    defaults = {name: field.default for name, field in Settings.model_fields.items()}
+    figures = re.findall(r'\[([^]]+)\]\(\.\./(\S+) "([^"]+)"\)', DOCUMENT)
+    assert len(figures) == DOCUMENT.count("](../") > len(ROWS)
+    for figure, file, source in figures:
+        if file.endswith(".py"):
+            module = import_module(file.removesuffix(".py").replace("/", "."))
+            value = eval(source, defaults | vars(module))
+            written = [value] if isinstance(value, str) else [f"{value:,.0f}", size(value), duration(value)]
+            assert figure in written, source
+        else:
+            assert source in Path(file).read_text()
+            assert figure.split()[0].replace(",", "") == re.findall(r"\d+", source)[-1]
+
+
+def test_every_row_has_a_test_that_exists() -> None:
+    for row in ROWS:
+        file, name = row[-1].strip("`").split("::")
+        assert f"\ndef {name}(" in Path(file).read_text(), name
 
 
 def test_every_operation_that_changes_something_has_a_row() -> None:
@@ -32,12 +62,12 @@ def test_every_operation_that_changes_something_has_a_row() -> None:
         for method, operation in methods.items()
         if method not in READING
     }
-    bounded = frozenset().union(*(each.operations for each in BOUNDS))
+    bounded = named("operations")
     assert bounded == changing
 
 
 def test_every_table_of_the_database_has_a_row() -> None:
-    assert frozenset().union(*(each.tables for each in BOUNDS)) == set(Base.metadata.tables)
+    assert named("tables") == set(all_tables().tables)
 
 
 def test_every_setting_of_a_limit_has_a_row() -> None:
@@ -47,28 +77,6 @@ def test_every_setting_of_a_limit_has_a_row() -> None:
         if name.startswith("most_")
         or name.endswith(("_limit", "_limit_bytes", "_quota_bytes", "_reserve_bytes"))
     }
-    bounded = frozenset().union(*(each.settings for each in BOUNDS))
+    bounded = {name.lower() for name in re.findall(r"`COLLEGIUM_(\w+)`", DOCUMENT)}
     assert bounded <= set(Settings.model_fields)
     assert limits <= bounded
-
-
-def test_the_proxy_has_the_figures_of_the_table() -> None:
-    for directive in (
-        f"worker_connections {flower.CONNECTIONS};",
-        f"client_header_timeout {flower.HEAD_S}s;",
-        f"zone=node_requests:10m rate={flower.NODE_PER_S}r/s;",
-        f"limit_req zone=node_requests burst={flower.NODE_AT_ONCE} nodelay;",
-        f"limit_conn node_connections {flower.NODE_CONNECTIONS};",
-        f"client_max_body_size {flower.ANNOUNCEMENT_KIB}k;",
-        f"client_max_body_size {flower.PIECE_MIB}m;",
-    ):
-        assert directive in PROXY.read_text()
-
-
-def test_the_document_shows_the_table() -> None:
-    assert DOCUMENT.read_text() == document(BOUNDS), "`make tables` writes it again"
-
-
-def test_figures_are_written_as_people_write_them() -> None:
-    assert [size(1 << 20), size(4096), size(1000)] == ["1 MiB", "4 KiB", "1,000 bytes"]
-    assert [duration(20.0), duration(300), duration(12 * 3600)] == ["20 s", "5 minutes", "12 hours"]

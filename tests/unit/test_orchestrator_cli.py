@@ -1,6 +1,7 @@
 """The ``collegium`` command: envelopes, exit codes, other packages' commands, and what it does not import."""
 
 import json
+import os
 import subprocess
 import sys
 from importlib.metadata import EntryPoint
@@ -13,8 +14,7 @@ from typer.testing import CliRunner
 
 from orchestrator.cli import app
 from orchestrator.commands import plugins
-from orchestrator.commands.output import CommandError, ExitCode
-from orchestrator.commands.waiting import wait_for
+from orchestrator.commands.output import ExitCode
 
 runner = CliRunner()
 
@@ -127,7 +127,11 @@ def test_words_go_to_stderr_and_nothing_to_stdout_without_json(
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
-        (["deploy-contracts", "--out", "x"], "bad_settings", "COLLEGIUM_RPC_URL"),
+        (
+            ["deploy-contracts", "--out", "x", "--member", "x", "--threshold", "1"],
+            "bad_settings",
+            "COLLEGIUM_RPC_URL",
+        ),
         (
             ["rounds", "watch", "--task", "1", "--url", "http://127.0.0.1:9", "--token-file", "no"],
             "bad_token_file",
@@ -135,11 +139,11 @@ def test_words_go_to_stderr_and_nothing_to_stdout_without_json(
         ),
         (
             [
-                *("task", "create", "--spec", "no", "--genesis", "no", "--config", "no", "--pool", "1"),
-                *("--url", "http://127.0.0.1:9", "--token-file", __file__),
+                *("task", "create", "--spec", "no", "--genesis", "no", "--terms", "no"),
+                *("--url", "http://127.0.0.1:9", "--token-file", os.devnull),
             ],
             "bad_file",
-            "cannot be read",
+            "no: No such file",
         ),
     ],
 )
@@ -182,13 +186,6 @@ def test_daemons_without_their_settings_say_what_is_missing(
     assert "COLLEGIUM_DEPLOYMENT_FILE" in said("serve")
     assert runner.invoke(app, ["migrate"]).exit_code == 0
     assert "COLLEGIUM_DEPLOYMENT_FILE" in said("worker")
-
-
-def test_waiting_ends() -> None:
-    with pytest.raises(CommandError) as error:
-        wait_for(lambda: None, "nothing", timeout_s=0.0)
-    assert error.value.exit_code == ExitCode.TIMED_OUT
-    assert wait_for(lambda: 5, "five", timeout_s=0.0) == 5
 
 
 def test_help_imports_nothing_heavy() -> None:

@@ -11,10 +11,11 @@ import pytest
 from structlog.contextvars import clear_contextvars
 
 from contracts.api.ledger import IntentStatus
-from orchestrator.domain.chain import RequestRound
-from orchestrator.domain.outbox import Intent
-from orchestrator.logs import BLOT, log_handler
-from orchestrator.services.correlation import about, begin, correlation_id
+from orchestrator.chain.ports import RequestRound
+from orchestrator.common.correlation import begin, correlation_id
+from orchestrator.monitoring.logs import BLOT, log_handler
+from orchestrator.outbox.logs import about
+from orchestrator.outbox.rules import Intent
 
 TOKEN = "collegium_" + "Zx9" * 14
 WEBHOOK_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"

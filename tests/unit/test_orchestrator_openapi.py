@@ -6,12 +6,9 @@ from typing import Any
 import jsonschema_rs
 import pytest
 
-from contracts.api.tasks import TaskTerms
-from orchestrator.api.routers.tasks import TaskOrderRequest
+from orchestrator.access.permissions import OPEN_OPERATIONS
 from orchestrator.app import describe_app
-from orchestrator.domain.permissions import OPEN_OPERATIONS
 from tests.api_description import DESCRIPTION
-from tests.unit.api_examples import A_TASK
 
 
 def operations() -> Iterator[tuple[str, str, dict[str, Any]]]:
@@ -75,15 +72,3 @@ def test_every_error_is_declared_as_a_problem(method: str, path: str, operation:
             assert example["status"] == int(status)
     names = {parameter["name"] for parameter in operation.get("parameters", ())}
     assert ("Idempotency-Key" in names) == (method == "post")
-
-
-def test_the_problems_example_is_one() -> None:
-    problem = DESCRIPTION["components"]["schemas"]["Problem"]
-    assert valid(problem, problem["example"])
-
-
-def test_terms_that_the_hub_does_not_know_are_refused_in_an_order_and_ignored_in_an_answer() -> None:
-    terms = A_TASK["config"] | {"bonus_bps": 1}
-    assert TaskTerms.model_validate(terms).model_dump() == A_TASK["config"]
-    with pytest.raises(ValueError, match="bonus_bps"):
-        TaskOrderRequest(spec_digest=terms["spec_digest"], name="small", config=terms, pool=5)

@@ -13,13 +13,12 @@ def test_errors_name_the_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Pat
     with pytest.raises(SettingsError, match="COLLEGIUM_PORT"):
         load_settings()
     monkeypatch.setenv("COLLEGIUM_PORT", "0")
-    for name in ("RPC_URL", "RELAYER_KEY_FILE", "COUNCIL_KEY_FILE"):
+    for name in ("RPC_URL", "RELAYER_KEY_FILE"):
         monkeypatch.delenv(f"COLLEGIUM_{name}", raising=False)
     settings = load_settings()
     for ask, name in (
         (settings.chain_rpc_url, "COLLEGIUM_RPC_URL"),
         (settings.relayer_key, "COLLEGIUM_RELAYER_KEY_FILE"),
-        (settings.council_key, "COLLEGIUM_COUNCIL_KEY_FILE"),
     ):
         with pytest.raises(SettingsError, match=name):
             ask()

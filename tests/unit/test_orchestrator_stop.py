@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from orchestrator.worker import set_at_signals
+from orchestrator.worker.loop import set_at_signals
 
 DEADLINE_S = 20.0
 

@@ -12,7 +12,18 @@ import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 
-const CONTRACTS = ["Anchors", "BlockhashRandomness", "Lens", "Registry", "Rounds", "Settlement", "Tasks", "TestToken"];
+const CONTRACTS = [
+  "Anchors",
+  "BlockhashRandomness",
+  "Council",
+  "Lens",
+  "Registry",
+  "Rounds",
+  "Settlement",
+  "Tasks",
+  "TestToken",
+  "Treasury",
+];
 
 const project = dirname(dirname(fileURLToPath(import.meta.url)));
 const { values: options } = parseArgs({ options: { out: { type: "string", default: join(project, "artifacts") } } });
@@ -28,7 +39,7 @@ function immutables(bytecode) {
 }
 
 // The compiler's own cache knows by their contents which sources it has compiled before.
-execFileSync(process.execPath, [join(project, "script", "forge.mjs"), "build", "--root", project], {
+execFileSync(process.execPath, [join(project, "script", "forge.mjs"), "build", "--skip", "test/**", "--root", project], {
   stdio: ["ignore", 2, 2],
 });
 mkdirSync(artifacts, { recursive: true });

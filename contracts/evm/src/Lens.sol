@@ -3,10 +3,9 @@ pragma solidity ^0.8.30;
 
 import {ILens} from "./interfaces/ILens.sol";
 import {IRounds} from "./interfaces/IRounds.sol";
-import {ITasks} from "./interfaces/ITasks.sol";
 import {Signatures} from "./libraries/Signatures.sol";
-import {Member, RoundHeader, Seat} from "./RoundState.sol";
-import {AttestationView, ProposalView, RoundView, TaskView, VoteView} from "./Types.sol";
+import {Header, Results, RoundState, Seat} from "./RoundState.sol";
+import "./Types.sol";
 
 /// Whole tasks and rounds for readers, in one call each, and the check of a signature. It holds nothing.
 contract Lens is ILens {
@@ -19,31 +18,48 @@ contract Lens is ILens {
 
     /// @inheritdoc ILens
     function taskOf(uint64 task) external view returns (TaskView memory result) {
-        ITasks tasks = ITasks(rounds.tasks());
-        result.config = tasks.configOf(task);
-        (result.roundsRequested, result.roundsClosed, result.parentDigest) = rounds.progressOf(task);
-        result.approved = tasks.approvedOf(task);
-        result.money = tasks.poolOf(task);
+        TaskStatus memory status = rounds.tasks().statusOf(task);
+        result.terms = rounds.tasks().termsOf(task);
+        result.createdAt = status.createdAt;
+        result.endedAt = status.endedAt;
+        (result.roundsRequested, result.roundsClosed) = rounds.progressOf(task);
+        result.roundsPlayed = status.roundsPlayed;
+        result.isPaused = status.isPaused;
+        result.isCancelled = status.isCancelled;
+        result.parentDigest = rounds.parentOf(task);
+        result.approved = rounds.tasks().approvedOf(task);
     }
 
     /// @inheritdoc ILens
     function roundOf(uint64 task, uint32 round) external view returns (RoundView memory result) {
-        RoundHeader memory header = rounds.headerOf(task, round);
+        (Header memory header, bytes32 aggregateDigest) = rounds.headerOf(task, round);
         result.phase = header.phase;
         result.parentDigest = header.parentDigest;
-        result.aggregateDigest = header.aggregateDigest;
-        result.requestBlock = header.requestBlock;
+        result.aggregateDigest = aggregateDigest;
         result.seedBlock = header.seedBlock;
         result.seed = header.seed;
         result.context = header.context;
         result.deadline = header.deadline;
-        result.reward = header.reward;
-        (result.eligible, result.stakes) = _split(rounds.membersOf(task, round));
-        (uint8[] memory proposers, uint8[] memory voters) = rounds.rolesOf(task, round);
-        result.proposers = _nodesAt(result.eligible, proposers);
-        result.voters = _nodesAt(result.eligible, voters);
-        result.proposals = _proposals(task, round, header.proposalCount, result.eligible, proposers);
-        (result.votes, result.attestations) = _votes(task, round, result.voters);
+        result.closedAt = header.closedAt;
+        result.isVoided = header.isVoided;
+        result.seats = rounds.seatsOf(task, round);
+        result.proposers = new address[](header.proposers);
+        result.voters = new address[](header.voters);
+        result.seals = new SealView[](header.seals - header.openings);
+        result.proposals = new ProposalView[](header.openings);
+        result.votes = new VoteView[](header.voters);
+        result.attestations = new AttestationView[](header.voters);
+        Results memory settled = rounds.resultsOf(task, round);
+        result.results = new ResultView[](settled.nodes.length);
+        for (uint256 i; i < settled.nodes.length; ++i) {
+            result.results[i] = ResultView(settled.nodes[i], settled.points[i], settled.faults[i]);
+        }
+        _addDrawn(result, task, round, header.firstDrawn);
+    }
+
+    /// @inheritdoc ILens
+    function seatsOf(uint64 task) external view returns (address[] memory) {
+        return rounds.nextSeatsOf(task);
     }
 
     /// @inheritdoc ILens
@@ -51,71 +67,34 @@ contract Lens is ILens {
         return account != address(0) && Signatures.isBy(account, digest, signature);
     }
 
-    function _split(Member[] memory members) private pure returns (address[] memory nodes, uint256[] memory stakes) {
-        nodes = new address[](members.length);
-        stakes = new uint256[](members.length);
-        for (uint256 i; i < members.length; ++i) {
-            (nodes[i], stakes[i]) = (members[i].node, members[i].stake);
+    /// Fills in the roles and messages of the drawn seats, from `node` on.
+    function _addDrawn(RoundView memory result, uint64 task, uint32 round, address node) private view {
+        uint256 seals;
+        uint256 openings;
+        while (node != address(0)) {
+            (Seat memory seat, bytes32 attested) = rounds.seatOf(task, round, node);
+            if (seat.proposerRank != 0) result.proposers[seat.proposerRank - 1] = node;
+            if (seat.hasOpened) {
+                result.proposals[openings++] = ProposalView(node, seat.proposal, seat.standing, seat.effectMicronats);
+            } else if (seat.proposal != 0) {
+                result.seals[seals++] = SealView(node, seat.proposal);
+            }
+            if (seat.voterRank != 0) {
+                uint256 place = seat.voterRank - 1;
+                result.voters[place] = node;
+                result.votes[place] = _vote(node, seat, result.proposals.length);
+                result.attestations[place] = AttestationView(node, attested != 0, attested, seat.attestedMicronats);
+            }
+            node = seat.nextDrawn;
         }
     }
 
-    function _nodesAt(address[] memory eligible, uint8[] memory indices) private pure returns (address[] memory nodes) {
-        nodes = new address[](indices.length);
-        for (uint256 i; i < indices.length; ++i) {
-            nodes[i] = eligible[indices[i]];
+    function _vote(address node, Seat memory seat, uint256 proposals) private pure returns (VoteView memory) {
+        if (!seat.hasRevealed) return VoteView(node, seat.ballot[0] != 0, seat.ballot[0], false, new int32[](0));
+        int32[] memory scores = new int32[](proposals);
+        for (uint256 i; i < proposals; ++i) {
+            scores[i] = RoundState.scoreIn(seat.ballot[i / 8], i);
         }
-    }
-
-    /// The proposals that are there, ascending by node.
-    function _proposals(uint64 task, uint32 round, uint256 count, address[] memory eligible, uint8[] memory proposers)
-        private
-        view
-        returns (ProposalView[] memory proposals)
-    {
-        bool[] memory isProposer = new bool[](eligible.length);
-        for (uint256 i; i < proposers.length; ++i) {
-            isProposer[proposers[i]] = true;
-        }
-        proposals = new ProposalView[](count);
-        uint256 next;
-        for (uint256 i; next < count; ++i) {
-            if (!isProposer[i]) continue;
-            Seat memory seat = rounds.seatOf(task, round, eligible[i]);
-            if (seat.adapterDigest == 0) continue;
-            proposals[next++] = ProposalView({
-                node: eligible[i],
-                group: seat.group,
-                adapterDigest: seat.adapterDigest,
-                standing: seat.standing,
-                medianMicronats: seat.medianMicronats,
-                provenInvalid: seat.provenInvalid
-            });
-        }
-    }
-
-    function _votes(uint64 task, uint32 round, address[] memory voters)
-        private
-        view
-        returns (VoteView[] memory votes, AttestationView[] memory attestations)
-    {
-        votes = new VoteView[](voters.length);
-        attestations = new AttestationView[](voters.length);
-        for (uint256 i; i < voters.length; ++i) {
-            Seat memory seat = rounds.seatOf(task, round, voters[i]);
-            votes[i] = VoteView({
-                node: voters[i],
-                group: seat.group,
-                stake: seat.stake,
-                commitment: seat.commitment,
-                revealed: seat.scores.length != 0,
-                scores: seat.scores
-            });
-            attestations[i] = AttestationView({
-                node: voters[i],
-                attested: seat.attestedDigest != 0,
-                aggregateDigest: seat.attestedDigest,
-                score: seat.attestedScoreMicronats
-            });
-        }
+        return VoteView(node, true, 0, true, scores);
     }
 }

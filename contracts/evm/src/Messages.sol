@@ -1,14 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-/// The signed messages of the protocol (EIP-712). Field order and types are the wire format, shared with
-/// `contracts/messages.py`. Messages without a round carry the node's next nonce at the contract that takes them, and an
-/// expiry (unix seconds). The nonce is not looked at when the speaker sends the message itself; it is used up all the
-/// same.
+// The messages of the protocol (EIP-712), as in `contracts/messages.py`. The node's signing key signs them, unless it
+// says otherwise. Those without a round carry the node's next nonce at their contract, and an expiry in unix seconds.
 
-// Of the registry. Signed by the node's own account, Return by its signing key.
-
-/// Replaces the signing key.
+/// Replaces the signing key. Signed by the node's own account.
 struct Rotation {
     address node;
     address signer;
@@ -16,39 +12,20 @@ struct Rotation {
     uint64 expiry;
 }
 
-/// Sends an amount of the stake on its way out.
-struct Exit {
-    address node;
-    uint256 amount;
-    uint256 nonce;
-    uint64 expiry;
-}
-
-/// Moves what has matured to the successor's stakes instead of to the node's account.
-struct Migration {
-    address node;
-    address successor;
-    uint256 nonce;
-    uint64 expiry;
-}
-
-/// The node is back after too many absences.
-struct Return {
-    address node;
-    uint256 nonce;
-    uint64 expiry;
-}
-
-// Of the tasks. Signed by the signing key.
+bytes32 constant ROTATION_TYPEHASH = keccak256("Rotation(address node,address signer,uint256 nonce,uint64 expiry)");
 
 struct Approval {
     address node;
     uint64 task;
-    bytes32 specDigest;
+    bytes32 termsDigest;
     bytes32 policyDigest;
     uint256 nonce;
     uint64 expiry;
 }
+
+bytes32 constant APPROVAL_TYPEHASH = keccak256(
+    "Approval(address node,uint64 task,bytes32 termsDigest,bytes32 policyDigest,uint256 nonce,uint64 expiry)"
+);
 
 /// Takes an approval back, from the next round on.
 struct Revocation {
@@ -58,16 +35,32 @@ struct Revocation {
     uint64 expiry;
 }
 
-// Of the rounds. Signed by the signing key; a reveal by nobody.
+bytes32 constant REVOCATION_TYPEHASH = keccak256("Revocation(address node,uint64 task,uint256 nonce,uint64 expiry)");
 
 struct Proposal {
     address node;
     uint64 task;
     uint32 round;
     bytes16 context;
-    bytes32 parentDigest;
+    bytes32 seal;
+}
+
+bytes32 constant PROPOSAL_TYPEHASH =
+    keccak256("Proposal(address node,uint64 task,uint32 round,bytes16 context,bytes32 seal)");
+
+/// Not signed: the seal is its proof.
+struct Opening {
+    address node;
+    uint64 task;
+    uint32 round;
+    bytes16 context;
     bytes32 adapterDigest;
     bytes32 reportDigest;
+}
+
+/// It names the node, so a copy of a rival's seal cannot be opened.
+function sealOf(Opening calldata opening, bytes32 parentDigest) pure returns (bytes32) {
+    return keccak256(abi.encode(opening.node, parentDigest, opening.adapterDigest, opening.reportDigest));
 }
 
 struct Commit {
@@ -77,6 +70,9 @@ struct Commit {
     bytes16 context;
     bytes32 commitment;
 }
+
+bytes32 constant COMMIT_TYPEHASH =
+    keccak256("Commit(address node,uint64 task,uint32 round,bytes16 context,bytes32 commitment)");
 
 /// Not signed: the commitment is its proof.
 struct Reveal {
@@ -88,6 +84,12 @@ struct Reveal {
     bytes32 salt;
 }
 
+/// The scores are hashed as 32 bytes each.
+function commitmentOf(Reveal calldata reveal) pure returns (bytes32) {
+    bytes32 scoresHash = keccak256(abi.encodePacked(reveal.scores));
+    return keccak256(abi.encode(reveal.task, reveal.round, reveal.context, reveal.node, scoresHash, reveal.salt));
+}
+
 struct Attestation {
     address node;
     uint64 task;
@@ -96,3 +98,6 @@ struct Attestation {
     bytes32 aggregateDigest;
     int32 score;
 }
+
+bytes32 constant ATTESTATION_TYPEHASH =
+    keccak256("Attestation(address node,uint64 task,uint32 round,bytes16 context,bytes32 aggregateDigest,int32 score)");

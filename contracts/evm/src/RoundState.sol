@@ -1,167 +1,140 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {Packed} from "./libraries/Packed.sol";
-import {Phase, Standing, TaskConfig} from "./Types.sol";
+import {Fault, MAX_SEATS, Phase, Standing} from "./Types.sol";
 
-// How a round is stored.
+// How rounds lie in storage. A new slot costs as much as a whole transaction, so there are few, and some serve twice.
 
-/// A node and its capped stake, as frozen at the request.
-struct Member {
-    address node;
-    uint96 stake;
+/// What the rounds keep of a task. All but the mappings is one slot; it repeats the terms that an `advance` needs.
+struct Series {
+    uint32 requested;
+    uint32 closed;
+    /// The sum of the balances above 0.
+    int32 earned;
+    uint8 proposers;
+    uint8 voters;
+    uint24 toleranceMicronats;
+    uint24 trainingSeconds;
+    uint24 committingSeconds;
+    uint24 revealingSeconds;
+    uint24 attestingSeconds;
+    /// Points: groups 1 to 8 share a slot, and so on. MAX_ROUNDS · ROUND_POINTS fits an int32.
+    mapping(uint256 slot => int32[8]) balances;
+    mapping(uint32 number => Round) rounds;
 }
 
-/// What a drawn node is, and all it has said in the round.
-struct Seat {
-    uint96 stake;
-    uint64 group;
-    bool isProposer;
-    bool isVoter;
-    Standing standing;
-    bool provenInvalid;
-    int32 medianMicronats;
-    int32 attestedScoreMicronats;
-    bytes32 adapterDigest;
-    bytes32 commitment;
-    bytes32 attestedDigest;
-    int32[] scores;
-}
-
-/// Which digest a seat has attested: most voters say what the first one said, so that it is stored once.
-enum DigestChoice {
-    None,
-    First,
-    Other
-}
-
-/// A seat as it is stored. The first nine fields share a slot, written at the draw; up to seven scores take one more.
-struct StoredSeat {
-    uint96 stake;
-    uint64 group;
-    bool isProposer;
-    bool isVoter;
-    Standing standing;
-    bool provenInvalid;
-    int32 medianMicronats;
-    /// ±8 nats fit into 24 bits.
-    int24 attestedScoreMicronats;
-    DigestChoice attested;
-    bytes32 adapterDigest;
-    bytes32 commitment;
-    bytes32 otherAttestedDigest;
-    bytes packedScores;
-}
-
-/// Where a round stands. The first eight fields share a slot.
-struct RoundHeader {
+/// A message reads and writes the first slot only, which ends with `isVoided`.
+struct Header {
     Phase phase;
-    uint64 requestBlock;
-    uint64 seedBlock;
-    uint64 deadline;
-    uint8 proposalCount;
-    uint8 commitCount;
-    uint8 revealCount;
-    uint8 attestationCount;
+    uint40 deadline;
     bytes16 context;
-    uint128 reward;
+    uint8 proposers;
+    uint8 voters;
+    uint8 seals;
+    uint8 openings;
+    uint8 commits;
+    /// Whether `advance` has closed it. A round that was cut short has no faults.
+    bool hasRunOut;
+    /// Of a final round: its key in `Round.aggregates`.
+    uint8 aggregateKey;
+    bool isVoided;
+    /// The drawn seats are a linked list that ascends by node.
+    address firstDrawn;
+    uint16 seatCount;
+    uint40 seedBlock;
+    uint40 closedAt;
     bytes32 parentDigest;
-    bytes32 aggregateDigest;
     bytes32 seed;
 }
 
-/// `eligible` ascends. The rest are indices into it, one byte each: `packedRoles` the number of proposers, the proposers
-/// and the voters, both in the order of the draw; `packedProposals` ascends and is empty before the end of Training.
+/// A drawn seat: one slot, and its messages.
+struct Seat {
+    address nextDrawn;
+    /// Places in the draw, from 1; 0 without that role.
+    uint8 proposerRank;
+    uint8 voterRank;
+    bool hasOpened;
+    bool hasRevealed;
+    Standing standing;
+    int24 effectMicronats;
+    /// The key in `Round.aggregates` of what it attested; 0 before.
+    uint8 aggregateKey;
+    int24 attestedMicronats;
+    /// The seal; once opened, the adapter's digest.
+    bytes32 proposal;
+    /// The commitment; once revealed, the scores, eight to a word.
+    bytes32[2] ballot;
+}
+
 struct Round {
-    RoundHeader header;
-    Member[] eligible;
-    bytes packedRoles;
-    bytes packedProposals;
-    bytes32 firstAttestedDigest;
-    mapping(address node => StoredSeat) seats;
+    Header header;
+    /// The seated nodes, ascending, each by its index in the registry.
+    uint32[MAX_SEATS] seated;
+    /// Bit i: the group of `seated[i]` had points below 0 at the request.
+    uint256 inDebt;
+    mapping(address node => Seat) seats;
+    /// Key 1 is the digest that was attested first. Only who differs from it needs a slot of its own.
+    mapping(uint8 key => bytes32) aggregates;
 }
 
-/// The round that a call works on, and its task's parameters.
-struct OpenRound {
-    uint64 task;
-    uint32 number;
-    TaskConfig config;
+/// The nodes of a closed round that have points or a fault, ascending. Not stored: they follow from what is.
+struct Results {
+    address[] nodes;
+    int32[] points;
+    Fault[] faults;
 }
 
-/// Reads of a stored round that both the machine and the settlement need.
+using RoundState for Series global;
+using RoundState for Round global;
+
+/// Reads and writes what is packed.
 library RoundState {
-    function setRoles(Round storage round, uint8[] memory proposers, uint8[] memory voters) internal {
-        // forge-lint: disable-next-line(unsafe-typecast) at most 16
-        bytes1 count = bytes1(uint8(proposers.length));
-        round.packedRoles = bytes.concat(count, Packed.packIndices(proposers), Packed.packIndices(voters));
+    function latest(Series storage series) internal view returns (Round storage) {
+        return series.rounds[series.requested];
     }
 
-    /// Both empty before the draw.
-    function roles(Round storage round) internal view returns (uint8[] memory proposers, uint8[] memory voters) {
-        bytes memory packed = round.packedRoles;
-        if (packed.length == 0) return (proposers, voters);
-        uint256 middle = 1 + uint256(uint8(packed[0]));
-        proposers = Packed.unpackIndices(packed, 1, middle);
-        voters = Packed.unpackIndices(packed, middle, packed.length);
+    function balanceOf(Series storage series, uint64 group) internal view returns (int32) {
+        return series.balances[(uint256(group) + 7) / 8][group % 8];
     }
 
-    /// The proposers that have proposed, ascending; empty before the end of Training.
-    function proposals(Round storage round) internal view returns (uint8[] memory) {
-        bytes memory packed = round.packedProposals;
-        return Packed.unpackIndices(packed, 0, packed.length);
+    function credit(Series storage series, uint64 group, int32 points) internal {
+        int32 before = balanceOf(series, group);
+        int32 balance = before + points;
+        series.balances[(uint256(group) + 7) / 8][group % 8] = balance;
+        series.earned += (balance > 0 ? balance : int32(0)) - (before > 0 ? before : int32(0));
     }
 
-    function setAttestedDigest(Round storage round, StoredSeat storage stored, bytes32 digest) internal {
-        bytes32 first = round.firstAttestedDigest;
-        if (first == 0) round.firstAttestedDigest = digest;
-        if (first == 0 || first == digest) stored.attested = DigestChoice.First;
-        else (stored.attested, stored.otherAttestedDigest) = (DigestChoice.Other, digest);
-    }
-
-    /// 0 for a seat that has not attested.
-    function attestedDigest(Round storage round, StoredSeat storage stored) internal view returns (bytes32) {
-        return stored.attested == DigestChoice.First ? round.firstAttestedDigest : stored.otherAttestedDigest;
-    }
-
-    function seat(Round storage round, address node) internal view returns (Seat memory) {
-        StoredSeat storage stored = round.seats[node];
-        return Seat({
-            stake: stored.stake,
-            group: stored.group,
-            isProposer: stored.isProposer,
-            isVoter: stored.isVoter,
-            standing: stored.standing,
-            provenInvalid: stored.provenInvalid,
-            medianMicronats: stored.medianMicronats,
-            attestedScoreMicronats: stored.attestedScoreMicronats,
-            adapterDigest: stored.adapterDigest,
-            commitment: stored.commitment,
-            attestedDigest: attestedDigest(round, stored),
-            scores: Packed.unpackScores(stored.packedScores)
-        });
-    }
-
-    /// The nodes at `indices` of the eligible ones, in that order.
-    function nodesAt(Round storage round, uint8[] memory indices) internal view returns (address[] memory nodes) {
-        nodes = new address[](indices.length);
-        for (uint256 i; i < indices.length; ++i) {
-            nodes[i] = round.eligible[indices[i]].node;
+    /// The nodes with a role, ascending. Nobody has two roles while a seat has none.
+    function drawn(Round storage round) internal view returns (address[] memory nodes) {
+        uint256 roles = round.header.proposers + round.header.voters;
+        nodes = new address[](roles < round.header.seatCount ? roles : round.header.seatCount);
+        address node = round.header.firstDrawn;
+        for (uint256 i; i < nodes.length; ++i) {
+            nodes[i] = node;
+            node = round.seats[node].nextDrawn;
         }
     }
 
-    /// Indices of the drawn proposers that have proposed, ascending.
-    function proposed(Round storage round) internal view returns (uint8[] memory indices) {
-        (uint8[] memory proposers,) = roles(round);
-        bool[] memory has = new bool[](round.eligible.length);
-        for (uint256 i; i < proposers.length; ++i) {
-            address node = round.eligible[proposers[i]].node;
-            has[proposers[i]] = round.seats[node].adapterDigest != 0;
+    /// How many have answered in Revealing, or in Attesting. Their ends read all seats anyway, so no count is kept.
+    function answersIn(Round storage round, Phase phase) internal view returns (uint256 count) {
+        for (address node = round.header.firstDrawn; node != address(0); node = round.seats[node].nextDrawn) {
+            if (phase == Phase.Revealing ? round.seats[node].hasRevealed : round.seats[node].aggregateKey != 0) {
+                ++count;
+            }
         }
-        indices = new uint8[](round.header.proposalCount);
-        uint256 next;
-        for (uint256 i; next < indices.length; ++i) {
-            // forge-lint: disable-next-line(unsafe-typecast) at most 256 nodes are eligible
-            if (has[i]) indices[next++] = uint8(i);
+    }
+
+    function writeScores(bytes32[2] storage ballot, int32[] calldata scores) internal {
+        uint256[2] memory words;
+        for (uint256 i; i < scores.length; ++i) {
+            words[i / 8] |= uint256(uint32(scores[i])) << ((i % 8) << 5);
         }
+        ballot[0] = bytes32(words[0]);
+        if (words[1] != 0) ballot[1] = bytes32(words[1]);
+    }
+
+    /// The score of proposal `i`, out of word `i / 8` of a ballot.
+    function scoreIn(bytes32 word, uint256 i) internal pure returns (int32) {
+        return int32(uint32(uint256(word) >> ((i % 8) << 5)));
     }
 }

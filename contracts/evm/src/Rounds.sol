@@ -3,435 +3,367 @@ pragma solidity ^0.8.30;
 
 import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
-import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
 
-import {
-    AlreadySent,
-    DeadlinePassed,
-    NoOpenRound,
-    NoRoundsLeft,
-    NotCommitted,
-    NotDrawn,
-    NotDue,
-    NotEnoughEligible,
-    NotRelayable,
-    OnlyTasks,
-    RepeatsAccepted,
-    RepeatsParent,
-    RoundOpen,
-    ScoreOutOfRange,
-    WrongCommitment,
-    WrongContext,
-    WrongParent,
-    WrongPhase,
-    WrongScoreCount,
-    WrongWiring,
-    ZeroDigest
-} from "./Errors.sol";
+import "./Errors.sol" as Errors;
+import {Governed} from "./Governed.sol";
 import {IRandomness} from "./interfaces/IRandomness.sol";
 import {IRegistry} from "./interfaces/IRegistry.sol";
 import {IRounds} from "./interfaces/IRounds.sol";
 import {ITasks} from "./interfaces/ITasks.sol";
-import {MessageHash} from "./libraries/MessageHash.sol";
-import {Packed} from "./libraries/Packed.sol";
+import {Rules} from "./libraries/Rules.sol";
+import {Seating} from "./libraries/Seating.sol";
 import {Settlement} from "./libraries/Settlement.sol";
 import {Signatures} from "./libraries/Signatures.sol";
-import {Attestation, Commit, Proposal, Reveal} from "./Messages.sol";
-import {DigestChoice, Member, OpenRound, Round, RoundHeader, RoundState, Seat, StoredSeat} from "./RoundState.sol";
-import {
-    INVALID_SCORE,
-    Phase,
-    SCORE_LIMIT_MICRONATS,
-    SeedStatus,
-    Standing,
-    TaskConfig,
-    UNAVAILABLE_SCORE
-} from "./Types.sol";
+import "./Messages.sol";
+import {Header, Results, Round, RoundState, Seat, Series} from "./RoundState.sol";
+import "./Types.sol";
 
-/// The round machine: phases, messages, tally and settlement. It has no owner.
-contract Rounds is IRounds, EIP712 {
-    using MessageHash for Proposal;
-    using MessageHash for Commit;
-    using MessageHash for Reveal;
-    using MessageHash for Attestation;
-    using RoundState for Round;
-    using Settlement for Round;
+/// The round machine: it takes messages and moves through the phases. What follows from them is `Settlement`'s to say.
+contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
+    /// @inheritdoc IRounds
+    IRegistry public immutable registry;
+    /// @inheritdoc IRounds
+    ITasks public immutable tasks;
+    /// @inheritdoc IRounds
+    IRandomness public immutable randomness;
 
-    struct TaskState {
-        uint32 roundsRequested;
-        uint32 roundsClosed;
-        mapping(bytes32 adapterDigest => bool) isAccepted;
+    mapping(uint64 task => Series) private _series;
+
+    constructor(IRegistry registry_, ITasks tasks_, IRandomness randomness_) Governed(registry_.council()) {
+        if (tasks_.rounds() != address(this)) revert Errors.WrongWiring();
+        if (address(tasks_.registry()) != address(registry_)) revert Errors.WrongWiring();
+        registry = registry_;
+        tasks = tasks_;
+        randomness = randomness_;
     }
 
-    /// Blocks between a request and the block whose hash is the seed: the requester cannot know it.
-    uint64 private constant SEED_DELAY_BLOCKS = 1;
-
-    IRegistry private immutable _registry;
-    ITasks private immutable _tasksContract;
-    IRandomness private immutable _randomness;
-
-    mapping(uint64 task => TaskState) private _tasks;
-    mapping(uint64 task => mapping(uint32 round => Round)) private _rounds;
-
-    constructor(IRegistry registry_, ITasks tasks_, IRandomness randomness_) EIP712("Collegium", "1") {
-        bool isWired = tasks_.rounds() == address(this) && registry_.rounds() == address(this);
-        if (!isWired || tasks_.token() != registry_.token()) revert WrongWiring();
-        _registry = registry_;
-        _tasksContract = tasks_;
-        _randomness = randomness_;
-    }
-
-    // -------------------------------------------------------------------------------------------------- machine
+    // --------------------------------------------------------------------------------------------------------- machine
 
     /// @inheritdoc IRounds
     function requestRound(uint64 task) external returns (uint32 number) {
-        TaskState storage state = _tasks[task];
-        TaskConfig memory config = _configOf(task);
-        if (state.roundsRequested != state.roundsClosed) revert RoundOpen(state.roundsRequested);
-        if (state.roundsRequested == config.rounds) revert NoRoundsLeft();
-        (address[] memory nodes, uint256[] memory stakes) = _eligible(task, config.stakeCap);
-        uint256 needed = Math.max(config.proposers, config.voters);
-        if (nodes.length < needed) revert NotEnoughEligible(nodes.length, needed);
+        Series storage series = _series[task];
+        Terms memory terms = tasks.termsOf(task);
+        uint256[] memory seats = _requireSeats(task, terms);
+        bytes32 parentDigest = series.requested == 0 ? terms.genesisDigest : parentOf(task);
 
-        uint256 reward = _tasksContract.openRound(task, config.rounds - state.roundsRequested);
-        bytes32 parentDigest =
-            state.roundsRequested == 0 ? config.genesisDigest : _parentAfter(_rounds[task][state.roundsRequested]);
-        number = ++state.roundsRequested;
-        Round storage round = _rounds[task][number];
-        round.header.phase = Phase.Requested;
-        round.header.requestBlock = uint64(block.number);
-        round.header.seedBlock = uint64(block.number) + SEED_DELAY_BLOCKS;
-        // What a node takes out of its stake from now on must not have left when the draw finds it.
-        round.header.deadline = uint64(block.timestamp) + config.trainingSeconds;
-        round.header.reward = SafeCast.toUint128(reward);
-        round.header.parentDigest = parentDigest;
-        for (uint256 i; i < nodes.length; ++i) {
-            // forge-lint: disable-next-line(unsafe-typecast) at most the cap
-            round.eligible.push(Member({node: nodes[i], stake: uint96(stakes[i])}));
-        }
+        number = ++series.requested;
+        if (number == 1) _copyTerms(series, terms);
+        Header storage header = series.rounds[number].header;
+        header.phase = Phase.Requested;
+        header.deadline = uint40(block.timestamp + terms.trainingSeconds);
+        // The requester cannot know the hash of the next block.
+        header.seedBlock = uint40(block.number + 1);
+        header.parentDigest = parentDigest;
+        Seating.freeze(series, seats);
 
-        emit RoundRequested(task, number, parentDigest, round.header.seedBlock, reward, nodes, stakes);
+        emit RoundRequested(task, number, parentDigest, header.seedBlock, header.deadline, Seating.nodesOf(seats));
     }
 
     /// @inheritdoc IRounds
     function advance(uint64 task) external returns (Phase) {
-        (OpenRound memory open, Round storage round) = _openRound(task);
-        if (!_isDue(round)) revert NotDue();
+        Series storage series = _series[task];
+        if (series.requested == series.closed) revert Errors.NoOpenRound();
+        Header storage header = series.latest().header;
+        if (!_isDue(series.latest())) revert Errors.NotDue();
 
-        Phase phase = round.header.phase;
-        if (phase == Phase.Requested) _endRequested(open, round);
-        else if (phase == Phase.Training) _endTraining(open, round);
-        else if (phase == Phase.Committing) _endCommitting(open, round);
-        else if (phase == Phase.Revealing) _endRevealing(open, round);
-        else _endAttesting(open, round);
-        return round.header.phase;
+        (Phase next, uint256 durationSeconds) = _endPhase(task, series, header);
+        if (next < Phase.Final) {
+            header.phase = next;
+            header.deadline = uint40(block.timestamp + durationSeconds);
+            emit PhaseChanged(task, series.requested, next, header.context, header.deadline);
+        } else {
+            header.hasRunOut = true;
+            _close(task, series, next);
+            tasks.countRound(task, next != Phase.Aborted);
+        }
+        return next;
     }
 
     /// @inheritdoc IRounds
     function abort(uint64 task) external {
-        if (msg.sender != address(_tasksContract)) revert OnlyTasks();
-        (OpenRound memory open, Round storage round) = _openRound(task);
+        if (msg.sender != address(tasks)) revert Errors.OnlyTasks();
+        Series storage series = _series[task];
 
-        // As if nobody had been asked for anything: the nodes are not to blame.
-        _close(open, round, Phase.Aborted, Phase.Requested);
+        if (series.requested != series.closed) _close(task, series, Phase.Aborted);
     }
 
-    // ------------------------------------------------------------------------------------------------- messages
+    /// @inheritdoc IRounds
+    function voidRound(uint64 task, uint32 round) external onlyCouncil {
+        Header storage header = _series[task].rounds[round].header;
+        if (header.phase != Phase.Final) revert Errors.WrongPhase(header.phase);
+        if (header.isVoided) revert Errors.AlreadyVoided();
+        uint64 appealUntil = header.closedAt + tasks.termsOf(task).appealSeconds;
+        if (block.timestamp >= appealUntil) revert Errors.AppealOver(appealUntil);
+
+        header.isVoided = true;
+        Settlement.credit(_series[task], round, registry);
+
+        emit RoundVoided(task, round);
+    }
+
+    // -------------------------------------------------------------------------------------------------------- messages
 
     /// @inheritdoc IRounds
     function propose(Proposal calldata proposal, bytes calldata signature) external {
-        Round storage round = _rounds[proposal.task][proposal.round];
-        _requireOpen(round, Phase.Training, proposal.context);
-        if (proposal.parentDigest != round.header.parentDigest) revert WrongParent(round.header.parentDigest);
-        StoredSeat storage seat = round.seats[proposal.node];
-        if (!seat.isProposer) revert NotDrawn(proposal.node);
-        if (seat.adapterDigest != 0) revert AlreadySent(proposal.node);
-        if (proposal.adapterDigest == 0) revert ZeroDigest();
-        if (proposal.adapterDigest == round.header.parentDigest) revert RepeatsParent();
-        if (_tasks[proposal.task].isAccepted[proposal.adapterDigest]) revert RepeatsAccepted();
-        _requireSigned(proposal.node, proposal.hash(), signature);
+        Round storage round = _roundIn(Phase.Training, proposal.task, proposal.round, proposal.context);
+        if (proposal.seal == 0) revert Errors.ZeroDigest();
+        Seat storage seat = round.seats[proposal.node];
+        if (seat.proposerRank == 0) revert Errors.NotDrawn(proposal.node);
+        if (seat.proposal != 0) revert Errors.AlreadySent(proposal.node);
+        _requireSigned(proposal.node, keccak256(abi.encode(PROPOSAL_TYPEHASH, proposal)), signature);
 
-        seat.adapterDigest = proposal.adapterDigest;
-        ++round.header.proposalCount;
+        seat.proposal = proposal.seal;
+        ++round.header.seals;
 
-        emit Proposed(proposal.task, proposal.round, proposal.node, proposal.adapterDigest, proposal.reportDigest);
+        emit Proposed(proposal.task, proposal.round, proposal.node, proposal.seal, signature);
+    }
+
+    /// @inheritdoc IRounds
+    function open(Opening calldata opening) external {
+        Round storage round = _roundIn(Phase.Opening, opening.task, opening.round, opening.context);
+        Seat storage seat = round.seats[opening.node];
+        bytes32 parentDigest = round.header.parentDigest;
+        if (seat.proposal == 0) revert Errors.NotSealed(opening.node);
+        if (seat.hasOpened) revert Errors.AlreadySent(opening.node);
+        if (sealOf(opening, parentDigest) != seat.proposal) revert Errors.WrongSeal(seat.proposal);
+        if (opening.adapterDigest == 0) revert Errors.ZeroDigest();
+        if (opening.adapterDigest == parentDigest) revert Errors.RepeatsParent();
+
+        seat.proposal = opening.adapterDigest;
+        seat.hasOpened = true;
+        ++round.header.openings;
+
+        emit Opened(opening.task, opening.round, opening.node, opening.adapterDigest, opening.reportDigest);
     }
 
     /// @inheritdoc IRounds
     function commit(Commit calldata message, bytes calldata signature) external {
-        Round storage round = _rounds[message.task][message.round];
-        _requireOpen(round, Phase.Committing, message.context);
-        if (message.commitment == 0) revert ZeroDigest();
-        StoredSeat storage seat = round.seats[message.node];
-        if (!seat.isVoter) revert NotDrawn(message.node);
-        if (seat.commitment != 0) revert AlreadySent(message.node);
-        _requireSigned(message.node, message.hash(), signature);
+        Round storage round = _roundIn(Phase.Committing, message.task, message.round, message.context);
+        if (message.commitment == 0) revert Errors.ZeroDigest();
+        Seat storage seat = _voter(round, message.node);
+        if (seat.ballot[0] != 0) revert Errors.AlreadySent(message.node);
+        _requireSigned(message.node, keccak256(abi.encode(COMMIT_TYPEHASH, message)), signature);
 
-        seat.commitment = message.commitment;
-        ++round.header.commitCount;
+        seat.ballot[0] = message.commitment;
+        ++round.header.commits;
 
-        emit Committed(message.task, message.round, message.node, message.commitment);
+        emit Committed(message.task, message.round, message.node, message.commitment, signature);
     }
 
     /// @inheritdoc IRounds
     function reveal(Reveal calldata message) external {
-        Round storage round = _rounds[message.task][message.round];
-        _requireOpen(round, Phase.Revealing, message.context);
-        StoredSeat storage seat = round.seats[message.node];
-        if (!seat.isVoter) revert NotDrawn(message.node);
-        if (seat.commitment == 0) revert NotCommitted(message.node);
-        if (seat.packedScores.length != 0) revert AlreadySent(message.node);
-        if (message.commitment() != seat.commitment) revert WrongCommitment(seat.commitment);
-        _requireScores(message.scores, round.header.proposalCount);
+        Round storage round = _roundIn(Phase.Revealing, message.task, message.round, message.context);
+        Seat storage seat = _voter(round, message.node);
+        if (seat.hasRevealed) revert Errors.AlreadySent(message.node);
+        if (seat.ballot[0] == 0) revert Errors.NotCommitted(message.node);
+        if (commitmentOf(message) != seat.ballot[0]) revert Errors.WrongCommitment(seat.ballot[0]);
+        int32[] calldata scores = message.scores;
+        if (scores.length != round.header.openings) revert Errors.WrongScoreCount(round.header.openings);
+        for (uint256 i; i < scores.length; ++i) {
+            int32 score = scores[i];
+            if (score != BROKEN_SCORE && score != UNAVAILABLE_SCORE) _requireInRange(score);
+        }
 
-        seat.packedScores = Packed.packScores(message.scores);
-        ++round.header.revealCount;
+        RoundState.writeScores(seat.ballot, scores);
+        seat.hasRevealed = true;
 
-        emit Revealed(message.task, message.round, message.node, message.scores, message.salt);
+        emit Revealed(message.task, message.round, message.node, scores, message.salt);
     }
 
     /// @inheritdoc IRounds
     function attest(Attestation calldata attestation, bytes calldata signature) external {
-        Round storage round = _rounds[attestation.task][attestation.round];
-        _requireOpen(round, Phase.Attesting, attestation.context);
-        if (attestation.aggregateDigest == 0) revert ZeroDigest();
-        if (!_isNumber(attestation.score)) revert ScoreOutOfRange(attestation.score);
-        StoredSeat storage seat = round.seats[attestation.node];
-        if (!seat.isVoter) revert NotDrawn(attestation.node);
-        if (seat.attested != DigestChoice.None) revert AlreadySent(attestation.node);
-        _requireSigned(attestation.node, attestation.hash(), signature);
+        Round storage round = _roundIn(Phase.Attesting, attestation.task, attestation.round, attestation.context);
+        bytes32 digest = attestation.aggregateDigest;
+        if (digest == 0) revert Errors.ZeroDigest();
+        _requireInRange(attestation.score);
+        Seat storage seat = _voter(round, attestation.node);
+        if (seat.aggregateKey != 0) revert Errors.AlreadySent(attestation.node);
+        _requireSigned(attestation.node, keccak256(abi.encode(ATTESTATION_TYPEHASH, attestation)), signature);
 
-        round.setAttestedDigest(seat, attestation.aggregateDigest);
-        // forge-lint: disable-next-line(unsafe-typecast) within ±8 nats
-        seat.attestedScoreMicronats = int24(attestation.score);
-        ++round.header.attestationCount;
+        bytes32 first = round.aggregates[1];
+        seat.aggregateKey = first == 0 || first == digest ? 1 : seat.voterRank + 1;
+        seat.attestedMicronats = int24(attestation.score);
+        if (first != digest) round.aggregates[seat.aggregateKey] = digest;
 
-        emit Attested(
-            attestation.task, attestation.round, attestation.node, attestation.aggregateDigest, attestation.score
-        );
+        emit Attested(attestation.task, attestation.round, attestation.node, digest, attestation.score, signature);
     }
 
     /// @inheritdoc IRounds
     function relay(bytes[] calldata messages) external {
         for (uint256 i; i < messages.length; ++i) {
             bytes4 selector = bytes4(messages[i]);
-            bool isRelayable = selector == this.propose.selector || selector == this.commit.selector
-                || selector == this.reveal.selector || selector == this.attest.selector;
-            if (!isRelayable) revert NotRelayable(selector);
+            bool isRelayable = selector == this.propose.selector || selector == this.open.selector
+                || selector == this.commit.selector || selector == this.reveal.selector
+                || selector == this.attest.selector;
+            if (!isRelayable) revert Errors.NotRelayable(selector);
             (bool taken, bytes memory reason) = address(this).call(messages[i]);
             if (!taken) emit RelaySkipped(i, keccak256(messages[i]), bytes4(reason));
         }
     }
 
-    // ---------------------------------------------------------------------------------------------------- views
+    // ----------------------------------------------------------------------------------------------------------- views
 
     /// @inheritdoc IRounds
     function isDue(uint64 task) external view returns (bool) {
-        TaskState storage state = _tasks[task];
-        return state.roundsRequested != state.roundsClosed && _isDue(_rounds[task][state.roundsRequested]);
+        Series storage series = _series[task];
+        return series.requested != series.closed && _isDue(series.latest());
     }
 
     /// @inheritdoc IRounds
-    function progressOf(uint64 task) external view returns (uint32 requested, uint32 closed, bytes32 parentDigest) {
-        TaskState storage state = _tasks[task];
-        (requested, closed) = (state.roundsRequested, state.roundsClosed);
-        parentDigest = requested == 0 ? _configOf(task).genesisDigest : _parentAfter(_rounds[task][requested]);
+    function pointsOf(uint64 task, uint64 group) external view returns (int64) {
+        return _series[task].balanceOf(group);
     }
 
     /// @inheritdoc IRounds
-    function headerOf(uint64 task, uint32 number) external view returns (RoundHeader memory) {
-        return _rounds[task][number].header;
+    function earnedOf(uint64 task) external view returns (uint64) {
+        return uint32(_series[task].earned);
     }
 
     /// @inheritdoc IRounds
-    function membersOf(uint64 task, uint32 number) external view returns (Member[] memory) {
-        return _rounds[task][number].eligible;
+    function progressOf(uint64 task) external view returns (uint32 requested, uint32 closed) {
+        return (_series[task].requested, _series[task].closed);
     }
 
     /// @inheritdoc IRounds
-    function rolesOf(uint64 task, uint32 number) external view returns (uint8[] memory, uint8[] memory) {
-        return _rounds[task][number].roles();
+    function parentOf(uint64 task) public view returns (bytes32) {
+        Round storage round = _series[task].latest();
+        if (round.header.phase == Phase.None) return tasks.termsOf(task).genesisDigest;
+        uint8 key = round.header.aggregateKey;
+        return key == 0 ? round.header.parentDigest : round.aggregates[key];
     }
 
     /// @inheritdoc IRounds
-    function seatOf(uint64 task, uint32 number, address node) external view returns (Seat memory) {
-        return _rounds[task][number].seat(node);
+    function nextSeatsOf(uint64 task) external view returns (address[] memory) {
+        uint256[] memory eligible = Seating.eligible(tasks, task, tasks.termsOf(task));
+        return Seating.nodesOf(Seating.onePerGroup(eligible, _series[task].requested + 1));
     }
 
     /// @inheritdoc IRounds
-    function registry() external view returns (address) {
-        return address(_registry);
-    }
-
-    /// @inheritdoc IRounds
-    function tasks() external view returns (address) {
-        return address(_tasksContract);
-    }
-
-    /// @inheritdoc IRounds
-    function randomness() external view returns (address) {
-        return address(_randomness);
-    }
-
-    // ----------------------------------------------------------------------------------------- ends of phases
-
-    function _endRequested(OpenRound memory open, Round storage round) private {
-        (SeedStatus status, bytes32 seed) = _randomness.seedOf(round.header.seedBlock);
-        if (status != SeedStatus.Ready || block.timestamp > round.header.deadline) {
-            return _close(open, round, Phase.Aborted, Phase.Requested);
-        }
-
-        bytes16 context = round.drawRoles(open, seed, _registry);
-        _enter(open, round, Phase.Training, context, open.config.trainingSeconds);
-    }
-
-    function _endTraining(OpenRound memory open, Round storage round) private {
-        if (round.header.proposalCount < open.config.minProposals) {
-            return _close(open, round, Phase.Aborted, Phase.Training);
-        }
-
-        _enter(open, round, Phase.Committing, round.orderProposals(), open.config.committingSeconds);
-    }
-
-    function _endCommitting(OpenRound memory open, Round storage round) private {
-        // With too few commits there can never be enough reveals.
-        if (round.header.commitCount < open.config.minReveals) {
-            return _close(open, round, Phase.Aborted, Phase.Committing);
-        }
-
-        _enter(open, round, Phase.Revealing, round.header.context, open.config.revealingSeconds);
-    }
-
-    function _endRevealing(OpenRound memory open, Round storage round) private {
-        if (round.header.revealCount < open.config.minReveals) {
-            return _close(open, round, Phase.Aborted, Phase.Revealing);
-        }
-
-        (bool anyAccepted, bytes16 context) = round.tally(open);
-        if (!anyAccepted) return _close(open, round, Phase.Rejected, Phase.Revealing);
-        _enter(open, round, Phase.Attesting, context, open.config.attestingSeconds);
-    }
-
-    function _endAttesting(OpenRound memory open, Round storage round) private {
-        (bytes32 digest, int32 median) = round.attested(open.config.attestationQuorumBps);
-        if (digest == 0 || median < 0) return _close(open, round, Phase.Rejected, Phase.Attesting);
-
-        round.header.aggregateDigest = digest;
-        _rememberAccepted(open.task, round);
-        _close(open, round, Phase.Final, Phase.Attesting);
-    }
-
-    /// Adapters that made it into a parent cannot be proposed again.
-    function _rememberAccepted(uint64 task, Round storage round) private {
-        uint8[] memory proposals = round.proposals();
-        for (uint256 i; i < proposals.length; ++i) {
-            StoredSeat storage seat = round.seats[round.eligible[proposals[i]].node];
-            if (seat.standing == Standing.Accepted) _tasks[task].isAccepted[seat.adapterDigest] = true;
+    function seatsOf(uint64 task, uint32 round) external view returns (address[] memory nodes) {
+        nodes = new address[](_series[task].rounds[round].header.seatCount);
+        for (uint256 i; i < nodes.length; ++i) {
+            nodes[i] = registry.nodeAt(_series[task].rounds[round].seated[i]);
         }
     }
 
-    function _enter(OpenRound memory open, Round storage round, Phase phase, bytes16 context, uint32 durationSeconds)
-        private
-    {
-        round.header.phase = phase;
-        round.header.context = context;
-        round.header.deadline = uint64(block.timestamp) + durationSeconds;
-
-        emit PhaseChanged(open.task, open.number, phase, context, round.header.deadline);
+    /// @inheritdoc IRounds
+    function resultsOf(uint64 task, uint32 round) external view returns (Results memory) {
+        return Settlement.resultsOf(_series[task].rounds[round]);
     }
 
-    /// Ends the round as `outcome`; nodes answer for what they were asked for up to `lastPhase`.
-    function _close(OpenRound memory open, Round storage round, Phase outcome, Phase lastPhase) private {
-        TaskState storage state = _tasks[open.task];
+    /// @inheritdoc IRounds
+    function headerOf(uint64 task, uint32 number) external view returns (Header memory, bytes32) {
+        Round storage round = _series[task].rounds[number];
+        return (round.header, round.aggregates[round.header.aggregateKey]);
+    }
+
+    /// @inheritdoc IRounds
+    function seatOf(uint64 task, uint32 number, address node) external view returns (Seat memory, bytes32) {
+        Round storage round = _series[task].rounds[number];
+        return (round.seats[node], round.aggregates[round.seats[node].aggregateKey]);
+    }
+
+    // ----------------------------------------------------------------------------------------------------------- steps
+
+    /// The bounds of the terms let each fit.
+    function _copyTerms(Series storage series, Terms memory terms) private {
+        series.proposers = terms.proposers;
+        series.voters = terms.voters;
+        series.toleranceMicronats = uint24(terms.toleranceMicronats);
+        series.trainingSeconds = uint24(terms.trainingSeconds);
+        series.committingSeconds = uint24(terms.committingSeconds);
+        series.revealingSeconds = uint24(terms.revealingSeconds);
+        series.attestingSeconds = uint24(terms.attestingSeconds);
+    }
+
+    /// Fixes what the phase has brought, and says what follows for how many seconds.
+    function _endPhase(uint64 task, Series storage series, Header storage header) private returns (Phase, uint256) {
+        Phase phase = header.phase;
+        if (phase == Phase.Requested && block.timestamp <= header.deadline) {
+            (SeedStatus status, bytes32 seed) = randomness.seedOf(header.seedBlock);
+            if (status != SeedStatus.Ready) return (Phase.Aborted, 0);
+            header.seed = seed;
+            header.proposers = uint8(Math.min(series.proposers, header.seatCount));
+            header.voters = uint8(Math.min(series.voters, header.seatCount));
+            Settlement.draw(series.latest(), task, series.requested, registry);
+            return (Phase.Training, series.trainingSeconds);
+        }
+        if (phase == Phase.Training && header.seals != 0) return (Phase.Opening, series.revealingSeconds);
+        if (phase == Phase.Opening && header.openings != 0) {
+            Settlement.fixProposals(series.latest());
+            return (Phase.Committing, series.committingSeconds);
+        }
+        if (phase < Phase.Committing) return (Phase.Aborted, 0);
+        if (phase == Phase.Attesting) return (Settlement.decide(series.latest()), 0);
+
+        uint256 answers = phase == Phase.Committing ? header.commits : series.latest().answersIn(phase);
+        if (!Rules.isMost(answers, header.voters)) return (Phase.Aborted, 0);
+        if (phase == Phase.Committing) return (Phase.Revealing, series.revealingSeconds);
+        return (Settlement.tally(series, task), series.attestingSeconds);
+    }
+
+    function _close(uint64 task, Series storage series, Phase outcome) private {
+        uint32 number = ++series.closed;
+        Round storage round = series.rounds[number];
         round.header.phase = outcome;
         round.header.deadline = 0;
-        ++state.roundsClosed;
+        round.header.closedAt = uint40(block.timestamp);
+        Results memory results = Settlement.credit(series, number, registry);
 
-        emit PhaseChanged(open.task, open.number, outcome, round.header.context, 0);
-        emit RoundClosed(open.task, open.number, outcome, _parentAfter(round));
-
-        round.settle(open, lastPhase, _registry, _tasksContract);
+        emit PhaseChanged(task, number, outcome, round.header.context, 0);
+        emit Settled(task, number, results.nodes, results.points, results.faults);
+        emit RoundClosed(task, number, outcome, parentOf(task), uint64(block.timestamp));
     }
 
-    // ---------------------------------------------------------------------------------------------------- reads
+    // ---------------------------------------------------------------------------------------------------------- checks
 
-    /// What the round after this one starts from: only a final round has an aggregate.
-    function _parentAfter(Round storage round) private view returns (bytes32) {
-        bytes32 aggregateDigest = round.header.aggregateDigest;
-        return aggregateDigest == 0 ? round.header.parentDigest : aggregateDigest;
+    /// The seats of the next round, if the sender may request it now.
+    function _requireSeats(uint64 task, Terms memory terms) private view returns (uint256[] memory seats) {
+        Series storage series = _series[task];
+        TaskStatus memory status = tasks.statusOf(task);
+        if (status.endedAt != 0) revert Errors.TaskOver(task);
+        if (status.isPaused) revert Errors.TaskPaused(task);
+        if (series.requested != series.closed) revert Errors.RoundOpen(series.requested);
+        if (block.timestamp < terms.notBefore) revert Errors.TooEarly(terms.notBefore);
+        uint256[] memory eligible = Seating.eligible(tasks, task, terms);
+        if (!Seating.mayRequest(registry, eligible, msg.sender)) revert Errors.MayNotRequest(msg.sender);
+        seats = Seating.onePerGroup(eligible, series.requested + 1);
+        if (seats.length < terms.minSeats) revert Errors.NotEnoughSeats(seats.length, terms.minSeats);
     }
-
-    function _configOf(uint64 task) private view returns (TaskConfig memory) {
-        return _tasksContract.configOf(task);
-    }
-
-    function _openRound(uint64 task) private view returns (OpenRound memory open, Round storage round) {
-        TaskState storage state = _tasks[task];
-        uint32 number = state.roundsRequested;
-        if (number == state.roundsClosed) revert NoOpenRound();
-        round = _rounds[task][number];
-        open = OpenRound({task: task, number: number, config: _configOf(task)});
-    }
-
-    /// Approved nodes with stake, ascending, and their stakes under the cap.
-    function _eligible(uint64 task, uint96 stakeCap)
-        private
-        view
-        returns (address[] memory nodes, uint256[] memory stakes)
-    {
-        nodes = _tasksContract.approvedOf(task);
-        stakes = new uint256[](nodes.length);
-        uint256 count;
-        for (uint256 i; i < nodes.length; ++i) {
-            uint256 stake = _registry.eligibleStakeOf(nodes[i]);
-            if (stake == 0) continue;
-            (nodes[count], stakes[count]) = (nodes[i], Math.min(stake, stakeCap));
-            ++count;
-        }
-        assembly ("memory-safe") {
-            mstore(nodes, count)
-            mstore(stakes, count)
-        }
-    }
-
-    // --------------------------------------------------------------------------------------------------- checks
 
     function _isDue(Round storage round) private view returns (bool) {
-        if (block.timestamp > round.header.deadline) return true;
-        Phase phase = round.header.phase;
-        if (phase == Phase.Requested) {
-            (SeedStatus status,) = _randomness.seedOf(round.header.seedBlock);
-            return status != SeedStatus.Pending;
-        }
-        if (phase == Phase.Revealing) return round.header.revealCount == round.header.commitCount;
-        (uint8[] memory proposers, uint8[] memory voters) = round.roles();
-        if (phase == Phase.Training) return round.header.proposalCount == proposers.length;
-        if (phase == Phase.Committing) return round.header.commitCount == voters.length;
-        return round.header.attestationCount == voters.length;
+        Header storage header = round.header;
+        if (block.timestamp > header.deadline) return true;
+        Phase phase = header.phase;
+        if (phase == Phase.Training) return header.seals == header.proposers;
+        if (phase == Phase.Opening) return header.openings == header.seals;
+        if (phase == Phase.Committing) return header.commits == header.voters;
+        if (phase == Phase.Revealing) return round.answersIn(phase) == header.commits;
+        if (phase == Phase.Attesting) return round.answersIn(phase) == header.voters;
+        (SeedStatus status,) = randomness.seedOf(header.seedBlock);
+        return status != SeedStatus.Pending;
     }
 
-    /// Refuses a message that the round does not take now.
-    function _requireOpen(Round storage round, Phase phase, bytes16 context) private view {
-        if (round.header.phase != phase) revert WrongPhase(round.header.phase);
-        if (block.timestamp > round.header.deadline) revert DeadlinePassed(round.header.deadline);
-        if (round.header.context != context) revert WrongContext(round.header.context);
+    /// The round, if it takes a message of this phase and context now.
+    function _roundIn(Phase phase, uint64 task, uint32 number, bytes16 context) private view returns (Round storage) {
+        Round storage round = _series[task].rounds[number];
+        if (round.header.phase != phase) revert Errors.WrongPhase(round.header.phase);
+        if (block.timestamp > round.header.deadline) revert Errors.DeadlinePassed(round.header.deadline);
+        if (round.header.context != context) revert Errors.WrongContext(round.header.context);
+        return round;
     }
 
-    function _requireScores(int32[] calldata scores, uint256 expected) private pure {
-        if (scores.length != expected) revert WrongScoreCount(expected);
-        for (uint256 i; i < expected; ++i) {
-            int32 score = scores[i];
-            if (score == INVALID_SCORE || score == UNAVAILABLE_SCORE) continue;
-            if (!_isNumber(score)) revert ScoreOutOfRange(score);
-        }
+    function _voter(Round storage round, address node) private view returns (Seat storage seat) {
+        seat = round.seats[node];
+        if (seat.voterRank == 0) revert Errors.NotDrawn(node);
     }
 
-    function _isNumber(int32 score) private pure returns (bool) {
-        return score >= -SCORE_LIMIT_MICRONATS && score <= SCORE_LIMIT_MICRONATS;
+    function _requireInRange(int32 score) private pure {
+        if (score < -SCORE_LIMIT_MICRONATS || score > SCORE_LIMIT_MICRONATS) revert Errors.ScoreOutOfRange(score);
     }
 
-    /// Refuses a struct that the signing key of a node with a seat neither sent nor signed.
-    function _requireSigned(address node, bytes32 structHash, bytes calldata signature) private view {
-        Signatures.requireFrom(_registry.signerOf(node), _hashTypedDataV4(structHash), signature);
+    function _requireSigned(address node, bytes32 hash, bytes calldata signature) private view {
+        address signer = registry.signerOf(node);
+        if (!Signatures.isBy(signer, _hashTypedDataV4(hash), signature)) revert Errors.WrongSignature(signer);
     }
 }

@@ -1,56 +1,60 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {Ownable} from "@openzeppelin/contracts/access/Ownable.sol";
+import "./helpers/Base.sol";
 
-import {NodeKnown, ZeroAddress, ZeroGroup} from "../src/Errors.sol";
-import {IRegistry} from "../src/interfaces/IRegistry.sol";
-import {NodeView} from "../src/Types.sol";
-import {ConsortiumTest} from "./helpers/Consortium.sol";
-import {vm} from "./helpers/Vm.sol";
-
-contract AdmitTest is ConsortiumTest {
-    function testFuzz_CouncilAdmits(address node, address signer, uint64 group) public {
-        vm.assume(node != address(0) && signer != address(0) && group != 0);
-
+contract AdmitTest is Base {
+    function testFuzz_ANewNodeIsStored(address key, uint64 group) public {
+        vm.assume(key != address(0) && group > 4);
+        vm.warp(block.timestamp + 7);
         vm.expectEmit();
-        emit IRegistry.NodeAdmitted(node, signer, group);
-        vm.prank(council);
-        registry.admit(node, signer, group);
-
-        NodeView memory admittedNode = registry.nodeOf(node);
-        vm.assertTrue(admittedNode.admitted);
-        vm.assertEq(admittedNode.signer, signer);
-        vm.assertEq(admittedNode.group, group);
-        vm.assertEq(admittedNode.stake, 0);
-        vm.assertEq(registry.signerOf(node), signer);
-        vm.assertEq(registry.nodeOf(node).group, group);
-        vm.assertEq(registry.nodes()[0], node);
+        emit IRegistry.NodeAdmitted(node(9), key, group, uint64(block.timestamp));
+        vm.prank(COUNCIL);
+        registry.admit(node(9), key, group);
+        vm.assertEq(abi.encode(registry.nodeOf(node(9))), abi.encode(node(9), key, group, true, block.timestamp));
+        vm.assertEq(registry.nodes()[4], node(9));
+        vm.assertEq(registry.ownerOf(group), node(9));
     }
 
-    function testFuzz_OnlyTheCouncilAdmits(address stranger) public {
-        vm.assume(stranger != council);
-        vm.expectRevert(abi.encodeWithSelector(Ownable.OwnableUnauthorizedAccount.selector, stranger));
-        vm.prank(stranger);
-        registry.admit(address(1), address(2), 1);
+    function testFuzz_OnlyTheCouncil(address sender) public {
+        vm.assume(sender != COUNCIL);
+        vm.expectRevert(Errors.OnlyCouncil.selector);
+        vm.prank(sender);
+        registry.admit(node(9), STRANGER, 9);
     }
 
-    function test_ANodeIsAdmittedOnce() public {
-        address node = admitNode(1, 0);
-        vm.expectRevert(abi.encodeWithSelector(NodeKnown.selector, node));
-        vm.prank(council);
-        registry.admit(node, address(2), 7);
+    function test_NothingIsZero() public {
+        vm.startPrank(COUNCIL);
+        vm.expectRevert(Errors.ZeroAddress.selector);
+        registry.admit(address(0), STRANGER, 9);
+        vm.expectRevert(Errors.ZeroAddress.selector);
+        registry.admit(node(9), address(0), 9);
+        vm.expectRevert(Errors.ZeroGroup.selector);
+        registry.admit(node(9), STRANGER, 0);
     }
 
-    function test_ZeroesAreRefused() public {
-        vm.expectRevert(ZeroAddress.selector);
-        vm.prank(council);
-        registry.admit(address(0), address(2), 1);
-        vm.expectRevert(ZeroAddress.selector);
-        vm.prank(council);
-        registry.admit(address(1), address(0), 1);
-        vm.expectRevert(ZeroGroup.selector);
-        vm.prank(council);
-        registry.admit(address(1), address(2), 0);
+    function test_NotTwice() public {
+        vm.expectRevert(abi.encodeWithSelector(Errors.NodeKnown.selector, node(0)));
+        c.admit(0, 1);
+    }
+
+    function test_AGroupKeepsItsOwner() public {
+        vm.prank(COUNCIL);
+        registry.dismiss(node(0));
+        c.admit(4, 1);
+        vm.assertEq(registry.ownerOf(1), node(0));
+    }
+
+    function test_ADismissedNodeComesBackWithTheKeyThatItHasNow() public {
+        vm.prank(COUNCIL);
+        registry.dismiss(node(0));
+        c.rotate(0, STRANGER);
+        vm.expectRevert(abi.encodeWithSelector(Errors.NodeKnown.selector, node(0)));
+        c.admit(0, 1);
+        vm.warp(block.timestamp + 7);
+        vm.prank(COUNCIL);
+        registry.admit(node(0), STRANGER, 1);
+        vm.assertEq(registry.nodeOf(node(0)).admittedAt, block.timestamp);
+        vm.assertEq(registry.nodes().length, 4);
     }
 }

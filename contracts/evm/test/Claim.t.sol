@@ -1,56 +1,53 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {NothingToClaim, OnlyRounds, OverspentReward} from "../src/Errors.sol";
-import {ITasks} from "../src/interfaces/ITasks.sol";
-import {ConsortiumTest} from "./helpers/Consortium.sol";
-import {bound, vm} from "./helpers/Vm.sol";
+import "./helpers/Base.sol";
 
-/// Claims, and the books that only the rounds contract may write.
-contract ClaimTest is ConsortiumTest {
-    /// forge-config: default.fuzz.runs = 50
-    function testFuzz_AnyoneTriggersAndTheOwnerIsPaid(address caller) public {
-        uint64 task = demo();
-        openCommitting(task);
-        vote(task, allScores(task, 50_000));
-        attestAll(task, 1);
-        address node = admitted[3];
-        uint256 amount = tasks.claimableOf(node);
-        uint256 owed = tasks.totalOwed();
+contract ClaimTest is Funded {
+    function setUp() public override {
+        super.setUp();
+        c.playTo(Phase.Final);
+    }
 
+    function testFuzz_AnyonePaysItToTheOwnerOnce(address sender) public {
+        c.windUp();
         vm.expectEmit();
-        emit ITasks.Claimed(node, amount);
-        vm.prank(caller);
-        vm.assertEq(tasks.claim(node), amount);
-
-        vm.assertEq(token.balanceOf(node), amount);
-        vm.assertEq(tasks.claimableOf(node), 0);
-        vm.assertEq(tasks.totalOwed(), owed - amount);
-        vm.expectRevert(abi.encodeWithSelector(NothingToClaim.selector, node));
-        tasks.claim(node);
+        emit ITreasury.Claimed(task, 1, node(0), 160 * TOKEN);
+        vm.prank(sender);
+        treasury.claim(task, 1);
+        vm.assertEq(token.balanceOf(node(0)), 160 * TOKEN);
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NothingToClaim.selector, 1));
+        treasury.claim(task, 1);
     }
 
-    function testFuzz_OnlyTheRoundsContractOpensAndSettles(address stranger) public {
-        vm.assume(stranger != address(rounds));
-        uint64 task = createTask(demoConfig(), TOKEN);
-        vm.expectRevert(OnlyRounds.selector);
-        vm.prank(stranger);
-        tasks.openRound(task, 1);
-        vm.expectRevert(OnlyRounds.selector);
-        vm.prank(stranger);
-        tasks.settleRound(task, 1, new address[](0), new uint256[](0), false);
+    function test_NotWhileARoundCanBeVoided() public {
+        vm.assertEq(treasury.claimableOf(task, 1), 0);
+        vm.prank(COUNCIL);
+        tasks.cancel(task);
+        vm.warp(block.timestamp + APPEAL_SECONDS - 1);
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NothingToClaim.selector, 1));
+        treasury.claim(task, 1);
+        vm.prank(COUNCIL);
+        rounds.voidRound(task, 1);
+        vm.warp(block.timestamp + 1);
+        vm.assertEq(treasury.claimableOf(task, 1), 0);
+        vm.assertEq(treasury.refund(task, FUNDER), 3000 * TOKEN);
     }
 
-    function testFuzz_ARoundNeverPaysMoreThanItsReward(uint256 pool, uint256 amount) public {
-        pool = bound(pool, 2, 1e30);
-        uint64 task = createTask(demoConfig(), pool);
-        address[] memory nodes = new address[](1);
-        uint256[] memory amounts = new uint256[](1);
-        (nodes[0], amounts[0]) = (address(7), bound(amount, pool / 2 + 1, type(uint256).max));
-        vm.prank(address(rounds));
-        tasks.openRound(task, 2);
-        vm.expectRevert(abi.encodeWithSelector(OverspentReward.selector, pool / 2, amounts[0]));
-        vm.prank(address(rounds));
-        tasks.settleRound(task, 1, nodes, amounts, false);
+    function test_ADebtPaysNothing() public {
+        c.score(ALL, 0, -8e6);
+        c.play();
+        c.windUp();
+        vm.assertTrue(c.points(0) < 0);
+        vm.assertEq(treasury.claimableOf(task, 1), 0);
+    }
+
+    function test_TheCouncilCannotTurnItToASisterOfItsOwn() public {
+        vm.prank(COUNCIL);
+        registry.dismiss(node(0));
+        c.admit(4, 1);
+        c.windUp();
+        treasury.claim(task, 1);
+        vm.assertEq(token.balanceOf(node(0)), 160 * TOKEN);
     }
 }

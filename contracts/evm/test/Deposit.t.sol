@@ -1,63 +1,44 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {IERC20Errors} from "@openzeppelin/contracts/interfaces/draft-IERC6093.sol";
-import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
+import "./helpers/Base.sol";
 
-import {NodeDismissed, NodeUnknown, ZeroAmount} from "../src/Errors.sol";
-import {IRegistry} from "../src/interfaces/IRegistry.sol";
-import {ConsortiumTest} from "./helpers/Consortium.sol";
-import {bound, vm} from "./helpers/Vm.sol";
-
-contract DepositTest is ConsortiumTest {
-    function testFuzz_AnyoneDepositsForANode(uint256 first, uint256 second) public {
-        first = bound(first, 1, 1e28);
-        second = bound(second, 1, 1e28);
-        address node = admitNode(1, 0);
-
-        registry.deposit(node, first);
+contract DepositTest is Funded {
+    function test_ItFillsUpAndNoMore() public {
+        c.playWith(Phase.Training, first(3));
+        treasury.book(task);
         vm.expectEmit();
-        emit IRegistry.StakeDeposited(node, second, first + second);
-        registry.deposit(node, second);
-
-        vm.assertEq(stakeOf(node), first + second);
-        vm.assertEq(registry.eligibleStakeOf(node), first + second);
-        vm.assertEq(registry.totalOwed(), first + second);
-        vm.assertEq(token.balanceOf(address(registry)), first + second);
+        emit ITreasury.Deposited(task, node(3), TOKEN);
+        c.deposit(3);
+        vm.assertEq(held(3), COLLATERAL);
+        vm.assertEq(token.balanceOf(address(treasury)), 3401 * TOKEN);
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NothingToDeposit.selector, node(3)));
+        c.deposit(3);
     }
 
-    function test_UnknownAndDismissedNodesAreRefused() public {
-        vm.expectRevert(abi.encodeWithSelector(NodeUnknown.selector, address(7)));
-        registry.deposit(address(7), 1);
-        address node = admitNode(1, TOKEN);
-        vm.prank(council);
-        registry.dismiss(node);
-        vm.expectRevert(abi.encodeWithSelector(NodeDismissed.selector, node));
-        registry.deposit(node, 1);
+    function test_OnlyForANodeThatApprovesARunningTask() public {
+        vm.expectRevert(abi.encodeWithSelector(Errors.NotApproved.selector, node(4)));
+        c.deposit(4);
+        c.windUp();
+        vm.expectRevert(abi.encodeWithSelector(Errors.TaskOver.selector, task));
+        c.deposit(0);
     }
 
-    function test_NothingIsRefused() public {
-        address node = admitNode(1, TOKEN);
-        vm.expectRevert(ZeroAmount.selector);
-        registry.deposit(node, 0);
-    }
-
-    function test_MoreThanFitsIsRefused() public {
-        address node = admitNode(1, 0);
-        vm.expectRevert(
-            abi.encodeWithSelector(SafeCast.SafeCastOverflowedUintDowncast.selector, 96, uint256(type(uint96).max) + 1)
-        );
-        registry.deposit(node, uint256(type(uint96).max) + 1);
-    }
-
-    function test_WithoutAnAllowanceItIsRefused() public {
-        address node = admitNode(1, 0);
-        address payer = address(0xFA);
-        mint(payer, 5);
-        vm.expectRevert(
-            abi.encodeWithSelector(IERC20Errors.ERC20InsufficientAllowance.selector, address(registry), 0, 5)
-        );
-        vm.prank(payer);
-        registry.deposit(node, 5);
+    function test_ASeatNeedsHalfOfIt() public {
+        Terms memory terms = c.terms();
+        terms.rounds = 9;
+        task = c.create(terms, ALL);
+        c.score(ALL, 3, BROKEN_SCORE);
+        for (uint256 i; i < 4; ++i) {
+            c.playWith(Phase.Revealing, i < 2 ? ALL : first(3));
+            treasury.book(task);
+        }
+        vm.assertEq(held(3), 50 * TOKEN);
+        vm.assertEq(c.nextSeats(), first(4));
+        c.playWith(Phase.Training, first(3));
+        treasury.book(task);
+        vm.assertEq(c.nextSeats(), first(3));
+        c.deposit(3);
+        vm.assertEq(c.nextSeats(), first(4));
     }
 }

@@ -1,196 +1,114 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {TaskUnknown} from "../src/Errors.sol";
-import {Member, RoundHeader, Seat} from "../src/RoundState.sol";
-import {INVALID_SCORE, Phase, RoundView, Standing, TaskView} from "../src/Types.sol";
-import {ConsortiumTest} from "./helpers/Consortium.sol";
-import {vm} from "./helpers/Vm.sol";
+import {Rules} from "../src/libraries/Rules.sol";
+import "./helpers/Base.sol";
 
-/// What the lens shows is what is stored, in every phase.
-contract LensTest is ConsortiumTest {
-    uint64 private task;
-
-    function setUp() public override {
-        super.setUp();
-        task = demo();
-    }
-
+contract LensTest is Base {
     function test_ARoundThatWasNeverRequestedIsEmpty() public view {
-        RoundView memory empty;
-        vm.assertEq(abi.encode(lens.roundOf(task, 1)), abi.encode(empty));
-        vm.assertEq(abi.encode(lens.roundOf(99, 1)), abi.encode(empty));
-        vm.assertEq(address(lens.rounds()), address(rounds));
+        RoundView memory round = _round();
+        vm.assertTrue(round.phase == Phase.None);
+        vm.assertEq(round.seats.length + round.votes.length + round.results.length, 0);
     }
 
-    function test_UnknownTasksAreRefused() public {
-        vm.expectRevert(abi.encodeWithSelector(TaskUnknown.selector, task + 1));
-        lens.taskOf(task + 1);
+    function test_ATask() public {
+        vm.assertEq(c.lens().taskOf(task).parentDigest, GENESIS);
+        c.play();
+        c.playWith(Phase.Training, 0);
+        c.request();
+        TaskView memory shown = c.lens().taskOf(task);
+        vm.assertEq(abi.encode(shown.terms), abi.encode(c.terms()));
+        vm.assertEq(abi.encode(shown.roundsRequested, shown.roundsClosed, shown.roundsPlayed), abi.encode(3, 2, 1));
+        vm.assertEq(abi.encode(shown.createdAt, shown.parentDigest), abi.encode(1_800_000_000, AGGREGATE));
+        vm.assertEq(shown.approved, c.lens().seatsOf(task));
+        vm.assertFalse(shown.isPaused || shown.isCancelled || shown.endedAt != 0);
+        vm.prank(COUNCIL);
+        tasks.pause(task);
+        vm.prank(COUNCIL);
+        tasks.cancel(task);
+        shown = c.lens().taskOf(task);
+        vm.assertTrue(shown.isPaused && shown.isCancelled && shown.endedAt == block.timestamp);
     }
 
-    function test_InEveryPhaseOfARound() public {
-        _agrees();
-        rounds.requestRound(task);
-        _agrees();
-        RoundView memory round = _draw();
-        _agrees();
-        propose(proposalOf(task, round.proposers[2]));
-        _agrees();
-        propose(proposalOf(task, round.proposers[0]));
-        _agrees();
-        passAndAdvance(task);
-        _agrees();
-        int32[][] memory scores = allScores(task, 60_000);
-        scores[1] = new int32[](0);
-        scores[0][0] = INVALID_SCORE;
-        for (uint256 v; v < 4; ++v) {
-            if (scores[v].length == 0) continue;
-            commit(commitTo(revealOf(task, round.voters[v], scores[v])));
-            _agrees();
+    function test_TheDrawIsShownAndFixedInTheContext() public {
+        task = c.start(9, 3, 4);
+        c.request();
+        uint256 before = vm.snapshotState();
+        c.step(0);
+        RoundView memory round = _round();
+        vm.revertToState(before);
+        bytes32 seed = keccak256("seed");
+        vm.expectEmit();
+        emit IRounds.Drawn(task, 1, seed, round.proposers, round.voters);
+        c.step(0);
+        uint256[] memory shuffled = Rules.shuffle(seed, 9);
+        for (uint256 i; i < 7; ++i) {
+            vm.assertEq(i < 3 ? round.proposers[i] : round.voters[i - 3], node(shuffled[i]));
         }
-        passAndAdvance(task);
-        _agrees();
-        for (uint256 v; v < 4; ++v) {
-            if (scores[v].length == 0) continue;
-            rounds.reveal(revealOf(task, round.voters[v], scores[v]));
-            _agrees();
-        }
-        rounds.advance(task);
-        _agrees();
-        assertPhase(task, Phase.Attesting);
-        for (uint256 v; v < 4; ++v) {
-            attest(attestationOf(task, round.voters[v], v == 0 ? SALT : AGGREGATE, int32(int256(v))));
-            _agrees();
-        }
-        rounds.advance(task);
-        _agrees();
-        vm.assertTrue(viewOf(task).phase == Phase.Final || viewOf(task).phase == Phase.Rejected);
-        rounds.requestRound(task);
-        _agrees();
-        vm.roll(viewOf(task).seedBlock + 257);
-        rounds.advance(task);
-        _agrees();
-        cancel(task);
-        _agrees();
-        tasks.refund(task, address(this));
-        _agrees();
+        bytes memory facts = abi.encode(block.chainid, rounds, task, 1, GENESIS, seed, round.proposers, round.voters);
+        vm.assertEq(round.context, bytes16(keccak256(facts)));
+        vm.assertEq(abi.encode(round.phase, round.seedBlock, round.seed), abi.encode(Phase.Training, 1001, seed));
+        vm.assertEq(round.deadline, block.timestamp + 400);
+        vm.assertEq(round.seats, tasks.approvedOf(task));
     }
 
-    function _draw() private returns (RoundView memory) {
-        uint256 seedBlock = viewOf(task).seedBlock;
-        vm.roll(seedBlock + 1);
-        vm.setBlockhash(seedBlock, keccak256("seed"));
-        rounds.advance(task);
-        return viewOf(task);
-    }
-
-    function _agrees() private view {
-        TaskView memory shown = lens.taskOf(task);
-        (uint32 requested, uint32 closed, bytes32 parentDigest) = rounds.progressOf(task);
-        vm.assertEq(shown.roundsRequested, requested);
-        vm.assertEq(shown.roundsClosed, closed);
-        vm.assertEq(shown.parentDigest, parentDigest);
-        vm.assertEq(abi.encode(shown.config), abi.encode(demoConfig()));
-        vm.assertEq(shown.approved, tasks.approvedOf(task));
-        vm.assertEq(abi.encode(shown.money), abi.encode(tasks.poolOf(task)));
-        for (uint32 number = 1; number <= requested; ++number) {
-            _roundAgrees(number);
+    function test_ProposalsAndTallyAreFixedInTheContexts() public {
+        (address[] memory nodes, bytes32[] memory adapters) = (new address[](2), new bytes32[](2));
+        (Standing[] memory standings, int32[] memory effects) = (new Standing[](2), new int32[](2));
+        c.playTo(Phase.Opening);
+        for (uint256 i; i < 2; ++i) {
+            (nodes[i], adapters[i]) = (node(2 * i + 1), c.opening(2 * i + 1).adapterDigest);
+            (standings[i], effects[i]) = (Standing.Accepted, int32(uint32(200_000 * (i + 1))));
+        }
+        bytes16 context = bytes16(keccak256(abi.encode(c.context(), nodes, adapters)));
+        c.step(only(1) | only(3));
+        vm.assertEq(c.context(), context);
+        vm.expectEmit();
+        emit IRounds.Tallied(task, 1, nodes, standings, effects);
+        c.playTo(Phase.Attesting);
+        RoundView memory round = _round();
+        vm.assertEq(round.context, bytes16(keccak256(abi.encode(context, standings, effects))));
+        vm.assertEq(round.seals.length, 2);
+        for (uint256 i; i < 2; ++i) {
+            vm.assertEq(abi.encode(round.proposals[i]), abi.encode(nodes[i], adapters[i], standings[i], effects[i]));
+            vm.assertEq(abi.encode(round.seals[i]), abi.encode(node(2 * i), c.proposal(c.opening(2 * i)).seal));
         }
     }
 
-    function _roundAgrees(uint32 number) private view {
-        RoundView memory shown = lens.roundOf(task, number);
-        RoundHeader memory header = rounds.headerOf(task, number);
-        vm.assertEq(
-            abi.encode(
-                shown.phase,
-                shown.parentDigest,
-                shown.aggregateDigest,
-                shown.requestBlock,
-                shown.seedBlock,
-                shown.seed,
-                shown.context,
-                shown.deadline,
-                shown.reward
-            ),
-            abi.encode(
-                header.phase,
-                header.parentDigest,
-                header.aggregateDigest,
-                header.requestBlock,
-                header.seedBlock,
-                header.seed,
-                header.context,
-                header.deadline,
-                uint256(header.reward)
-            )
-        );
-        Member[] memory members = rounds.membersOf(task, number);
-        vm.assertEq(shown.eligible.length, members.length);
-        vm.assertEq(shown.stakes.length, members.length);
-        for (uint256 i; i < members.length; ++i) {
-            vm.assertEq(shown.eligible[i], members[i].node);
-            vm.assertEq(shown.stakes[i], members[i].stake);
-        }
-        _seatsAgree(number, shown, header, members);
+    function test_VotesAttestationsAndResults() public {
+        task = c.start(16, 16, 16);
+        c.score(ALL, 7, -1);
+        c.score(ALL, 15, BROKEN_SCORE);
+        c.playTo(Phase.Committing);
+        bytes32 commitment = c.commit(c.reveal(1)).commitment;
+        c.step(~only(0));
+        c.step(~only(1));
+        c.attest(1, "another", -8e6);
+        vm.assertEq(_round().aggregateDigest, 0);
+        c.step(~only(0));
+        int256 points = c.points(15);
+        vm.prank(COUNCIL);
+        rounds.voidRound(task, 1);
+        RoundView memory round = _round();
+        _checkVoter(round, 0, VoteView(node(0), false, 0, false, new int32[](0)), 0, 0);
+        _checkVoter(round, 1, VoteView(node(1), true, commitment, false, new int32[](0)), "another", -8e6);
+        _checkVoter(round, 2, VoteView(node(2), true, 0, true, c.reveal(2).scores), AGGREGATE, 1000);
+        vm.assertEq(abi.encode(round.results[0]), abi.encode(node(0), 0, Fault.Silent));
+        vm.assertEq(abi.encode(round.results[15]), abi.encode(node(15), points, Fault.Broken));
+        vm.assertEq(abi.encode(round.parentDigest, round.aggregateDigest), abi.encode(GENESIS, AGGREGATE));
+        vm.assertTrue(round.isVoided && round.closedAt == block.timestamp);
     }
 
-    function _seatsAgree(uint32 number, RoundView memory shown, RoundHeader memory header, Member[] memory members)
+    function _checkVoter(RoundView memory round, uint256 i, VoteView memory vote, bytes32 digest, int32 score)
         private
         view
     {
-        (uint8[] memory proposers, uint8[] memory voters) = rounds.rolesOf(task, number);
-        vm.assertEq(shown.proposers.length, proposers.length);
-        for (uint256 i; i < proposers.length; ++i) {
-            vm.assertEq(shown.proposers[i], members[proposers[i]].node);
-        }
-        uint256 next;
-        for (uint256 i; i < members.length; ++i) {
-            Seat memory seat = rounds.seatOf(task, number, members[i].node);
-            if (seat.adapterDigest == 0) continue;
-            vm.assertEq(
-                abi.encode(shown.proposals[next++]),
-                abi.encode(
-                    members[i].node,
-                    seat.group,
-                    seat.adapterDigest,
-                    seat.standing,
-                    seat.medianMicronats,
-                    seat.provenInvalid
-                )
-            );
-            if (header.phase < Phase.Attesting) vm.assertEq(uint256(seat.standing), uint256(Standing.None));
-        }
-        vm.assertEq(shown.proposals.length, next);
-        vm.assertEq(next, header.proposalCount);
-        uint256[3] memory counts;
-        vm.assertEq(shown.voters.length, voters.length);
-        vm.assertEq(shown.votes.length, voters.length);
-        vm.assertEq(shown.attestations.length, voters.length);
-        for (uint256 v; v < voters.length; ++v) {
-            address node = members[voters[v]].node;
-            Seat memory seat = rounds.seatOf(task, number, node);
-            vm.assertEq(shown.voters[v], node);
-            bool revealed = seat.scores.length != 0;
-            vm.assertEq(
-                keccak256(abi.encode(shown.votes[v])),
-                keccak256(
-                    bytes.concat(
-                        bytes32(uint256(32)),
-                        abi.encode(node, seat.group, uint256(seat.stake), seat.commitment, revealed, seat.scores)
-                    )
-                )
-            );
-            vm.assertEq(
-                abi.encode(shown.attestations[v]),
-                abi.encode(node, seat.attestedDigest != 0, seat.attestedDigest, seat.attestedScoreMicronats)
-            );
-            if (seat.commitment != 0) ++counts[0];
-            if (revealed) ++counts[1];
-            if (seat.attestedDigest != 0) ++counts[2];
-        }
-        vm.assertEq(counts[0], header.commitCount);
-        vm.assertEq(counts[1], header.revealCount);
-        vm.assertEq(counts[2], header.attestationCount);
+        uint256 place = c.seat(i).voterRank - 1;
+        vm.assertEq(abi.encode(round.votes[place]), abi.encode(vote));
+        vm.assertEq(abi.encode(round.attestations[place]), abi.encode(node(i), digest != 0, digest, score));
+    }
+
+    function _round() private view returns (RoundView memory) {
+        return c.lens().roundOf(task, 1);
     }
 }

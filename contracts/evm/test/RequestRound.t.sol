@@ -1,135 +1,121 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {NoRoundsLeft, NotEnoughEligible, RoundOpen, TaskUnknown} from "../src/Errors.sol";
-import {IRounds} from "../src/interfaces/IRounds.sol";
-import {Phase, RoundView, TaskConfig} from "../src/Types.sol";
-import {ConsortiumTest} from "./helpers/Consortium.sol";
-import {bound, vm} from "./helpers/Vm.sol";
+import "./helpers/Base.sol";
+import "./helpers/OddGate.sol";
 
-contract RequestRoundTest is ConsortiumTest {
-    function test_FreezesCappedStakesAscending() public {
-        admitFour();
-        admitNode(5, 0);
-        address unapproved = admitNode(6, TOKEN);
-        TaskConfig memory config = demoConfig();
-        config.stakeCap = uint96(250 * TOKEN);
-        uint64 task = createTask(config, 3000 * TOKEN);
-        approveAll(task);
-        address late = admitNode(7, TOKEN);
-        exit(unapproved, TOKEN);
+contract RequestRoundTest is Base {
+    function test_ItFreezesTheSeats() public {
+        address[] memory seats = tasks.approvedOf(task);
+        vm.expectEmit();
+        emit IRounds.RoundRequested(task, 1, GENESIS, 1001, uint64(block.timestamp) + 400, seats);
+        c.request();
+        c.revoke(1);
+        vm.assertEq(rounds.seatsOf(task, 1), seats);
+        vm.expectRevert(abi.encodeWithSelector(Errors.RoundOpen.selector, 1));
+        c.request();
+    }
 
+    function testFuzz_AnEligibleNodeOrItsKeyMay(uint8 i, bool byKey) public {
+        vm.prank(byKey ? signer(i % 4) : node(i % 4));
+        vm.assertEq(rounds.requestRound(task), uint256(1));
+    }
+
+    function test_ASisterWithoutTheSeatMay() public {
+        c.admit(4, 1);
+        c.join(4);
+        vm.assertFalse(c.nextSeats() & only(0) != 0);
+        vm.prank(node(0));
         rounds.requestRound(task);
-        registry.deposit(admitted[0], 50 * TOKEN);
-        registry.deposit(unapproved, TOKEN);
-
-        RoundView memory round = viewOf(task);
-        vm.assertEq(uint256(round.phase), uint256(Phase.Requested));
-        vm.assertEq(round.eligible.length, 4);
-        for (uint256 i; i < 4; ++i) {
-            if (i != 0) vm.assertTrue(round.eligible[i - 1] < round.eligible[i]);
-            vm.assertTrue(round.eligible[i] != late);
-            uint256 stake = keyOf[round.eligible[i]] * 100 * TOKEN;
-            vm.assertEq(round.stakes[i], stake < 250 * TOKEN ? stake : 250 * TOKEN);
-        }
-        vm.assertEq(round.parentDigest, GENESIS);
-        vm.assertEq(round.requestBlock, block.number);
-        vm.assertEq(round.seedBlock, block.number + 1);
-        vm.assertEq(bytes32(round.context), 0);
-        vm.assertEq(round.deadline, block.timestamp + 400);
     }
 
-    function testFuzz_TakesAnEqualPartOfThePool(uint256 pool, uint32 count) public {
-        pool = bound(pool, 1, 1e30);
-        admitFour();
-        TaskConfig memory config = demoConfig();
-        config.rounds = uint32(bound(count, 1, 1e6));
-        uint64 task = createTask(config, pool);
-        approveAll(task);
-
+    function test_ANodeThatIsNotEligibleMayNot() public {
+        vm.prank(COUNCIL);
+        registry.dismiss(node(0));
+        vm.expectRevert(abi.encodeWithSelector(Errors.MayNotRequest.selector, node(0)));
+        vm.prank(node(0));
         rounds.requestRound(task);
-
-        vm.assertEq(viewOf(task).reward, pool / config.rounds);
-        vm.assertEq(tasks.poolOf(task).pool, pool - pool / config.rounds);
-        vm.assertEq(tasks.poolOf(task).openReward, pool / config.rounds);
-        vm.assertEq(tasks.totalOwed(), pool);
     }
 
-    function test_AnUnfundedTaskRunsWithoutReward() public {
-        admitFour();
-        uint64 task = createTask(demoConfig(), 0);
-        approveAll(task);
-        openCommitting(task);
-        vote(task, allScores(task, 1));
-        vm.assertEq(uint256(attestAll(task, 1).phase), uint256(Phase.Final));
+    function test_ItNeedsEnoughSeats() public {
+        c.revoke(0);
+        c.revoke(1);
+        c.revoke(2);
+        vm.expectRevert(abi.encodeWithSelector(Errors.NotEnoughSeats.selector, 1, 2));
+        c.request();
+        c.join(0);
+        c.request();
     }
 
-    function test_NeedsEnoughEligibleNodes() public {
-        admitFour();
-        uint64 task = createTask(demoConfig(), 0);
+    function test_SistersTakeTheSeatInTurn() public {
+        c.admit(4, 1);
+        c.admit(5, 1);
+        c.join(4);
+        c.join(5);
+        uint8[3] memory turns = [4, 5, 0];
         for (uint256 i; i < 3; ++i) {
-            approve(task, admitted[i]);
+            vm.assertEq(c.nextSeats(), first(4) & ~only(0) | only(turns[i]));
+            c.play();
+            vm.assertTrue(c.seat(turns[i]).hasRevealed);
         }
-        vm.expectRevert(abi.encodeWithSelector(NotEnoughEligible.selector, 3, 4));
-        rounds.requestRound(task);
+        vm.assertEq(rounds.pointsOf(task, 5), 0);
+        vm.assertEq(c.points(0), 314_285 + 340_000 + 160_000);
     }
 
-    function test_DismissedAndAbsentNodesAreLeftOut() public {
-        admitFour();
-        TaskConfig memory config = demoConfig();
-        config.rounds = 10;
-        config.voters = 3;
-        uint64 other = createTask(config, 0);
-        address gone = admitNode(5, TOKEN);
-        approveAll(other);
-        dismiss(gone);
-        for (uint256 i; i < MOST_ABSENCES; ++i) {
-            // Three of four are drawn to propose, and keep silent; the fourth stays eligible, or becomes so again.
-            absentRound(other);
+    function testFuzz_EveryGroupHasOneSeat(uint8[6] memory groups) public {
+        uint256 seen;
+        uint256 distinct;
+        for (uint256 i; i < 6; ++i) {
+            c.admit(4 + i, type(uint64).max - groups[i] % 4);
+            c.join(4 + i);
+            if (seen & only(groups[i] % 4) == 0) ++distinct;
+            seen |= only(groups[i] % 4);
         }
-        uint256 eligible;
-        for (uint256 i; i < 4; ++i) {
-            bool absent = registry.nodeOf(admitted[i]).absences == MOST_ABSENCES;
-            vm.assertEq(registry.eligibleStakeOf(admitted[i]), absent ? 0 : stakeOf(admitted[i]));
-            if (!absent) ++eligible;
+        uint256 seats = c.nextSeats();
+        for (uint256 i; i < 6; ++i) {
+            if (seats & only(4 + i) != 0) seen ^= only(groups[i] % 4);
         }
-        vm.assertLt(eligible, 4);
-        uint256 back;
-        for (uint256 i; eligible + back < 3; ++i) {
-            if (registry.eligibleStakeOf(admitted[i]) != 0) continue;
-            comeBack(returnOf(admitted[i]));
-            ++back;
-        }
-        rounds.requestRound(other);
-        RoundView memory round = viewOf(other);
-        vm.assertEq(round.eligible.length, 3);
-        for (uint256 i; i < 3; ++i) {
-            vm.assertTrue(round.eligible[i] != gone);
-            vm.assertLt(registry.nodeOf(round.eligible[i]).absences, MOST_ABSENCES);
-        }
+        vm.assertEq(seen, 0);
+        vm.assertEq(rounds.nextSeatsOf(task).length, 4 + distinct);
     }
 
-    function test_NeedsTheLastRoundClosed() public {
-        uint64 task = demo();
-        rounds.requestRound(task);
-        vm.expectRevert(abi.encodeWithSelector(RoundOpen.selector, 1));
-        rounds.requestRound(task);
+    function test_ANewcomerWaitsOutTheNotice() public {
+        vm.warp(block.timestamp + 1);
+        c.grow(5);
+        c.join(4);
+        vm.warp(block.timestamp + NOTICE_SECONDS - 1);
+        vm.assertEq(c.nextSeats(), first(4));
+        vm.warp(block.timestamp + 1);
+        vm.assertEq(c.nextSeats(), first(5));
     }
 
-    function test_EveryRequestUsesUpARound() public {
-        uint64 task = demo();
-        for (uint256 i; i < 3; ++i) {
-            openTraining(task, keccak256("seed"));
-            passDeadline(task);
-            rounds.advance(task);
-            vm.assertEq(uint256(viewOf(task).phase), uint256(Phase.Aborted));
+    function test_OnlyAGatesPlainYesCounts() public {
+        vm.assertEq(_behindGate(1, 32, ALL, false), first(4));
+        vm.assertEq(_behindGate(1, 10_000, ALL, false), first(4));
+        vm.assertEq(_behindGate(0, 32, ALL, false), 0);
+        vm.assertEq(_behindGate(2, 32, ALL, false), 0);
+        vm.assertEq(_behindGate(1, 31, ALL, false), 0);
+        vm.assertEq(_behindGate(1, 32, ALL, true), 0);
+        vm.assertEq(_behindGate(1, 32, 0, false), 0);
+    }
+
+    function test_NoGasLimitChoosesTheSeats() public {
+        _behindGate(1, 32, 200, false);
+        uint256 starved;
+        for (uint256 gas = 30_000; !c.isOpen(); gas += 1000) {
+            vm.prank(HELPER);
+            (, bytes memory reason) = address(rounds).call{gas: gas}(abi.encodeCall(IRounds.requestRound, (task)));
+            if (bytes4(reason) == Errors.GateStarved.selector) ++starved;
         }
-        vm.expectRevert(NoRoundsLeft.selector);
-        rounds.requestRound(task);
+        // At least every limit that would have cut one of the four gates short.
+        vm.assertLe(4 * 10, starved);
+        vm.assertEq(rounds.seatsOf(task, 1).length, 4);
     }
 
-    function test_UnknownTasksAreRefused() public {
-        vm.expectRevert(abi.encodeWithSelector(TaskUnknown.selector, 1));
-        rounds.requestRound(1);
+    function _behindGate(uint256 word, uint256 size, uint256 gasToLeave, bool reverts) private returns (uint256) {
+        Terms memory terms = c.terms();
+        terms.gate = vm.deployCode("OddGate.sol:OddGate", abi.encode(word, size, gasToLeave, reverts));
+        task = c.create(terms, ALL);
+        return c.nextSeats();
     }
 }

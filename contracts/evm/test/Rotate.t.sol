@@ -1,104 +1,74 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {Nonces} from "@openzeppelin/contracts/utils/Nonces.sol";
+import "./helpers/Base.sol";
 
-import {Expired, NodeUnknown, WrongSignature, ZeroAddress} from "../src/Errors.sol";
-import {IRegistry} from "../src/interfaces/IRegistry.sol";
-import {Proposal, Rotation} from "../src/Messages.sol";
-import {ConsortiumTest} from "./helpers/Consortium.sol";
-import {vm} from "./helpers/Vm.sol";
-
-contract RotateTest is ConsortiumTest {
-    address private node;
+contract RotateTest is Base {
+    uint256 private constant KEY = 1e9;
+    Rotation private message;
+    bytes private signature;
 
     function setUp() public override {
         super.setUp();
-        node = admitNode(1, 100 * TOKEN);
+        message = Rotation(vm.addr(KEY), STRANGER, 0, uint64(block.timestamp));
+        signature = sign(KEY, c.digest(message));
+        vm.prank(COUNCIL);
+        registry.admit(message.node, signer(9), 9);
     }
 
-    function testFuzz_AnyoneRelaysARotation(address relayer, address signer) public {
-        vm.assume(signer != address(0));
-        Rotation memory message = rotationOf(node, signer);
-        bytes memory signature = signAsOwner(node, hashOf(message));
-
+    function testFuzz_AnyoneRelaysItOnce(address sender) public {
         vm.expectEmit();
-        emit IRegistry.SignerRotated(node, signer);
-        vm.prank(relayer);
+        emit IRegistry.SignerRotated(message.node, STRANGER, 0, message.expiry, signature);
+        vm.prank(sender);
         registry.rotate(message, signature);
-
-        vm.assertEq(registry.signerOf(node), signer);
+        vm.assertEq(registry.signerOf(message.node), STRANGER);
+        vm.expectRevert(abi.encodeWithSelector(Nonces.InvalidAccountNonce.selector, message.node, 1));
+        registry.rotate(message, signature);
     }
 
-    function testFuzz_TheAccountItselfSendsItUnsigned(address signer) public {
-        vm.assume(signer != address(0));
-        Rotation memory message = rotationOf(node, signer);
-        vm.prank(node);
+    function test_TheAccountItselfNeedsSignatureAndNonce() public {
+        vm.startPrank(message.node);
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, message.node));
         registry.rotate(message, "");
-        vm.assertEq(registry.signerOf(node), signer);
+        registry.rotate(message, signature);
+        vm.expectRevert(abi.encodeWithSelector(Nonces.InvalidAccountNonce.selector, message.node, 1));
+        registry.rotate(message, signature);
     }
 
-    /// A stolen signing key cannot lock its owner out.
     function test_TheSigningKeyCannotReplaceItself() public {
-        Rotation memory message = rotationOf(node, address(9));
-        bytes memory signature = signTo(address(registry), keyOf[node], hashOf(message));
-        vm.expectRevert(abi.encodeWithSelector(WrongSignature.selector, node));
+        signature = sign(10, c.digest(message));
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, message.node));
+        vm.prank(signer(9));
         registry.rotate(message, signature);
+    }
+
+    function testFuzz_AnAlteredKeyIsRefused(address key) public {
+        vm.assume(key != STRANGER && key != address(0));
+        message.signer = key;
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, message.node));
+        registry.rotate(message, signature);
+    }
+
+    function test_NotAfterItsExpiry() public {
+        vm.warp(block.timestamp + 1);
+        vm.expectRevert(abi.encodeWithSelector(Errors.Expired.selector, message.expiry));
+        registry.rotate(message, signature);
+    }
+
+    function test_NotToZeroAndNotOfAStranger() public {
+        vm.expectRevert(Errors.ZeroAddress.selector);
+        c.rotate(0, address(0));
+        vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, node(7)));
+        c.rotate(7, STRANGER);
     }
 
     function test_FromThenOnOnlyTheNewKeySpeaks() public {
-        for (uint256 i = 2; i <= 4; ++i) {
-            admitNode(i, i * 100 * TOKEN);
-        }
-        uint64 task = createTask(demoConfig(), 0);
-        approveAll(task);
-        address proposer = openTraining(task).proposers[0];
-        rotate(proposer, vm.addr(99));
-        Proposal memory proposal = proposalOf(task, proposer);
-        bytes memory old = sign(proposer, hashOf(proposal));
-        vm.expectRevert(abi.encodeWithSelector(WrongSignature.selector, vm.addr(99)));
-        rounds.propose(proposal, old);
-        rounds.propose(proposal, signTo(address(rounds), 99, hashOf(proposal)));
-    }
-
-    function test_ADismissedNodeMayRotate() public {
-        dismiss(node);
-        rotate(node, address(9));
-        vm.assertEq(registry.signerOf(node), address(9));
-    }
-
-    function test_ASignerIsNeverZero() public {
-        _refused(rotationOf(node, address(0)), abi.encodeWithSelector(ZeroAddress.selector));
-    }
-
-    function test_UnknownNodesAreRefused() public {
-        Rotation memory message = rotationOf(address(77), address(9));
-        _refused(message, abi.encodeWithSelector(NodeUnknown.selector, address(77)));
-    }
-
-    function test_OnceAndInTime() public {
-        Rotation memory message = rotationOf(node, address(9));
-        rotate(message);
-        _refused(message, abi.encodeWithSelector(Nonces.InvalidAccountNonce.selector, node, 1));
-        message = rotationOf(node, address(10));
-        message.expiry = uint64(block.timestamp) - 1;
-        _refused(message, abi.encodeWithSelector(Expired.selector, message.expiry));
-    }
-
-    function testFuzz_AlteredOrGarbageIsRefused(address signer, bytes calldata garbage) public {
-        vm.assume(signer != address(9) && signer != address(0));
-        Rotation memory message = rotationOf(node, address(9));
-        bytes memory signature = signAsOwner(node, hashOf(message));
-        message.signer = signer;
-        vm.expectRevert(abi.encodeWithSelector(WrongSignature.selector, node));
-        registry.rotate(message, signature);
-        vm.expectRevert(abi.encodeWithSelector(WrongSignature.selector, node));
-        registry.rotate(message, garbage);
-    }
-
-    function _refused(Rotation memory message, bytes memory reason) private {
-        bytes memory signature = signAsOwner(node, hashOf(message));
-        vm.expectRevert(reason);
-        registry.rotate(message, signature);
+        c.playTo(Phase.Training);
+        c.rotate(0, vm.addr(77));
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, vm.addr(77)));
+        c.answer(only(0));
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, vm.addr(77)));
+        c.join(0);
+        c.sendAs(HELPER, c.callOf(0, Phase.Training, sign(77, c.digestOf(0))));
     }
 }

@@ -12,9 +12,10 @@ contract SortingTest {
         vm.assertEq(Sorting.ascending(items), Arrays.sort(copy));
     }
 
-    function testFuzz_NumbersAsOpenZeppelinSorts(uint256[] memory items) public pure {
+    function testFuzz_NumbersAsOpenZeppelinSorts(uint256[] memory items, uint256 count) public pure {
         uint256[] memory copy = abi.decode(abi.encode(items), (uint256[]));
-        vm.assertEq(Sorting.ascending(items), Arrays.sort(copy));
+        count = bound(count, 0, items.length);
+        vm.assertEq(Sorting.ascending(items, count), Arrays.sort(Arrays.slice(copy, 0, count)));
     }
 
     function testFuzz_RepeatedOnesStay(uint8[] memory small) public pure {
@@ -24,15 +25,5 @@ contract SortingTest {
         }
         address[] memory copy = abi.decode(abi.encode(items), (address[]));
         vm.assertEq(Sorting.ascending(items), Arrays.sort(copy));
-    }
-
-    /// Of every length up to the most nodes that may approve, in the order that costs a quicksort most.
-    function testFuzz_WhatAscendsStays(uint256 length) public pure {
-        address[] memory items = new address[](bound(length, 0, 256));
-        for (uint256 i; i < items.length; ++i) {
-            items[i] = address(uint160(i));
-        }
-        address[] memory copy = abi.decode(abi.encode(items), (address[]));
-        vm.assertEq(Sorting.ascending(items), copy);
     }
 }

@@ -1,65 +1,82 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {WrongWiring, ZeroAddress, ZeroAmount} from "../src/Errors.sol";
-import {ConsortiumTest} from "./helpers/Consortium.sol";
-import {vm} from "./helpers/Vm.sol";
+import {ICouncil} from "../src/interfaces/ICouncil.sol";
+import "./helpers/Base.sol";
 
-/// What constructors refuse, and what the contracts know of one another.
-contract WiringTest is ConsortiumTest {
-    function test_TheContractsKnowOneAnother() public view {
-        vm.assertEq(rounds.registry(), address(registry));
-        vm.assertEq(rounds.tasks(), address(tasks));
-        vm.assertEq(registry.rounds(), address(rounds));
-        vm.assertEq(tasks.rounds(), address(rounds));
-        vm.assertEq(registry.token(), address(token));
-        vm.assertEq(tasks.token(), address(token));
-        vm.assertEq(registry.unbondingSeconds(), UNBONDING_SECONDS);
-        vm.assertEq(registry.appealSeconds(), APPEAL_SECONDS);
-        vm.assertEq(registry.mostAbsences(), MOST_ABSENCES);
+contract WiringTest is Base {
+    function testFuzz_OnlyTasksAbortAndOnlyRoundsCount(address sender) public {
+        vm.assume(sender != address(tasks) && sender != address(rounds));
+        vm.startPrank(sender);
+        vm.expectRevert(Errors.OnlyTasks.selector);
+        rounds.abort(task);
+        vm.expectRevert(Errors.OnlyRounds.selector);
+        tasks.countRound(task, true);
     }
 
-    function test_ARegistryNeedsATokenRoundsAndAnAbsence() public {
-        _refused("Registry.sol:Registry", abi.encode(address(0), council, address(1), 1, 1, 1), ZeroAddress.selector);
-        _refused("Registry.sol:Registry", abi.encode(token, council, address(0), 1, 1, 1), ZeroAddress.selector);
-        _refused("Registry.sol:Registry", abi.encode(token, council, address(1), 1, 1, 0), ZeroAmount.selector);
+    function test_RoundsNeedTasksThatExpectThem() public {
+        _refused("Rounds.sol:Rounds", abi.encode(registry, tasks, STRANGER), Errors.WrongWiring.selector);
     }
 
-    function test_TasksNeedATokenAndRounds() public {
-        _refused("Tasks.sol:Tasks", abi.encode(address(0), council, address(1)), ZeroAddress.selector);
-        _refused("Tasks.sol:Tasks", abi.encode(token, council, address(0)), ZeroAddress.selector);
-    }
-
-    function test_ContractsThatDoNotBelongTogetherAreRefused() public {
-        address randomness = rounds.randomness();
-        _refused("Rounds.sol:Rounds", abi.encode(registry, tasks, randomness), WrongWiring.selector);
-
-        // Both name the rounds that come, and only one of them the same token.
-        address future = vm.computeCreateAddress(address(this), vm.getNonce(address(this)) + 2);
-        bytes memory arguments = abi.encode(address(token), council, future, 1, 1, 1);
-        address otherRegistry = vm.deployCode("Registry.sol:Registry", arguments);
-        address otherTasks = vm.deployCode("Tasks.sol:Tasks", abi.encode(address(2), council, future));
-        _refused("Rounds.sol:Rounds", abi.encode(otherRegistry, otherTasks, randomness), WrongWiring.selector);
-    }
-
-    function test_ARegistryOfOtherRoundsIsRefused() public {
-        address randomness = rounds.randomness();
+    function test_RoundsAndTasksHaveOneRegistry() public {
+        address other = vm.deployCode("Registry.sol:Registry", abi.encode(COUNCIL, HELPER));
         address future = vm.computeCreateAddress(address(this), vm.getNonce(address(this)) + 1);
-        address otherTasks = vm.deployCode("Tasks.sol:Tasks", abi.encode(token, council, future));
-        _refused("Rounds.sol:Rounds", abi.encode(registry, otherTasks, randomness), WrongWiring.selector);
+        address itsTasks = vm.deployCode("Tasks.sol:Tasks", abi.encode(other, future, 1));
+        _refused("Rounds.sol:Rounds", abi.encode(registry, itsTasks, STRANGER), Errors.WrongWiring.selector);
     }
 
-    function _refused(string memory artifact, bytes memory arguments, bytes4 reason) private {
+    function test_ConstructorsRefuseWhatCannotWork() public {
+        _refused("Registry.sol:Registry", abi.encode(0, HELPER), Errors.ZeroAddress.selector);
+        _refused("Tasks.sol:Tasks", abi.encode(registry, 0, 1), Errors.ZeroAddress.selector);
+        _refused("Tasks.sol:Tasks", abi.encode(registry, rounds, 0), Errors.InvalidTerms.selector);
+        _refused("Tasks.sol:Tasks", abi.encode(registry, rounds, 7 days + 1), Errors.InvalidTerms.selector);
+        _refused("Treasury.sol:Treasury", abi.encode(rounds, STRANGER, 0), Errors.WrongWiring.selector);
+        _refused("Council.sol:Council", abi.encode(new address[](1), 1), Errors.ZeroAddress.selector);
+    }
+
+    function test_TheFoundersAreAnnounced() public {
+        address[] memory members = tasks.approvedOf(task);
+        vm.expectEmit();
+        emit IRegistry.HelperNamed(HELPER);
+        this.construct("Registry.sol:Registry", abi.encode(COUNCIL, HELPER));
+        vm.expectEmit();
+        emit ICouncil.CouncilChanged(members, 3);
+        this.construct("Council.sol:Council", abi.encode(members, 3));
+    }
+
+    function test_ATreasuryKeepsOutOfOtherTasks() public {
+        c.useMoney("TestToken.sol:TestToken", COLLATERAL);
+        ITreasury treasury = c.treasury();
+        vm.startPrank(COUNCIL);
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        treasury.fund(task, 1);
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        treasury.deposit(task, node(0));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        treasury.book(task);
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        treasury.waive(task, 1, node(0));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        treasury.withdraw(task, node(0));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        treasury.claim(task, 1);
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        treasury.refund(task, FUNDER);
+    }
+
+    /// The selector of the constructor's error, or 0.
+    function construct(string memory artifact, bytes memory arguments) public returns (bytes4 refusal) {
         bytes memory code = bytes.concat(vm.getCode(artifact), arguments);
-        bytes memory refusal;
-        assembly ("memory-safe") {
-            let created := create(0, add(code, 0x20), mload(code))
-            refusal := mload(0x40)
-            let size := mul(iszero(created), returndatasize())
-            mstore(refusal, size)
-            returndatacopy(add(refusal, 0x20), 0, size)
-            mstore(0x40, add(add(refusal, 0x40), size))
+        assembly {
+            if iszero(create(0, add(code, 32), mload(code))) {
+                mstore(0, 0)
+                returndatacopy(0, 0, 4)
+                refusal := mload(0)
+            }
         }
-        vm.assertEq(refusal, abi.encodeWithSelector(reason));
+    }
+
+    function _refused(string memory artifact, bytes memory arguments, bytes4 refusal) private {
+        vm.assertEq(construct(artifact, arguments), refusal);
     }
 }

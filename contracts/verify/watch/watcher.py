@@ -104,14 +104,8 @@ class Watcher:
         return verdict
 
     def _to_sign(self, verdict: Verdict) -> list[SignedVerdict]:
-        """The closed rounds that agree, and the one in which nodes signed what cannot be right.
-
-        Raises:
-            ChainUnavailable: the block that closed one is not served.
-        """
-        agreed = {each.round for each in verdict.rounds}
-        if len(verdict.closed) != verdict.rounds_closed:
-            raise ChainUnavailable("the endpoint does not serve every block that closed a round")
+        """The closed rounds that agree, and the one in which nodes signed what cannot be right."""
+        agreed = range(1, len(verdict.rounds) + 1)
         return [
             SignedVerdict(
                 **closed.model_dump(),
@@ -121,7 +115,7 @@ class Watcher:
                 task=verdict.task,
                 result="ok" if closed.round in agreed else "wrong",
             )
-            for closed in verdict.closed
+            for closed in verdict.checkpoints
             if closed.round in agreed or (verdict.wrong and verdict.wrong.round == closed.round)
         ]
 

@@ -1,4 +1,4 @@
-// Draws the two charts from the JSON in `data-options`; redraws when the data, the theme or the width changes.
+// Draws the accuracy chart from the JSON in `data-options`; redraws when the data, the theme or the width changes.
 // Tooltips are drawn on the canvas: HTML tooltips need inline styles, which the page's policy forbids.
 "use strict";
 (function () {
@@ -16,7 +16,6 @@
       ink: colour("--chart-ink"),
       accent: colour("--chart-accent"),
       base: colour("--chart-base"),
-      series: [1, 2, 3, 4, 5, 6].map((n) => colour(`--chart-series-${n}`)),
     };
   }
 
@@ -56,13 +55,13 @@
 
   const percent = (share) => `${(share * 100).toFixed(1)} %`;
 
-  // data: {categories, accuracy[], low[], high[]}, null where nothing is measured; index 0 is the base model.
-  function accuracyOptions(data, colours) {
-    const measured = data.accuracy.map((value, index) => (value === null ? null : index)).filter((i) => i !== null);
+  // models: the API's evaluations, by round; round 0 is the base model.
+  function accuracyOptions(models, colours) {
+    const names = models.map((model) => (model.round ? `Round ${model.round}` : "Base"));
     const whiskers = {
       type: "custom",
       silent: true,
-      data: measured.map((index) => [index, data.low[index], data.high[index]]),
+      data: models.map((model, index) => [index, model.interval_low, model.interval_high]),
       encode: { x: 0, y: [1, 2] },
       renderItem(params, api) {
         const low = api.coord([api.value(0), api.value(1)]);
@@ -81,10 +80,9 @@
     };
     const line = {
       type: "line",
-      data: data.accuracy,
+      data: models.map((model) => model.accuracy),
       symbol: "circle",
       symbolSize: 9,
-      connectNulls: true,
       lineStyle: { width: 2, color: colours.accent },
       itemStyle: { color: colours.accent },
       label: {
@@ -92,21 +90,21 @@
         position: "right",
         distance: 8,
         color: colours.ink,
-        formatter: (item) => (item.dataIndex === 0 ? "" : percent(item.value)), // the base has its own line
+        formatter: (item) => (models[item.dataIndex].round === 0 ? "" : percent(item.value)), // the base has its own line
       },
       z: 3,
     };
-    if (data.accuracy[0] !== null) {
+    if (models[0].round === 0) {
       line.markLine = {
         silent: true,
         symbol: "none",
-        data: [{ yAxis: data.accuracy[0] }],
+        data: [{ yAxis: models[0].accuracy }],
         lineStyle: { color: colours.base, type: "dashed", width: 1.5 },
-        label: { formatter: `base model ${percent(data.accuracy[0])}`, position: "insideEndBottom", color: colours.base },
+        label: { formatter: `base model ${percent(models[0].accuracy)}`, position: "insideEndBottom", color: colours.base },
       };
     }
-    const highest = Math.max(...data.high.filter((value) => value !== null));
-    const base = axes(colours, data.categories, (value) => `${Math.round(value * 100)} %`);
+    const highest = Math.max(...models.map((model) => model.interval_high));
+    const base = axes(colours, names, (value) => `${Math.round(value * 100)} %`);
     base.yAxis.max = Math.min(1, Math.ceil(highest * 10 + 0.5) / 10);
     const options = Object.assign(common(colours), base, {
       grid: { left: 4, right: 44, top: 12, bottom: 4, containLabel: true },
@@ -114,34 +112,11 @@
     });
     options.tooltip.formatter = (items) => {
       const index = items[0].dataIndex;
-      const value = data.accuracy[index];
-      if (value === null || value === undefined) return `${data.categories[index]}: not measured yet`;
-      return `${data.categories[index]}: ${percent(value)}\n95 % interval ${percent(data.low[index])} to ${percent(data.high[index])}`;
+      const model = models[index];
+      return `${names[index]}: ${percent(model.accuracy)}\n95 % interval ${percent(model.interval_low)} to ${percent(model.interval_high)}`;
     };
     return options;
   }
-
-  // data: {nodes[], rounds: [{name, tokens[]}]}, one stacked bar per node.
-  function rewardsOptions(data, colours) {
-    const base = axes(colours, data.nodes, (value) => value.toLocaleString());
-    const options = Object.assign(common(colours), base, {
-      color: colours.series,
-      legend: { top: 0, left: 0, icon: "roundRect", itemWidth: 10, itemHeight: 10, textStyle: { color: colours.text } },
-      grid: { left: 4, right: 8, top: 32, bottom: 4, containLabel: true },
-      series: data.rounds.map((round) => ({
-        name: round.name,
-        type: "bar",
-        stack: "rewards",
-        barMaxWidth: 44,
-        data: round.tokens,
-      })),
-    });
-    options.tooltip.valueFormatter = (value) =>
-      Number(value || 0).toLocaleString(undefined, { minimumFractionDigits: 2, maximumFractionDigits: 2 });
-    return options;
-  }
-
-  const KINDS = { accuracy: accuracyOptions, rewards: rewardsOptions };
 
   function draw(element) {
     const json = element.getAttribute("data-options");
@@ -155,7 +130,7 @@
     }
     entry.json = json;
     entry.theme = theme;
-    entry.chart.setOption(KINDS[element.getAttribute("data-chart")](JSON.parse(json), palette()), { notMerge: true });
+    entry.chart.setOption(accuracyOptions(JSON.parse(json), palette()), { notMerge: true });
   }
 
   function drawAll() {

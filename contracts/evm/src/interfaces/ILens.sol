@@ -10,6 +10,8 @@ interface ILens {
     function taskOf(uint64 task) external view returns (TaskView memory);
     /// An empty view (phase None) for a round that was never requested.
     function roundOf(uint64 task, uint32 round) external view returns (RoundView memory);
+    /// Whom a request would seat now, ascending.
+    function seatsOf(uint64 task) external view returns (address[] memory);
     /// The contract that it reads.
     function rounds() external view returns (IRounds);
     /// Whether a message of `account` with this EIP-712 digest and signature would be taken as its own now: signed by its

@@ -3,298 +3,205 @@ pragma solidity ^0.8.30;
 
 import {IRegistry} from "../interfaces/IRegistry.sol";
 import {IRounds} from "../interfaces/IRounds.sol";
-import {ITasks} from "../interfaces/ITasks.sol";
-import {Member, OpenRound, Round, RoundState, StoredSeat} from "../RoundState.sol";
-import {Attendance, BASIS_POINTS, Conduct, Fault, Phase, Standing, TaskConfig} from "../Types.sol";
-import {Packed} from "./Packed.sol";
-import {SettlementMath} from "./SettlementMath.sol";
+import {Results, Round, RoundState, Seat, Series} from "../RoundState.sol";
+import {Fault, Phase, Standing, UNAVAILABLE_SCORE} from "../Types.sol";
+import {Rules, Scores} from "./Rules.sol";
 
-/// Draw, tally, pay and faults of a stored round. Linked to the rounds contract and run in its storage and name, so that
-/// each stays far below the size limit; the arithmetic itself is in `SettlementMath`.
+/// Applies the `Rules` to a stored round: draw, tally, points and faults. It is linked to the rounds contract and runs in
+/// its storage and name, so that each stays below the size limit.
 library Settlement {
-    using RoundState for Round;
+    /// Gives the round's seats their roles, by its seed, and sets the context of Training.
+    function draw(Round storage round, uint64 task, uint32 number, IRegistry registry) external {
+        _assignRoles(round, registry);
+        (address[] memory proposers, address[] memory voters) = _roles(round);
+        (bytes32 parent, bytes32 seed) = (round.header.parentDigest, round.header.seed);
+        bytes memory facts = abi.encode(block.chainid, address(this), task, number, parent, seed, proposers, voters);
+        round.header.context = bytes16(keccak256(facts));
 
-    uint256 private constant PROPOSER_ROLE = 0;
-    uint256 private constant VOTER_ROLE = 1;
-
-    /// Draws proposers and voters and gives them their seats; returns the context of Training.
-    function drawRoles(Round storage round, OpenRound memory open, bytes32 seed, IRegistry registry)
-        external
-        returns (bytes16 context)
-    {
-        _seatDrawn(round, open, seed);
-        _openRoles(round, registry);
-        (uint8[] memory drawnProposers, uint8[] memory drawnVoters) = round.roles();
-        address[] memory proposers = round.nodesAt(drawnProposers);
-        address[] memory voters = round.nodesAt(drawnVoters);
-
-        _emitDrawn(round, open, proposers, voters);
-
-        bytes memory header = abi.encode(
-            block.chainid, address(this), open.task, open.number, round.header.parentDigest, seed, proposers, voters
-        );
-        return bytes16(keccak256(header));
+        emit IRounds.Drawn(task, number, seed, proposers, voters);
     }
 
-    /// Fixes the order of the proposals, ascending by node; returns the context of Committing.
-    function orderProposals(Round storage round) external returns (bytes16 context) {
-        uint8[] memory proposals = round.proposed();
-        round.packedProposals = Packed.packIndices(proposals);
-        address[] memory nodes = round.nodesAt(proposals);
+    /// Sets the context of Committing, which names the proposals.
+    function fixProposals(Round storage round) external {
+        address[] memory nodes = new address[](round.header.openings);
         bytes32[] memory adapterDigests = new bytes32[](nodes.length);
-        for (uint256 i; i < nodes.length; ++i) {
-            adapterDigests[i] = round.seats[nodes[i]].adapterDigest;
+        address node = round.header.firstDrawn;
+        for (uint256 count; count < nodes.length; node = round.seats[node].nextDrawn) {
+            if (!round.seats[node].hasOpened) continue;
+            nodes[count] = node;
+            adapterDigests[count++] = round.seats[node].proposal;
         }
-        return bytes16(keccak256(abi.encode(round.header.context, nodes, adapterDigests)));
+        round.header.context = bytes16(keccak256(abi.encode(round.header.context, nodes, adapterDigests)));
     }
 
-    /// Tallies the revealed scores and writes the verdicts down; returns the context of Attesting.
-    function tally(Round storage round, OpenRound memory open) external returns (bool anyAccepted, bytes16 context) {
-        (, uint8[] memory voters) = round.roles();
-        SettlementMath.Verdict[] memory verdicts =
-            SettlementMath.tally(_candidates(round), _voters(round, voters), open.config);
-        address[] memory nodes = round.nodesAt(round.proposals());
+    /// Gives the latest round's proposals their standings, and says what follows. Sets the context if that is Attesting.
+    function tally(Series storage series, uint64 task) external returns (Phase) {
+        Round storage round = series.latest();
+        address[] memory nodes = _judge(round, series.toleranceMicronats);
         Standing[] memory standings = new Standing[](nodes.length);
-        int32[] memory mediansMicronats = new int32[](nodes.length);
-        bool[] memory provenInvalid = new bool[](nodes.length);
+        int32[] memory effects = new int32[](nodes.length);
+        uint256[6] memory counts;
         for (uint256 i; i < nodes.length; ++i) {
-            SettlementMath.Verdict memory verdict = verdicts[i];
-            (standings[i], mediansMicronats[i], provenInvalid[i]) =
-            (verdict.standing, verdict.medianMicronats, verdict.provenInvalid);
-            if (verdict.standing == Standing.Accepted) anyAccepted = true;
-            StoredSeat storage seat = round.seats[nodes[i]];
-            seat.standing = verdict.standing;
-            seat.medianMicronats = verdict.medianMicronats;
-            seat.provenInvalid = verdict.provenInvalid;
+            (standings[i], effects[i]) = (round.seats[nodes[i]].standing, round.seats[nodes[i]].effectMicronats);
+            ++counts[uint8(standings[i])];
         }
+        emit IRounds.Tallied(task, series.requested, nodes, standings, effects);
 
-        emit IRounds.Tallied(open.task, open.number, nodes, standings, mediansMicronats, provenInvalid);
-
-        context = bytes16(keccak256(abi.encode(round.header.context, standings, mediansMicronats)));
+        if (counts[uint8(Standing.Accepted)] != 0) {
+            round.header.context = bytes16(keccak256(abi.encode(round.header.context, standings, effects)));
+            return Phase.Attesting;
+        }
+        // The hub may have kept bytes or votes back: that must not use a round up.
+        bool isUndecided = counts[uint8(Standing.Unscored)] != 0 || counts[uint8(Standing.Forfeited)] == nodes.length;
+        return isUndecided ? Phase.Aborted : Phase.Rejected;
     }
 
-    /// Frees the seats, records faults and pays, in a round that is closed; nodes answer for what they were asked for up
-    /// to `lastPhase`.
-    function settle(Round storage round, OpenRound memory open, Phase lastPhase, IRegistry registry, ITasks tasks)
-        external
-    {
-        registry.closeRoles(open.task, open.number, _conducts(round, open.config, lastPhase));
-        (address[] memory nodes, uint256[] memory amounts) = _payout(round, open.config);
-        tasks.settleRound(open.task, open.number, nodes, amounts, open.number == open.config.rounds);
-    }
-
-    /// What the attestations agree on; see `SettlementMath.attested`.
-    function attested(Round storage round, uint256 quorumBps)
-        external
-        view
-        returns (bytes32 digest, int32 medianMicronats)
-    {
-        (, uint8[] memory voters) = round.roles();
-        address[] memory nodes = round.nodesAt(voters);
-        SettlementMath.Statement[] memory statements = new SettlementMath.Statement[](nodes.length);
+    /// The outcome, by the attestations. Notes the aggregate if Final.
+    function decide(Round storage round) external returns (Phase) {
+        address[] memory nodes = round.drawn();
+        uint8 key = _leadingKey(round, nodes);
+        if (key == 0) return Phase.Aborted;
+        bytes32 digest = round.aggregates[key];
+        int256[] memory given = new int256[](nodes.length);
         for (uint256 i; i < nodes.length; ++i) {
-            StoredSeat storage seat = round.seats[nodes[i]];
-            statements[i] = SettlementMath.Statement({
-                stake: seat.stake,
-                aggregateDigest: round.attestedDigest(seat),
-                scoreMicronats: seat.attestedScoreMicronats
-            });
+            Seat storage seat = round.seats[nodes[i]];
+            given[i] = round.aggregates[seat.aggregateKey] == digest ? seat.attestedMicronats : UNAVAILABLE_SCORE;
         }
-        return SettlementMath.attested(statements, quorumBps);
+        uint256[] memory ordered = Rules.order(given);
+        if (!Rules.isMost(ordered.length, round.header.voters)) return Phase.Aborted;
+        if (Rules.effect(ordered) < 0) return Phase.Rejected;
+
+        round.header.aggregateKey = key;
+        return Phase.Final;
     }
 
-    /// What a closed round pays: the nodes that earn something, ascending, and how much.
-    ///
-    /// Of the reward, `proposerShareBps` is the proposers', the rest the voters'. Final pays both, of the voters those
-    /// who attested the aggregate; Rejected pays the voters who revealed; Aborted pays these by stake.
-    function _payout(Round storage round, TaskConfig memory config)
-        private
-        view
-        returns (address[] memory nodes, uint256[] memory amounts)
-    {
-        uint256 proposersShare = uint256(round.header.reward) * config.proposerShareBps / BASIS_POINTS;
-        uint256 votersShare = round.header.reward - proposersShare;
-        uint256[] memory earned = new uint256[](round.eligible.length);
-        (, uint8[] memory indices) = round.roles();
-        SettlementMath.Voter[] memory voters = _voters(round, indices);
-        if (round.header.phase == Phase.Aborted) {
-            _add(earned, indices, SettlementMath.stakeRewards(votersShare, voters));
-        } else {
-            SettlementMath.Candidate[] memory candidates = _candidates(round);
-            SettlementMath.Verdict[] memory verdicts = _verdicts(round);
-            _add(
-                earned,
-                indices,
-                SettlementMath.voterRewards(votersShare, config.closenessRangeMicronats, candidates, voters, verdicts)
-            );
-            if (round.header.phase == Phase.Final) {
-                _add(earned, round.proposals(), SettlementMath.proposerRewards(proposersShare, candidates, verdicts));
-            }
-        }
-        return _onlyPaid(round, earned);
-    }
-
-    /// How every drawn node behaved in a round that ended in `lastPhase`, each node once. Who was not asked yet owes
-    /// nothing.
-    function _conducts(Round storage round, TaskConfig memory config, Phase lastPhase)
-        private
-        view
-        returns (Conduct[] memory all)
-    {
-        address[] memory nodes = _drawn(round);
-        all = new Conduct[](nodes.length);
-        for (uint256 i; i < nodes.length; ++i) {
-            StoredSeat storage seat = round.seats[nodes[i]];
-            Conduct memory conduct = all[i];
-            conduct.node = nodes[i];
-            (conduct.attendance, conduct.fault) = SettlementMath.judge(_dutiesOf(seat, lastPhase));
-            conduct.slash = SettlementMath.slashOf(conduct.fault, seat.stake, config);
+    /// Credits the points of a closed round, or takes them back if it is voided.
+    function credit(Series storage series, uint32 number, IRegistry registry) external returns (Results memory all) {
+        all = resultsOf(series.rounds[number]);
+        int32 sign = series.rounds[number].header.isVoided ? -1 : int32(1);
+        for (uint256 i; i < all.nodes.length; ++i) {
+            (, uint64 group,,) = registry.admissionOf(all.nodes[i]);
+            series.credit(group, sign * all.points[i]);
         }
     }
 
-    function _dutiesOf(StoredSeat storage seat, Phase lastPhase)
-        private
-        view
-        returns (SettlementMath.Duties memory duties)
-    {
-        duties.owesProposal = seat.isProposer && lastPhase >= Phase.Training;
-        duties.owesCommit = seat.isVoter && lastPhase >= Phase.Committing;
-        // What a node does not owe is not read.
-        duties.proposed = duties.owesProposal && seat.adapterDigest != 0;
-        // Only a commitment is revealed.
-        duties.revealed = duties.owesCommit && lastPhase >= Phase.Revealing && seat.packedScores.length != 0;
-        duties.committed = duties.revealed || (duties.owesCommit && seat.commitment != 0);
-        duties.owesReveal = duties.committed && lastPhase >= Phase.Revealing;
-        duties.provenInvalid = seat.provenInvalid && lastPhase >= Phase.Revealing;
-    }
-
-    function _seatDrawn(Round storage round, OpenRound memory open, bytes32 seed) private {
-        uint256 size = round.eligible.length;
-        uint8[] memory proposers = SettlementMath.draw(seed, PROPOSER_ROLE, size, open.config.proposers);
-        uint8[] memory voters = SettlementMath.draw(seed, VOTER_ROLE, size, open.config.voters);
-        round.header.seed = seed;
-        round.setRoles(proposers, voters);
-        for (uint256 i; i < proposers.length; ++i) {
-            _seat(round, proposers[i]).isProposer = true;
-        }
-        for (uint256 i; i < voters.length; ++i) {
-            _seat(round, voters[i]).isVoter = true;
-        }
-    }
-
-    function _emitDrawn(Round storage round, OpenRound memory open, address[] memory proposers, address[] memory voters)
-        private
-    {
-        uint64[] memory proposerGroups = _groups(round, proposers);
-        uint64[] memory voterGroups = _groups(round, voters);
-        bytes32 seed = round.header.seed;
-
-        emit IRounds.Drawn(open.task, open.number, seed, proposers, voters, proposerGroups, voterGroups);
-    }
-
-    function _seat(Round storage round, uint8 index) private returns (StoredSeat storage seat) {
-        Member memory member = round.eligible[index];
-        seat = round.seats[member.node];
-        seat.stake = member.stake;
-    }
-
-    /// Tells the registry who has a seat, and notes the groups as they are now.
-    function _openRoles(Round storage round, IRegistry registry) private {
-        address[] memory nodes = _drawn(round);
-        uint64[] memory groups = registry.openRoles(nodes);
-        for (uint256 i; i < nodes.length; ++i) {
-            round.seats[nodes[i]].group = groups[i];
-        }
-    }
-
-    /// All nodes with a seat, each once: the proposers, then the voters that are not proposers too.
-    function _drawn(Round storage round) private view returns (address[] memory nodes) {
-        (uint8[] memory drawnProposers, uint8[] memory drawnVoters) = round.roles();
-        address[] memory proposers = round.nodesAt(drawnProposers);
-        address[] memory voters = round.nodesAt(drawnVoters);
-        nodes = new address[](proposers.length + voters.length);
+    /// Empty unless `advance` has closed the round.
+    function resultsOf(Round storage round) public view returns (Results memory) {
+        address[] memory nodes = round.header.hasRunOut ? round.drawn() : new address[](0);
+        Fault[] memory faults = _faults(round, nodes);
+        int32[] memory points = round.header.phase == Phase.Final
+            ? Rules.points(_scores(round, nodes), nodes.length, round.header.voters)
+            : new int32[](nodes.length);
         uint256 count;
-        for (; count < proposers.length; ++count) {
-            nodes[count] = proposers[count];
-        }
-        for (uint256 i; i < voters.length; ++i) {
-            if (!round.seats[voters[i]].isProposer) nodes[count++] = voters[i];
+        for (uint256 i; i < nodes.length; ++i) {
+            if (points[i] == 0 && faults[i] == Fault.None) continue;
+            (nodes[count], points[count], faults[count]) = (nodes[i], points[i], faults[i]);
+            ++count;
         }
         assembly ("memory-safe") {
             mstore(nodes, count)
+            mstore(points, count)
+            mstore(faults, count)
         }
+        return Results(nodes, points, faults);
     }
 
-    function _groups(Round storage round, address[] memory nodes) private view returns (uint64[] memory groups) {
-        groups = new uint64[](nodes.length);
+    /// Each node's gravest fault. An answer is owed only if most of those asked gave one: else the hub failed.
+    function _faults(Round storage round, address[] memory nodes) private view returns (Fault[] memory faults) {
+        faults = new Fault[](nodes.length);
+        // A phase that was never reached has no answers, so nobody owes one.
+        bool owesSeal = Rules.isMost(round.header.seals, round.header.proposers);
+        bool owesOpening = Rules.isMost(round.header.openings, round.header.seals);
+        bool owesCommit = Rules.isMost(round.header.commits, round.header.voters);
+        bool owesReveal = Rules.isMost(round.answersIn(Phase.Revealing), round.header.commits);
         for (uint256 i; i < nodes.length; ++i) {
-            groups[i] = round.seats[nodes[i]].group;
+            Seat storage seat = round.seats[nodes[i]];
+            bool lacksProposal = seat.proposerRank != 0 && !seat.hasOpened;
+            if (lacksProposal && (seat.proposal == 0 ? owesSeal : owesOpening)) faults[i] = Fault.Silent;
+            if (owesCommit && _withheldVote(seat) && seat.ballot[0] == 0) faults[i] = Fault.Silent;
+            if (owesReveal && _withheldVote(seat) && seat.ballot[0] != 0) faults[i] = Fault.Unrevealed;
+            if (seat.standing == Standing.Broken) faults[i] = Fault.Broken;
         }
     }
 
-    function _candidates(Round storage round) private view returns (SettlementMath.Candidate[] memory candidates) {
-        address[] memory nodes = round.nodesAt(round.proposals());
-        candidates = new SettlementMath.Candidate[](nodes.length);
-        for (uint256 i; i < nodes.length; ++i) {
-            StoredSeat storage seat = round.seats[nodes[i]];
-            candidates[i] = SettlementMath.Candidate({group: seat.group, adapterDigest: seat.adapterDigest});
+    function _assignRoles(Round storage round, IRegistry registry) private {
+        uint256[] memory shuffled = Rules.shuffle(round.header.seed, round.header.seatCount);
+        (uint256[] memory asProposer, uint256[] memory asVoter) =
+            Rules.ranks(shuffled, round.inDebt, round.header.proposers, round.header.voters);
+        // From the last seat to the first, so that each can point to the next.
+        for (uint256 i = asVoter.length; i != 0;) {
+            --i;
+            if (asProposer[i] == 0 && asVoter[i] == 0) continue;
+            address node = registry.nodeAt(round.seated[i]);
+            Seat storage seat = round.seats[node];
+            seat.nextDrawn = round.header.firstDrawn;
+            seat.proposerRank = uint8(asProposer[i]);
+            seat.voterRank = uint8(asVoter[i]);
+            round.header.firstDrawn = node;
         }
     }
 
-    function _verdicts(Round storage round) private view returns (SettlementMath.Verdict[] memory verdicts) {
-        address[] memory nodes = round.nodesAt(round.proposals());
-        verdicts = new SettlementMath.Verdict[](nodes.length);
-        for (uint256 i; i < nodes.length; ++i) {
-            StoredSeat storage seat = round.seats[nodes[i]];
-            verdicts[i] = SettlementMath.Verdict({
-                standing: seat.standing, medianMicronats: seat.medianMicronats, provenInvalid: seat.provenInvalid
-            });
+    function _roles(Round storage round) private view returns (address[] memory proposers, address[] memory voters) {
+        (proposers, voters) = (new address[](round.header.proposers), new address[](round.header.voters));
+        for (address node = round.header.firstDrawn; node != address(0); node = round.seats[node].nextDrawn) {
+            Seat storage seat = round.seats[node];
+            if (seat.proposerRank != 0) proposers[seat.proposerRank - 1] = node;
+            if (seat.voterRank != 0) voters[seat.voterRank - 1] = node;
         }
     }
 
-    function _voters(Round storage round, uint8[] memory indices)
-        private
-        view
-        returns (SettlementMath.Voter[] memory voters)
-    {
-        address[] memory nodes = round.nodesAt(indices);
-        bytes32 aggregateDigest = round.header.aggregateDigest;
-        voters = new SettlementMath.Voter[](nodes.length);
-        for (uint256 i; i < nodes.length; ++i) {
-            StoredSeat storage seat = round.seats[nodes[i]];
-            int32[] memory scores = Packed.unpackScores(seat.packedScores);
-            voters[i] = SettlementMath.Voter({
-                group: seat.group,
-                stake: seat.stake,
-                scores: scores,
-                earns: scores.length != 0 && (aggregateDigest == 0 || round.attestedDigest(seat) == aggregateDigest)
-            });
+    /// Stores the standing and the effect of each proposal; returns their nodes.
+    function _judge(Round storage round, uint24 tolerance) private returns (address[] memory proposers) {
+        address[] memory nodes = round.drawn();
+        Scores[] memory proposals = _scores(round, nodes);
+        proposers = new address[](proposals.length);
+        for (uint256 i; i < proposals.length; ++i) {
+            proposers[i] = nodes[proposals[i].proposer];
+            Seat storage seat = round.seats[proposers[i]];
+            uint256 judges = round.header.voters - (proposals[i].proposerVotes ? 1 : 0);
+            seat.standing = _withheldVote(seat) ? Standing.Forfeited : Rules.standing(proposals[i], judges, tolerance);
+            seat.effectMicronats = int24(Rules.effect(proposals[i].ordered));
         }
     }
 
-    /// Adds `pay` to the entries of `earned` at `indices`.
-    function _add(uint256[] memory earned, uint8[] memory indices, uint256[] memory pay) private pure {
-        for (uint256 i; i < pay.length; ++i) {
-            earned[indices[i]] += pay[i];
-        }
-    }
-
-    /// The eligible nodes that earned something, ascending.
-    function _onlyPaid(Round storage round, uint256[] memory earned)
-        private
-        view
-        returns (address[] memory nodes, uint256[] memory amounts)
-    {
+    /// The scores that count, by proposal: not the proposer's own, and none of a forfeited proposal.
+    function _scores(Round storage round, address[] memory nodes) private view returns (Scores[] memory proposals) {
+        proposals = new Scores[](round.header.openings);
         uint256 count;
-        for (uint256 i; i < earned.length; ++i) {
-            if (earned[i] != 0) ++count;
+        for (uint256 i; count < proposals.length; ++i) {
+            if (round.seats[nodes[i]].hasOpened) proposals[count++].proposer = i;
         }
-        nodes = new address[](count);
-        amounts = new uint256[](count);
-        for (uint256 i = earned.length; count != 0; --i) {
-            if (earned[i - 1] == 0) continue;
-            --count;
-            (nodes[count], amounts[count]) = (round.eligible[i - 1].node, earned[i - 1]);
+        bytes32[] memory words = new bytes32[](nodes.length);
+        for (uint256 p; p < count; ++p) {
+            uint256 proposer = proposals[p].proposer;
+            bool isForfeited = _withheldVote(round.seats[nodes[proposer]]);
+            int256[] memory given = new int256[](nodes.length);
+            for (uint256 i; i < nodes.length; ++i) {
+                if (p % 8 == 0) words[i] = _ballotWord(round.seats[nodes[i]], p / 8);
+                given[i] = isForfeited || i == proposer ? UNAVAILABLE_SCORE : RoundState.scoreIn(words[i], p);
+            }
+            proposals[p] = Scores(proposer, round.seats[nodes[proposer]].voterRank != 0, given, Rules.order(given));
         }
+    }
+
+    /// A key of the only digest that can have a majority (Boyer and Moore's vote); 0 if nobody attested.
+    function _leadingKey(Round storage round, address[] memory nodes) private view returns (uint8 leader) {
+        uint256 lead;
+        for (uint256 i; i < nodes.length; ++i) {
+            uint8 key = round.seats[nodes[i]].aggregateKey;
+            if (key == 0) continue;
+            if (lead == 0) leader = key;
+            lead = key == leader || round.aggregates[key] == round.aggregates[leader] ? lead + 1 : lead - 1;
+        }
+    }
+
+    /// Who has not revealed counts as saying UNAVAILABLE, eight times.
+    function _ballotWord(Seat storage seat, uint256 index) private view returns (bytes32) {
+        if (seat.hasRevealed) return seat.ballot[index];
+        return 0x80000001_80000001_80000001_80000001_80000001_80000001_80000001_80000001;
+    }
+
+    function _withheldVote(Seat storage seat) private view returns (bool) {
+        return seat.voterRank != 0 && !seat.hasRevealed;
     }
 }

@@ -1,69 +1,38 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-/// Sorts by merging: about n · log n steps whatever the order. A quicksort takes n² for some orders, and others choose the
-/// order here.
+/// Sorts in place by binary insertion: n · log n comparisons whatever the order, and 3 gas for each word that moves. A
+/// quicksort takes n² comparisons for some orders, and others choose the order here.
 library Sorting {
-    /// The same addresses, ascending.
-    function ascending(address[] memory items) internal pure returns (address[] memory sorted) {
+    function ascending(address[] memory items) internal pure returns (address[] memory) {
         uint256[] memory words;
-        // An address in memory is a word whose upper bits are 0.
         assembly ("memory-safe") {
             words := items
         }
-        words = ascending(words);
-        assembly ("memory-safe") {
-            sorted := words
-        }
+        ascending(words, items.length);
+        return items;
     }
 
-    /// The same numbers, ascending.
-    function ascending(uint256[] memory items) internal pure returns (uint256[] memory) {
-        uint256 length = items.length;
-        uint256[] memory from = items;
-        uint256[] memory to = new uint256[](length);
-        unchecked {
-            for (uint256 width = 1; width < length; width *= 2) {
-                for (uint256 start; start < length; start += 2 * width) {
-                    uint256 middle = start + width < length ? start + width : length;
-                    uint256 end = middle + width < length ? middle + width : length;
-                    _merge(from, to, start, middle, end);
-                }
-                (from, to) = (to, from);
-            }
-        }
-        return from;
-    }
-
-    /// Merges two ascending runs of `from`, start … middle and middle … end, into the same places of `to`. By addresses in
-    /// memory: checking each place against the lengths would cost more than the sorting, and sixteen medians are taken in one
-    /// transaction.
-    function _merge(uint256[] memory from, uint256[] memory to, uint256 start, uint256 middle, uint256 end)
-        private
-        pure
-    {
+    /// Cuts `items` to its first `count`, which it must have, and sorts these.
+    function ascending(uint256[] memory items, uint256 count) internal pure returns (uint256[] memory) {
+        // Checks of bounds would cost more than the sorting.
         assembly ("memory-safe") {
-            let left := add(add(from, 0x20), shl(5, start))
-            let right := add(add(from, 0x20), shl(5, middle))
-            let leftEnd := right
-            let rightEnd := add(add(from, 0x20), shl(5, end))
-            let next := add(add(to, 0x20), shl(5, start))
-            for {} and(lt(left, leftEnd), lt(right, rightEnd)) { next := add(next, 0x20) } {
-                let first := mload(left)
-                let second := mload(right)
-                switch lt(first, second)
-                case 1 {
-                    mstore(next, first)
-                    left := add(left, 0x20)
+            mstore(items, count)
+            let first := add(items, 0x20)
+            for { let i := 1 } lt(i, count) { i := add(i, 1) } {
+                let item := mload(add(first, shl(5, i)))
+                let low := 0
+                for { let high := i } lt(low, high) {} {
+                    let middle := shr(1, add(low, high))
+                    switch lt(item, mload(add(first, shl(5, middle))))
+                    case 0 { low := add(middle, 1) }
+                    default { high := middle }
                 }
-                default {
-                    mstore(next, second)
-                    right := add(right, 0x20)
-                }
+                let place := add(first, shl(5, low))
+                mcopy(add(place, 0x20), place, shl(5, sub(i, low)))
+                mstore(place, item)
             }
-            // One run is used up; the rest of the other follows as it is.
-            if lt(left, leftEnd) { mcopy(next, left, sub(leftEnd, left)) }
-            if lt(right, rightEnd) { mcopy(next, right, sub(rightEnd, right)) }
         }
+        return items;
     }
 }

@@ -2,558 +2,438 @@
 pragma solidity ^0.8.30;
 
 import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
+import {Address} from "@openzeppelin/contracts/utils/Address.sol";
 import {Nonces} from "@openzeppelin/contracts/utils/Nonces.sol";
 
 import {ILens} from "../../src/interfaces/ILens.sol";
 import {IRegistry} from "../../src/interfaces/IRegistry.sol";
 import {IRounds} from "../../src/interfaces/IRounds.sol";
 import {ITasks} from "../../src/interfaces/ITasks.sol";
-import {
-    Approval,
-    Attestation,
-    Commit,
-    Exit,
-    Migration,
-    Proposal,
-    Return,
-    Reveal,
-    Revocation,
-    Rotation
-} from "../../src/Messages.sol";
-import {Phase, RoundView, TaskConfig} from "../../src/Types.sol";
-import {vm} from "./Vm.sol";
+import {ITreasury} from "../../src/interfaces/ITreasury.sol";
+import {Approval, Attestation, Commit, Opening, Proposal, Reveal, Revocation, Rotation} from "../../src/Messages.sol";
+import {Header, Results, Seat} from "../../src/RoundState.sol";
+import "../../src/Types.sol";
+import {bound, vm} from "./Vm.sol";
 
-interface IMintable is IERC20 {
-    function mint(address to, uint256 amount) external;
+uint256 constant TOKEN = 1e18;
+uint96 constant COLLATERAL = 100e18;
+uint32 constant APPEAL_SECONDS = 3 days;
+uint32 constant NOTICE_SECONDS = 5 days;
+bytes32 constant GENESIS = keccak256("genesis");
+bytes32 constant AGGREGATE = keccak256("aggregate");
+address constant COUNCIL = address(0xC0);
+address constant HELPER = address(0x4E1);
+address constant FUNDER = address(0xF0);
+address constant STRANGER = address(0xBAD);
+// A set of nodes is a mask: bit i is node i.
+uint256 constant ALL = type(uint256).max;
+
+function only(uint256 i) pure returns (uint256) {
+    return 1 << i;
 }
 
-/// A deployed consortium with admitted, staked nodes, and each step of a round as one call.
-abstract contract Consortium {
-    uint256 internal constant TOKEN = 1e18;
-    bytes32 internal constant SPEC = keccak256("spec");
-    bytes32 internal constant GENESIS = keccak256("genesis");
-    bytes32 internal constant AGGREGATE = keccak256("aggregate");
-    bytes32 internal constant SALT = keccak256("salt");
-    uint32 internal constant UNBONDING_SECONDS = 14 days;
-    uint32 internal constant APPEAL_SECONDS = 3 days;
-    uint8 internal constant MOST_ABSENCES = 3;
+function first(uint256 count) pure returns (uint256) {
+    return (1 << count) - 1;
+}
 
-    address internal council = address(0xC0);
-    IMintable internal token;
-    IRegistry internal registry;
-    ITasks internal tasks;
-    IRounds internal rounds;
-    ILens internal lens;
+/// Nodes ascend with their numbers. Node i has the signing key i + 1 and, as a rule, the group i + 1.
+function node(uint256 i) pure returns (address) {
+    return address(uint160(type(uint160).max / 15 + i));
+}
 
-    address[] internal admitted;
-    /// Of the signing key, and of the node's own account.
-    mapping(address node => uint256) internal keyOf;
-    mapping(address node => uint256) internal ownerKeyOf;
+function signer(uint256 i) pure returns (address) {
+    return vm.addr(i + 1);
+}
 
-    function deploy() internal {
-        deployOn(IMintable(vm.deployCode("TestToken.sol:TestToken", abi.encode(council))));
-    }
+function sign(uint256 key, bytes32 digest) pure returns (bytes memory) {
+    (uint8 v, bytes32 r, bytes32 s) = vm.sign(key, digest);
+    return abi.encodePacked(r, s, v);
+}
 
-    /// The contracts around a token of the test's own choice.
-    function deployOn(IMintable token_) internal {
+/// Deploys the contracts and acts for the nodes, in the latest round of one task. It is a contract of its own so that it
+/// is compiled once. Its hashes are written out a second time, independently of `src`.
+contract Consortium {
+    IRegistry public registry;
+    ITasks public tasks;
+    IRounds public rounds;
+    ILens public lens;
+    ITreasury public treasury;
+    IERC20 public token;
+    uint64 public task;
+    uint256 public size;
+
+    address private immutable council;
+    bytes32 private seed = keccak256("seed");
+    /// Differences from the usual score, which is 0.1 nats for node 0, 0.2 for node 1, and so on.
+    mapping(uint256 voter => mapping(uint256 proposer => int256)) private bias;
+    uint256[] private opened;
+
+    constructor(address council_) {
+        council = council_;
         vm.roll(1000);
         vm.warp(1_800_000_000);
-        token = token_;
         address randomness = vm.deployCode("BlockhashRandomness.sol:BlockhashRandomness");
-        address futureRounds = vm.computeCreateAddress(address(this), vm.getNonce(address(this)) + 2);
-        registry = deployRegistry(futureRounds);
-        tasks = ITasks(vm.deployCode("Tasks.sol:Tasks", abi.encode(token, council, futureRounds)));
+        registry = IRegistry(vm.deployCode("Registry.sol:Registry", abi.encode(council, HELPER)));
+        address futureRounds = vm.computeCreateAddress(address(this), vm.getNonce(address(this)) + 1);
+        tasks = ITasks(vm.deployCode("Tasks.sol:Tasks", abi.encode(registry, futureRounds, 60)));
         rounds = IRounds(vm.deployCode("Rounds.sol:Rounds", abi.encode(registry, tasks, randomness)));
         lens = ILens(vm.deployCode("Lens.sol:Lens", abi.encode(rounds)));
-        mint(address(this), 1e22 * TOKEN);
-        token.approve(address(registry), type(uint256).max);
-        token.approve(address(tasks), type(uint256).max);
     }
 
-    function deployRegistry(address rounds_) internal returns (IRegistry) {
-        bytes memory arguments = abi.encode(token, council, rounds_, UNBONDING_SECONDS, APPEAL_SECONDS, MOST_ABSENCES);
-        return IRegistry(vm.deployCode("Registry.sol:Registry", arguments));
-    }
+    // ------------------------------------------------------------------------------------------------- nodes and tasks
 
-    // ------------------------------------------------------------------------------------------------ set-up steps
-
-    function mint(address to, uint256 amount) internal {
-        vm.prank(council);
-        token.mint(to, amount);
-    }
-
-    /// Admits a node with keys of its own, in a group of its own, and stakes for it.
-    function admitNode(uint256 number, uint256 stake) internal returns (address) {
-        return admitNode(number, stake, uint64(number));
-    }
-
-    function admitNode(uint256 number, uint256 stake, uint64 group) internal returns (address node) {
-        node = vm.addr(number + 1e9);
-        (keyOf[node], ownerKeyOf[node]) = (number, number + 1e9);
-        vm.prank(council);
-        registry.admit(node, vm.addr(number), group);
-        if (stake != 0) registry.deposit(node, stake);
-        admitted.push(node);
-    }
-
-    /// Four nodes with 100, 200, 300 and 400 tokens at stake.
-    function admitFour() internal {
-        for (uint256 i = 1; i <= 4; ++i) {
-            admitNode(i, i * 100 * TOKEN);
+    /// Admits nodes until there are `count`, the last first: no order comes for free.
+    function grow(uint256 count) public {
+        uint256 known = size;
+        for (uint256 i = count; i > known; --i) {
+            admit(i - 1, uint64(i));
         }
     }
 
-    function demoConfig() internal pure returns (TaskConfig memory) {
-        return TaskConfig({
-            specDigest: SPEC,
-            genesisDigest: GENESIS,
-            rounds: 3,
-            proposers: 3,
-            voters: 4,
-            minProposals: 2,
-            minReveals: 3,
-            minScorers: 2,
-            attestationQuorumBps: 5000,
-            proposerShareBps: 6000,
-            absentBps: 100,
-            unrevealedBps: 500,
-            invalidBps: 2000,
-            acceptanceThresholdMicronats: -250_000,
-            closenessRangeMicronats: 1_000_000,
-            trainingSeconds: 400,
-            committingSeconds: 300,
-            revealingSeconds: 100,
-            attestingSeconds: 200,
-            stakeCap: uint96(1000 * TOKEN)
-        });
-    }
-
-    function createTask(TaskConfig memory config, uint256 pool) internal returns (uint64 task) {
+    function admit(uint256 i, uint64 group) public {
         vm.prank(council);
-        task = tasks.createTask(config);
-        if (pool != 0) tasks.fund(task, pool);
+        registry.admit(node(i), signer(i), group);
+        if (i >= size) size = i + 1;
     }
 
-    /// Four nodes, one funded demo task that all approve.
-    function demo() internal returns (uint64 task) {
-        admitFour();
-        task = createTask(demoConfig(), 3000 * TOKEN);
-        approveAll(task);
+    /// The accounts have no keys, so this one becomes a wallet that accepts anything.
+    function rotate(uint256 i, address to) external {
+        vm.etch(node(i), hex"631626ba7e60e01b5f5260205ff3");
+        uint256 nonce = Nonces(address(registry)).nonces(node(i));
+        registry.rotate(Rotation(node(i), to, nonce, uint64(block.timestamp)), "");
     }
 
-    function approveAll(uint64 task) internal {
-        for (uint256 i; i < admitted.length; ++i) {
-            approve(task, admitted[i]);
+    /// Three rounds in which four nodes all propose and all vote.
+    function terms() public view returns (Terms memory result) {
+        (result.specDigest, result.genesisDigest) = (keccak256("spec"), GENESIS);
+        (result.rounds, result.proposers, result.voters, result.minSeats) = (3, 4, 4, 2);
+        (result.trainingSeconds, result.committingSeconds) = (400, 300);
+        (result.revealingSeconds, result.attestingSeconds) = (100, 200);
+        (result.appealSeconds, result.noticeSeconds) = (APPEAL_SECONDS, NOTICE_SECONDS);
+        (result.toleranceMicronats, result.gate) = (250_000, address(treasury));
+    }
+
+    /// A new task that `members` have joined.
+    function create(Terms memory terms_, uint256 members) public returns (uint64) {
+        vm.prank(council);
+        task = tasks.createTask(terms_);
+        for (uint256 i = size; i != 0; --i) {
+            if (members & only(i - 1) != 0) join(i - 1);
+        }
+        return task;
+    }
+
+    /// A new task of the first `seats` nodes.
+    function start(uint256 seats, uint8 proposers, uint8 voters) external returns (uint64) {
+        grow(seats);
+        Terms memory terms_ = terms();
+        (terms_.proposers, terms_.voters) = (proposers, voters);
+        return create(terms_, first(seats));
+    }
+
+    function turnTo(uint64 task_) external {
+        task = task_;
+    }
+
+    /// Approves, and deposits where that is needed.
+    function join(uint256 i) public {
+        sendApproval(approval(i));
+        if (address(treasury) != address(0) && !treasury.maySit(task, node(i))) treasury.deposit(task, node(i));
+    }
+
+    function revoke(uint256 i) external {
+        Revocation memory message =
+            Revocation(node(i), task, Nonces(address(tasks)).nonces(node(i)), uint64(block.timestamp));
+        tasks.revoke(message, sign(i + 1, digest(message)));
+    }
+
+    /// Tasks from now on have a treasury.
+    function useMoney(string calldata tokenArtifact, uint96 collateral) external {
+        token = IERC20(vm.deployCode(tokenArtifact, abi.encode(this)));
+        treasury = ITreasury(vm.deployCode("Treasury.sol:Treasury", abi.encode(rounds, token, collateral)));
+        token.approve(address(treasury), type(uint256).max);
+    }
+
+    function fund(address funder, uint256 amount) external {
+        token.transfer(funder, amount);
+        vm.prank(funder);
+        token.approve(address(treasury), amount);
+        vm.prank(funder);
+        treasury.fund(task, amount);
+    }
+
+    function deposit(uint256 i) external returns (uint256) {
+        return treasury.deposit(task, node(i));
+    }
+
+    /// Ends the task if it is running, books all rounds, and waits out the appeal window.
+    function windUp() external {
+        if (tasks.statusOf(task).endedAt == 0) {
+            vm.prank(council);
+            tasks.cancel(task);
+        }
+        while (treasury.roundsBooked(task) < round()) treasury.book(task);
+        vm.warp(block.timestamp + APPEAL_SECONDS);
+    }
+
+    // ---------------------------------------------------------------------------------------------------------- rounds
+
+    function useSeed(bytes32 seed_) external {
+        seed = seed_;
+    }
+
+    /// What `voters` say of a proposer from now on.
+    function score(uint256 voters, uint256 proposer, int32 value) external {
+        for (uint256 i; i < size; ++i) {
+            if (voters & only(i) != 0) bias[i][proposer] = value - _usualScore(proposer);
         }
     }
 
-    function approve(uint64 task, address node) internal {
-        approve(approvalOf(task, node));
-    }
-
-    function approve(Approval memory approval) internal {
-        tasks.approve(approval, signTo(address(tasks), keyOf[approval.node], hashOf(approval)));
-    }
-
-    function approvalOf(uint64 task, address node) internal view returns (Approval memory) {
-        return Approval({
-            node: node,
-            task: task,
-            specDigest: SPEC,
-            policyDigest: keccak256("policy"),
-            nonce: nonceAt(address(tasks), node),
-            expiry: inAnHour()
-        });
-    }
-
-    function revoke(uint64 task, address node) internal {
-        Revocation memory revocation = revocationOf(task, node);
-        tasks.revoke(revocation, signTo(address(tasks), keyOf[node], hashOf(revocation)));
-    }
-
-    function revocationOf(uint64 task, address node) internal view returns (Revocation memory) {
-        return Revocation({node: node, task: task, nonce: nonceAt(address(tasks), node), expiry: inAnHour()});
-    }
-
-    /// A contract's next nonce for a node.
-    function nonceAt(address verifyingContract, address node) internal view returns (uint256) {
-        return Nonces(verifyingContract).nonces(node);
-    }
-
-    function inAnHour() internal view returns (uint64) {
-        return uint64(block.timestamp + 1 hours);
-    }
-
-    // ------------------------------------------------------------------------------------------------- node steps
-
-    function exitOf(address node, uint256 amount) internal view returns (Exit memory) {
-        return Exit({node: node, amount: amount, nonce: nonceAt(address(registry), node), expiry: inAnHour()});
-    }
-
-    function exit(address node, uint256 amount) internal {
-        exit(exitOf(node, amount));
-    }
-
-    function exit(Exit memory message) internal {
-        registry.exit(message, signAsOwner(message.node, hashOf(message)));
-    }
-
-    function migrationOf(address node, address successor) internal view returns (Migration memory) {
-        return
-            Migration({node: node, successor: successor, nonce: nonceAt(address(registry), node), expiry: inAnHour()});
-    }
-
-    function migrate(Migration memory message) internal returns (uint256) {
-        return registry.migrate(message, signAsOwner(message.node, hashOf(message)));
-    }
-
-    function rotationOf(address node, address signer) internal view returns (Rotation memory) {
-        return Rotation({node: node, signer: signer, nonce: nonceAt(address(registry), node), expiry: inAnHour()});
-    }
-
-    function rotate(Rotation memory message) internal {
-        registry.rotate(message, signAsOwner(message.node, hashOf(message)));
-    }
-
-    function rotate(address node, address signer) internal {
-        rotate(rotationOf(node, signer));
-    }
-
-    function returnOf(address node) internal view returns (Return memory) {
-        return Return({node: node, nonce: nonceAt(address(registry), node), expiry: inAnHour()});
-    }
-
-    function comeBack(Return memory message) internal {
-        registry.comeBack(message, signTo(address(registry), keyOf[message.node], hashOf(message)));
-    }
-
-    function stakeOf(address node) internal view returns (uint256) {
-        return registry.nodeOf(node).stake;
-    }
-
-    // ------------------------------------------------------------------------------------------------ round steps
-
-    function viewOf(uint64 task) internal view returns (RoundView memory) {
-        return lens.roundOf(task, lens.taskOf(task).roundsRequested);
-    }
-
-    /// Requests a round and draws it with `seed`.
-    function openTraining(uint64 task, bytes32 seed) internal returns (RoundView memory) {
+    function request() public {
+        vm.prank(HELPER);
         rounds.requestRound(task);
-        uint256 seedBlock = viewOf(task).seedBlock;
-        vm.roll(seedBlock + 1);
-        vm.setBlockhash(seedBlock, seed);
-        rounds.advance(task);
-        return viewOf(task);
     }
 
-    function openTraining(uint64 task) internal returns (RoundView memory) {
-        return openTraining(task, keccak256("seed"));
-    }
-
-    /// What a node trains in the round with this context.
-    function adapterOf(address node, bytes16 context) internal pure returns (bytes32) {
-        return keccak256(abi.encode("adapter", node, context));
-    }
-
-    function proposalOf(uint64 task, address node) internal view returns (Proposal memory) {
-        RoundView memory round = viewOf(task);
-        return Proposal({
-            node: node,
-            task: task,
-            round: lens.taskOf(task).roundsRequested,
-            context: round.context,
-            parentDigest: round.parentDigest,
-            adapterDigest: adapterOf(node, round.context),
-            reportDigest: keccak256("report")
-        });
-    }
-
-    function propose(Proposal memory proposal) internal {
-        rounds.propose(proposal, sign(proposal.node, hashOf(proposal)));
-    }
-
-    /// All drawn proposers propose; the round moves on.
-    function openCommitting(uint64 task) internal returns (RoundView memory) {
-        address[] memory proposers = openTraining(task).proposers;
-        for (uint256 i; i < proposers.length; ++i) {
-            propose(proposalOf(task, proposers[i]));
+    /// Those of `nodes` who owe the phase a message send it.
+    function answer(uint256 nodes) public {
+        for (uint256 i; i < size; ++i) {
+            if (nodes & only(i) == 0 || !owes(i)) continue;
+            Address.functionCall(address(rounds), callOf(i));
         }
-        rounds.advance(task);
-        return viewOf(task);
     }
 
-    function revealOf(uint64 task, address node, int32[] memory scores) internal view returns (Reveal memory) {
-        return Reveal({
-            node: node,
-            task: task,
-            round: lens.taskOf(task).roundsRequested,
-            context: viewOf(task).context,
-            scores: scores,
-            salt: SALT
-        });
-    }
-
-    function commitTo(Reveal memory reveal) internal pure returns (Commit memory) {
-        bytes memory scores;
-        for (uint256 i; i < reveal.scores.length; ++i) {
-            scores = bytes.concat(scores, abi.encode(reveal.scores[i]));
+    /// Makes the phase due: by the seed, or by its deadline if messages are missing.
+    function ripen() public {
+        Header memory now_ = header();
+        if (now_.phase == Phase.Requested) {
+            vm.roll(block.number + 2);
+            vm.setBlockhash(now_.seedBlock, seed);
         }
-        return Commit({
-            node: reveal.node,
-            task: reveal.task,
-            round: reveal.round,
-            context: reveal.context,
-            commitment: keccak256(
-                abi.encode(reveal.task, reveal.round, reveal.context, reveal.node, keccak256(scores), reveal.salt)
-            )
-        });
-    }
-
-    function commit(Commit memory message) internal {
-        rounds.commit(message, sign(message.node, hashOf(message)));
-    }
-
-    /// Every voter commits to `scores[v]`, reveals them, and the round moves on. An empty array is a silent voter.
-    function vote(uint64 task, int32[][] memory scores) internal returns (RoundView memory) {
-        commitAll(task, scores);
-        address[] memory voters = viewOf(task).voters;
-        for (uint256 v; v < voters.length; ++v) {
-            if (scores[v].length != 0) rounds.reveal(revealOf(task, voters[v], scores[v]));
-        }
-        rounds.advance(task);
-        return viewOf(task);
-    }
-
-    /// Every voter commits to `scores[v]` (unless empty), and the round moves on.
-    function commitAll(uint64 task, int32[][] memory scores) internal {
-        address[] memory voters = viewOf(task).voters;
-        for (uint256 v; v < voters.length; ++v) {
-            if (scores[v].length != 0) commit(commitTo(revealOf(task, voters[v], scores[v])));
-        }
-        if (!rounds.isDue(task)) passDeadline(task);
-        rounds.advance(task);
-    }
-
-    function attestationOf(uint64 task, address node, bytes32 digest, int32 score)
-        internal
-        view
-        returns (Attestation memory)
-    {
-        return Attestation({
-            node: node,
-            task: task,
-            round: lens.taskOf(task).roundsRequested,
-            context: viewOf(task).context,
-            aggregateDigest: digest,
-            score: score
-        });
-    }
-
-    function attest(Attestation memory attestation) internal {
-        rounds.attest(attestation, sign(attestation.node, hashOf(attestation)));
-    }
-
-    /// Every voter attests to the same aggregate, and the round closes.
-    function attestAll(uint64 task, int32 score) internal returns (RoundView memory) {
-        address[] memory voters = viewOf(task).voters;
-        for (uint256 v; v < voters.length; ++v) {
-            attest(attestationOf(task, voters[v], AGGREGATE, score));
-        }
-        rounds.advance(task);
-        return viewOf(task);
-    }
-
-    /// A whole round in which all goes well.
-    function finalRound(uint64 task) internal returns (RoundView memory) {
-        openCommitting(task);
-        vote(task, allScores(task, 50_000));
-        return attestAll(task, 1);
-    }
-
-    /// Closes the open round of the demo task with faults of all its proposers: none proposes.
-    function absentRound(uint64 task) internal returns (RoundView memory) {
-        openTraining(task);
-        return passAndAdvance(task);
-    }
-
-    function passAndAdvance(uint64 task) internal returns (RoundView memory) {
-        passDeadline(task);
-        rounds.advance(task);
-        return viewOf(task);
-    }
-
-    function pause(uint64 task) internal {
-        vm.prank(council);
-        tasks.pause(task);
-    }
-
-    function unpause(uint64 task) internal {
-        vm.prank(council);
-        tasks.unpause(task);
-    }
-
-    function cancel(uint64 task) internal {
-        vm.prank(council);
-        tasks.cancel(task);
-    }
-
-    function dismiss(address node) internal {
-        vm.prank(council);
-        registry.dismiss(node);
-    }
-
-    /// Funds a task from an account of its own.
-    function fundFrom(address funder, uint64 task, uint256 amount) internal {
-        mint(funder, amount);
-        vm.startPrank(funder);
-        token.approve(address(tasks), amount);
-        tasks.fund(task, amount);
-        vm.stopPrank();
-    }
-
-    function assertPhase(uint64 task, Phase phase) internal view {
-        vm.assertEq(uint256(viewOf(task).phase), uint256(phase));
-    }
-
-    function passDeadline(uint64 task) internal {
-        uint256 deadline = viewOf(task).deadline;
-        if (block.timestamp <= deadline) vm.warp(deadline + 1);
-    }
-
-    /// The same scores of every drawn voter on every proposal.
-    function allScores(uint64 task, int32 score) internal view returns (int32[][] memory scores) {
-        RoundView memory round = viewOf(task);
-        scores = new int32[][](round.voters.length);
-        for (uint256 v; v < scores.length; ++v) {
-            scores[v] = new int32[](round.proposals.length);
-            for (uint256 p; p < scores[v].length; ++p) {
-                scores[v][p] = score;
+        if (now_.phase == Phase.Opening) {
+            delete opened;
+            for (uint256 i; i < size; ++i) {
+                if (seat(i).hasOpened) opened.push(i);
             }
         }
+        if (!rounds.isDue(task)) vm.warp(now_.deadline + 1);
     }
 
-    // --------------------------------------------------------------------------- EIP-712, written out a second time
-
-    /// A message of a round, by the node's signing key.
-    function sign(address node, bytes32 structHash) internal view returns (bytes memory) {
-        return signTo(address(rounds), keyOf[node], structHash);
+    /// One phase, in which only `nodes` answer.
+    function step(uint256 nodes) public returns (Phase) {
+        answer(nodes);
+        ripen();
+        return rounds.advance(task);
     }
 
-    /// A message to the registry, by the node's own account.
-    function signAsOwner(address node, bytes32 structHash) internal view returns (bytes memory) {
-        return signTo(address(registry), ownerKeyOf[node], structHash);
+    /// Plays the open round, or a new one, until `target` or its close; all answer.
+    function playTo(Phase target) public {
+        if (!isOpen()) request();
+        while (phase() < target) step(ALL);
     }
 
-    function signTo(address verifyingContract, uint256 key, bytes32 structHash) internal view returns (bytes memory) {
-        return signWith(key, structHash, verifyingContract, block.chainid);
+    function play() public {
+        playTo(Phase.Final);
     }
 
-    function signWith(uint256 key, bytes32 structHash, address verifyingContract, uint256 chainId)
-        internal
-        pure
-        returns (bytes memory)
-    {
-        (uint8 v, bytes32 r, bytes32 s) = vm.sign(key, digestOf(structHash, verifyingContract, chainId));
-        return abi.encodePacked(r, s, v);
+    /// A whole round, in one phase of which only `nodes` answer.
+    function playWith(Phase thin, uint256 nodes) external {
+        playTo(thin);
+        if (step(nodes) < Phase.Final) play();
     }
 
-    function digestOf(bytes32 structHash, address verifyingContract, uint256 chainId) internal pure returns (bytes32) {
-        bytes32 domain = keccak256(
-            abi.encode(
-                keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"),
-                keccak256("Collegium"),
-                keccak256("1"),
-                chainId,
-                verifyingContract
-            )
-        );
-        return keccak256(abi.encodePacked("\x19\x01", domain, structHash));
+    function attest(uint256 i, bytes32 aggregate, int32 value) external {
+        Attestation memory message = Attestation(node(i), task, round(), context(), aggregate, value);
+        rounds.attest(message, sign(i + 1, digest(message)));
     }
 
-    function hashOf(Approval memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256(
-                    "Approval(address node,uint64 task,bytes32 specDigest,bytes32 policyDigest,uint256 nonce,uint64 expiry)"
-                ),
-                abi.encode(message)
-            )
-        );
-    }
+    // -------------------------------------------------------------------------------------------------------- messages
 
-    function hashOf(Revocation memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256("Revocation(address node,uint64 task,uint256 nonce,uint64 expiry)"), abi.encode(message)
-            )
-        );
-    }
-
-    function hashOf(Rotation memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256("Rotation(address node,address signer,uint256 nonce,uint64 expiry)"), abi.encode(message)
-            )
-        );
-    }
-
-    function hashOf(Exit memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256("Exit(address node,uint256 amount,uint256 nonce,uint64 expiry)"), abi.encode(message)
-            )
-        );
-    }
-
-    function hashOf(Migration memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256("Migration(address node,address successor,uint256 nonce,uint64 expiry)"), abi.encode(message)
-            )
-        );
-    }
-
-    function hashOf(Return memory message) internal pure returns (bytes32) {
+    function approval(uint256 i) public view returns (Approval memory) {
+        bytes32 termsDigest = keccak256(abi.encode(tasks.termsOf(task)));
         return
-            keccak256(bytes.concat(keccak256("Return(address node,uint256 nonce,uint64 expiry)"), abi.encode(message)));
+            Approval(
+                node(i), task, termsDigest, "policy", Nonces(address(tasks)).nonces(node(i)), uint64(block.timestamp)
+            );
     }
 
-    function hashOf(Proposal memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256(
-                    "Proposal(address node,uint64 task,uint32 round,bytes16 context,bytes32 parentDigest,bytes32 adapterDigest,bytes32 reportDigest)"
-                ),
-                abi.encode(message)
-            )
-        );
+    function opening(uint256 i) public view returns (Opening memory) {
+        return Opening(node(i), task, round(), context(), keccak256(abi.encode(i, round())), keccak256("report"));
     }
 
-    function hashOf(Commit memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256("Commit(address node,uint64 task,uint32 round,bytes16 context,bytes32 commitment)"),
-                abi.encode(message)
-            )
-        );
+    function proposal(Opening memory m) public view returns (Proposal memory) {
+        bytes32 seal = keccak256(abi.encode(m.node, header().parentDigest, m.adapterDigest, m.reportDigest));
+        return Proposal(m.node, m.task, m.round, m.context, seal);
     }
 
-    function hashOf(Attestation memory message) internal pure returns (bytes32) {
-        return keccak256(
-            bytes.concat(
-                keccak256(
-                    "Attestation(address node,uint64 task,uint32 round,bytes16 context,bytes32 aggregateDigest,int32 score)"
-                ),
-                abi.encode(message)
-            )
-        );
+    function reveal(uint256 i) public view returns (Reveal memory) {
+        int32[] memory scores = new int32[](opened.length);
+        for (uint256 p; p < scores.length; ++p) {
+            scores[p] = int32(_usualScore(opened[p]) + bias[i][opened[p]]);
+        }
+        return Reveal(node(i), task, round(), context(), scores, keccak256(abi.encode("salt", i)));
     }
-}
 
-/// A test that starts with a deployed consortium without nodes or tasks.
-abstract contract ConsortiumTest is Consortium {
-    function setUp() public virtual {
-        deploy();
+    function commit(Reveal memory m) public pure returns (Commit memory) {
+        bytes32 scoresHash = keccak256(abi.encodePacked(m.scores));
+        bytes32 commitment = keccak256(abi.encode(m.task, m.round, m.context, m.node, scoresHash, m.salt));
+        return Commit(m.node, m.task, m.round, m.context, commitment);
+    }
+
+    /// Node i's usual message of this phase, as a call of the rounds contract.
+    function callOf(uint256 i) public view returns (bytes memory) {
+        return callOf(i, phase(), sign(i + 1, digestOf(i)));
+    }
+
+    function callOf(uint256 i, Phase kind, bytes memory signature) public view returns (bytes memory) {
+        if (kind == Phase.Training) return abi.encodeCall(IRounds.propose, (proposal(opening(i)), signature));
+        if (kind == Phase.Opening) return abi.encodeCall(IRounds.open, (opening(i)));
+        if (kind == Phase.Committing) return abi.encodeCall(IRounds.commit, (commit(reveal(i)), signature));
+        if (kind == Phase.Revealing) return abi.encodeCall(IRounds.reveal, (reveal(i)));
+        return abi.encodeCall(IRounds.attest, (_attestation(i), signature));
+    }
+
+    /// What node i signs in this phase.
+    function digestOf(uint256 i) public view returns (bytes32) {
+        Phase kind = phase();
+        if (kind == Phase.Training) return digest(proposal(opening(i)));
+        if (kind == Phase.Committing) return commitDigest(commit(reveal(i)));
+        return kind == Phase.Attesting ? digest(_attestation(i)) : bytes32(0);
+    }
+
+    function sendAs(address sender, bytes calldata call) external {
+        vm.prank(sender);
+        Address.functionCall(address(rounds), call);
+    }
+
+    function sendApproval(Approval memory m) public {
+        tasks.approve(m, sign(_keyOf(m.node), digest(m)));
+    }
+
+    function sendProposal(Proposal memory m) public {
+        rounds.propose(m, sign(_keyOf(m.node), digest(m)));
+    }
+
+    function sendCommit(Commit memory m) public {
+        rounds.commit(m, sign(_keyOf(m.node), commitDigest(m)));
+    }
+
+    function digest(Rotation memory m) public view returns (bytes32) {
+        string memory kind = "Rotation(address node,address signer,uint256 nonce,uint64 expiry)";
+        return typed(address(registry), kind, abi.encode(m));
+    }
+
+    function digest(Approval memory m) public view returns (bytes32) {
+        string memory kind =
+            "Approval(address node,uint64 task,bytes32 termsDigest,bytes32 policyDigest,uint256 nonce,uint64 expiry)";
+        return typed(address(tasks), kind, abi.encode(m));
+    }
+
+    function digest(Revocation memory m) public view returns (bytes32) {
+        return typed(address(tasks), "Revocation(address node,uint64 task,uint256 nonce,uint64 expiry)", abi.encode(m));
+    }
+
+    function digest(Proposal memory m) public view returns (bytes32) {
+        string memory kind = "Proposal(address node,uint64 task,uint32 round,bytes16 context,bytes32 seal)";
+        return typed(address(rounds), kind, abi.encode(m));
+    }
+
+    function commitDigest(Commit memory m) public view returns (bytes32) {
+        string memory kind = "Commit(address node,uint64 task,uint32 round,bytes16 context,bytes32 commitment)";
+        return typed(address(rounds), kind, abi.encode(m));
+    }
+
+    function digest(Attestation memory m) public view returns (bytes32) {
+        string memory kind =
+            "Attestation(address node,uint64 task,uint32 round,bytes16 context,bytes32 aggregateDigest,int32 score)";
+        return typed(address(rounds), kind, abi.encode(m));
+    }
+
+    /// The EIP-712 digest of a struct with static fields.
+    function typed(address verifier, string memory kind, bytes memory fields) public view returns (bytes32) {
+        bytes32 domainType =
+            keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)");
+        bytes memory domain = abi.encode(domainType, keccak256("Collegium"), keccak256("2"), block.chainid, verifier);
+        bytes32 structHash = keccak256(abi.encodePacked(keccak256(bytes(kind)), fields));
+        return keccak256(abi.encodePacked(hex"1901", keccak256(domain), structHash));
+    }
+
+    // --------------------------------------------------------------------------------------------------------- reading
+
+    function round() public view returns (uint32 number) {
+        (number,) = rounds.progressOf(task);
+    }
+
+    function isOpen() public view returns (bool) {
+        (uint32 requested, uint32 closed) = rounds.progressOf(task);
+        return requested != closed;
+    }
+
+    function header() public view returns (Header memory result) {
+        (result,) = rounds.headerOf(task, round());
+    }
+
+    function phase() public view returns (Phase) {
+        return header().phase;
+    }
+
+    function context() public view returns (bytes16) {
+        return header().context;
+    }
+
+    function deadline() external view returns (uint64) {
+        return header().deadline;
+    }
+
+    function seat(uint256 i) public view returns (Seat memory result) {
+        (result,) = rounds.seatOf(task, round(), node(i));
+    }
+
+    function owes(uint256 i) public view returns (bool) {
+        Seat memory its = seat(i);
+        if (its.proposerRank == 0 && its.voterRank == 0) return false;
+        Phase kind = phase();
+        if (kind == Phase.Training) return its.proposerRank != 0 && its.proposal == 0;
+        if (kind == Phase.Opening) return its.proposal != 0 && !its.hasOpened;
+        if (kind == Phase.Committing) return its.voterRank != 0 && its.ballot[0] == 0;
+        if (kind == Phase.Revealing) return its.ballot[0] != 0 && !its.hasRevealed;
+        return kind == Phase.Attesting && its.voterRank != 0 && its.aggregateKey == 0;
+    }
+
+    /// The first node that the phase does not wait for.
+    function idle() external view returns (uint256 i) {
+        while (owes(i)) ++i;
+    }
+
+    /// Whom a request would seat.
+    function nextSeats() external view returns (uint256 nodes) {
+        address[] memory seats = lens.seatsOf(task);
+        for (uint256 i; i < seats.length; ++i) {
+            vm.assertTrue(i == 0 || seats[i - 1] < seats[i]);
+            nodes |= only(_keyOf(seats[i]) - 1);
+        }
+    }
+
+    /// The nodes that have this fault.
+    function guilty(Fault fault) public view returns (uint256 nodes) {
+        Results memory results = rounds.resultsOf(task, round());
+        for (uint256 i; i < results.nodes.length; ++i) {
+            if (results.faults[i] == fault) nodes |= only(_keyOf(results.nodes[i]) - 1);
+        }
+    }
+
+    function points(uint256 i) external view returns (int256) {
+        return rounds.pointsOf(task, uint64(i + 1));
+    }
+
+    function _attestation(uint256 i) private view returns (Attestation memory) {
+        return Attestation(node(i), task, round(), context(), AGGREGATE, 1000);
+    }
+
+    function _usualScore(uint256 proposer) private pure returns (int256) {
+        return 100_000 * int256(proposer % 64 + 1);
+    }
+
+    function _keyOf(address account) private pure returns (uint256) {
+        return uint160(account) - uint160(node(0)) + 1;
     }
 }

@@ -1,0 +1,37 @@
+"""The council, and its orders as the hub collects their signatures."""
+
+from typing import Literal
+
+from contracts.api.base import AddressText, Answer
+from contracts.digests import Digest
+from contracts.orders import OrderFile
+
+OrderStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
+"""Waiting: for signatures. Refused: by the chain; the signatures are still good until the order expires."""
+
+
+class CouncilAnswer(Answer):
+    """``threshold`` of the members sign an order; the helper may request rounds."""
+
+    members: tuple[AddressText, ...]
+    threshold: int
+    helper: AddressText | None
+
+
+class OrderAnswer(Answer):
+    """An order by its digest. ``signed`` are those whose signatures count now.
+
+    ``task`` is the task that it is about, or that it created. ``intent`` is its call in the outbox, and
+    ``error`` says why the chain refused that.
+    """
+
+    order: Digest
+    kind: str
+    file: OrderFile
+    status: OrderStatus
+    signed: tuple[AddressText, ...]
+    threshold: int
+    task: int | None
+    intent: int | None
+    error: str | None
+    created_unix_s: int

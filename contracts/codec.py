@@ -1,0 +1,74 @@
+"""Between the ABI's bytes and Python's values, for calls, views and events alike.
+
+A struct is a dataclass or a model with the same fields in the same order. Addresses are checksummed text,
+bytes are 0x text, arrays are tuples.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import fields, is_dataclass
+from enum import IntEnum
+from functools import cache, lru_cache
+from typing import Any, get_args, get_origin, get_type_hints
+
+from eth_abi.abi import encode
+from eth_abi.exceptions import DecodingError
+from eth_utils.address import to_checksum_address
+from pydantic import BaseModel
+
+UNREADABLE = (DecodingError, OverflowError, ValueError, TypeError)
+"""What decoding and ``typed`` raise for bytes that are not what they should be."""
+
+# A checksum costs a hash, and every round names the same nodes again.
+_checksummed = lru_cache(maxsize=4096)(to_checksum_address)
+
+
+def abi_type(parameter: Mapping[str, Any]) -> str:
+    """A parameter's type as eth-abi and signatures write it: structs as tuples."""
+    kind: str = parameter["type"]
+    if not kind.startswith("tuple"):
+        return kind
+    return f"({','.join(abi_type(part) for part in parameter['components'])}){kind.removeprefix('tuple')}"
+
+
+def signature_of(entry: Mapping[str, Any]) -> str:
+    """The text whose hash is the selector or topic of an ABI's function, error or event."""
+    return f"{entry['name']}({','.join(abi_type(each) for each in entry['inputs'])})"
+
+
+def encoded(types: Sequence[str], values: Sequence[object]) -> bytes:
+    """Solidity's ``abi.encode``, of anything but text."""
+    return encode(types, _plain(values))
+
+
+def typed(kind: Any, value: Any) -> Any:
+    """What eth-abi decoded, as ``kind``; text is taken for an address. Raises one of ``UNREADABLE``."""
+    if isinstance(value, bytes):
+        return "0x" + value.hex()
+    if isinstance(value, str):
+        return _checksummed(value)
+    if not isinstance(value, tuple):
+        return kind(value) if isinstance(kind, type) and issubclass(kind, IntEnum) else value
+    if get_origin(kind) is tuple:
+        of_one = get_args(kind)[0]
+        return tuple(typed(of_one, part) for part in value)
+    parts = zip(field_types(kind).items(), value, strict=True)
+    return kind(**{name: typed(of_part, part) for (name, of_part), part in parts})
+
+
+@cache
+def field_types(struct: type) -> Mapping[str, Any]:
+    """The fields of a dataclass or a model, in their order."""
+    if issubclass(struct, BaseModel):
+        return {name: field.annotation for name, field in struct.model_fields.items()}
+    if not is_dataclass(struct):
+        raise TypeError(f"{struct.__name__} is no struct")
+    hints = get_type_hints(struct)
+    return {field.name: hints[field.name] for field in fields(struct)}
+
+
+def _plain(value: object) -> Any:
+    if isinstance(value, str):
+        return bytes.fromhex(value.removeprefix("0x"))
+    if isinstance(value, BaseModel):
+        return [_plain(part) for _, part in value]
+    return [_plain(part) for part in value] if isinstance(value, list | tuple) else value

@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+pragma solidity ^0.8.30;
+
+import "./helpers/Ordered.sol";
+
+contract SetMemberTest is Ordered {
+    function test_AMemberComesAndGoesTogetherWithTheThreshold() public {
+        address[] memory founders = council.members();
+        execute(draftMember(member(104), true, 4, 2));
+        Order memory order = draftPause(3);
+        vm.expectRevert(abi.encodeWithSelector(Errors.NotEnoughSignatures.selector, 4));
+        execute(order);
+        order = draftMember(member(104), false, 3, 4);
+        vm.expectEmit();
+        emit ICouncil.CouncilChanged(founders, 3);
+        execute(order);
+        vm.assertTrue(founders[0] < founders[1] && founders[1] < founders[2]);
+    }
+
+    function test_WhatAFormerMemberSignedIsVoid() public {
+        Order memory order = draftPause(2);
+        execute(draftMember(order.signers[0], false, 2, 2));
+        vm.expectRevert(abi.encodeWithSelector(Errors.NotMember.selector, order.signers[0]));
+        execute(order);
+    }
+
+    function test_TheThresholdAlone() public {
+        execute(draftMember(member(101), true, 3, 2));
+        execute(draftMember(STRANGER, false, 1, 3));
+        execute(draftPause(1));
+        vm.assertEq(council.members().length, 3);
+    }
+
+    function testFuzz_TheThresholdCanAlwaysBeReached(uint8 threshold) public {
+        Order memory order = draftMember(member(101), false, threshold % 5, 2);
+        if (threshold % 5 == 0 || threshold % 5 > 2) vm.expectRevert();
+        execute(order);
+    }
+
+    function test_AtMostSixteenAndNeverZero() public {
+        vm.startPrank(address(council));
+        vm.expectRevert(Errors.ZeroAddress.selector);
+        council.setMember(address(0), true, 2);
+        for (uint256 i; i < 13; ++i) {
+            council.setMember(node(i), true, 2);
+        }
+        vm.assertEq(council.members().length, 16);
+        vm.expectRevert(Errors.TooManyMembers.selector);
+        council.setMember(STRANGER, true, 2);
+    }
+
+    function test_OnlyByAnOrder() public {
+        vm.prank(member(101));
+        vm.expectRevert(Errors.OnlyCouncil.selector);
+        council.setMember(STRANGER, true, 1);
+    }
+}

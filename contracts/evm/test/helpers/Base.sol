@@ -1,0 +1,62 @@
+// SPDX-License-Identifier: Apache-2.0
+pragma solidity ^0.8.30;
+
+import "../../src/Errors.sol" as Errors;
+import "./Consortium.sol";
+
+/// Four nodes that approve a task without money. A usual round credits them 160, 220, 280 and 340 thousand points.
+abstract contract Base {
+    Consortium internal c;
+    IRegistry internal registry;
+    ITasks internal tasks;
+    IRounds internal rounds;
+    uint64 internal task;
+
+    function setUp() public virtual {
+        deploy(COUNCIL);
+        task = c.start(4, 4, 4);
+    }
+
+    function deploy(address council) internal {
+        c = Consortium(vm.deployCode("Consortium.sol:Consortium", abi.encode(council)));
+        (registry, tasks, rounds) = (c.registry(), c.tasks(), c.rounds());
+    }
+
+    function assertPhase(Phase expected) internal view {
+        vm.assertEq(uint256(c.phase()), uint256(expected));
+    }
+
+    function assertFaults(uint256 silent, uint256 unrevealed, uint256 broken) internal view {
+        vm.assertEq(c.guilty(Fault.Silent), silent);
+        vm.assertEq(c.guilty(Fault.Unrevealed), unrevealed);
+        vm.assertEq(c.guilty(Fault.Broken), broken);
+    }
+
+    function assertStanding(uint256 i, Standing standing, int256 effectMicronats) internal view {
+        Seat memory seat = c.seat(i);
+        vm.assertEq(uint256(seat.standing), uint256(standing));
+        vm.assertEq(seat.effectMicronats, effectMicronats);
+    }
+}
+
+/// The same with money: 100 tokens of collateral each, and a pool of 3,000, so that a thousand points are one token.
+abstract contract Funded is Base {
+    ITreasury internal treasury;
+    IERC20 internal token;
+
+    function setUp() public virtual override {
+        deploy(COUNCIL);
+        useMoney("TestToken.sol:TestToken", COLLATERAL);
+    }
+
+    function useMoney(string memory tokenArtifact, uint96 collateral) internal {
+        c.useMoney(tokenArtifact, collateral);
+        (treasury, token) = (c.treasury(), c.token());
+        task = c.start(4, 4, 4);
+        c.fund(FUNDER, 3000 * TOKEN);
+    }
+
+    function held(uint256 i) internal view returns (uint256) {
+        return treasury.collateralOf(task, node(i));
+    }
+}

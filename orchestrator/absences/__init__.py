@@ -1,0 +1,1 @@
+"""Who did not take part in a round, and why."""

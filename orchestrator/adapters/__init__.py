@@ -1,1 +1,0 @@
-"""One folder or module per outside thing. Services reach them only through ports of the domain."""

@@ -1,0 +1,1 @@
+"""Adapters, reports and specs under their digest."""

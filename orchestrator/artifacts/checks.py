@@ -1,0 +1,61 @@
+"""A task's spec and adapters in the store, held against what is said of them."""
+
+from contracts.manifest import Manifest
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.terms import Terms
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.common.errors import ArtifactMissing, NotFound, WrongTerms
+
+_SLACK_BYTES = 1 << 20
+
+
+def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
+    """Refuse terms with which no round could be played.
+
+    Raises:
+        ArtifactMissing: the spec or the genesis adapter is not stored.
+        WrongTerms: the terms contradict the spec.
+        ContractViolation: the spec or the genesis adapter is not what it should be.
+    """
+    spec = stored_spec(artifacts, terms.spec_digest)
+    if spec.genesis_digest != terms.genesis_digest:
+        raise WrongTerms(f"the spec's genesis adapter is {spec.genesis_digest}, not {terms.genesis_digest}")
+    if (fewest := min(terms.proposers, terms.min_seats)) < (least := spec.aggregation.least_contributions):
+        raise WrongTerms(
+            f"the spec's rule {spec.aggregation.rule} needs {least} contributions, "
+            f"a round may have {fewest} proposers; raise proposers and min_seats"
+        )
+    check_stored_adapter(artifacts, spec.manifest, terms.genesis_digest)
+
+
+def stored_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
+    """A spec from the store.
+
+    Raises:
+        ArtifactMissing: it is not stored.
+        InvalidTaskSpec: it is no spec.
+        WrongTerms: its bytes are not the canonical ones.
+    """
+    try:
+        data = artifacts.read(spec_digest, MAX_SPEC_BYTES)
+    except NotFound as error:
+        raise ArtifactMissing(f"the task's spec {spec_digest} is not stored; upload it first") from error
+    spec = TaskSpec.parse(data)
+    if spec.digest != spec_digest:
+        raise WrongTerms("the stored spec is not in canonical form (RFC 8785), so its digest is not a spec's")
+    return spec
+
+
+def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: str) -> None:
+    """Refuse a stored adapter that breaks the manifest.
+
+    Raises:
+        ArtifactMissing: it is not stored.
+        TooLarge, InvalidAdapter: it is not an adapter of this manifest.
+    """
+    try:
+        # Room for a wrong adapter that is somewhat larger, so that the error can say what is wrong with it.
+        data = artifacts.read(digest, 2 * manifest.file_bytes + _SLACK_BYTES)
+    except NotFound as error:
+        raise ArtifactMissing(f"the adapter {digest} is not stored; upload it first") from error
+    manifest.decode(data, digest=digest)

@@ -1,0 +1,41 @@
+"""Artifacts on their way out: a few of each member at a time, for each holds a file and a connection."""
+
+import threading
+from collections import Counter
+from collections.abc import Generator
+
+from contracts.api.identity import Role
+from orchestrator.access.principal import Principal
+from orchestrator.common.errors import TooManyRequests
+
+MOST_OF_ONE: dict[Role, int] = {"admin": 512, "conductor": 512, "operator": 32, "auditor": 32}
+_LATER_S = 5
+
+
+class Downloads:
+    """Counts them, from the first piece to the last."""
+
+    def __init__(self) -> None:
+        self._of_one = Counter[str]()
+        # The pieces are read by threads.
+        self._lock = threading.Lock()
+
+    def require_room(self, principal: Principal) -> None:
+        """Refuse another one. Raises TooManyRequests."""
+        most = MOST_OF_ONE[principal.role]
+        if self._of_one[principal.account] >= most:
+            raise TooManyRequests(f"you read {most} artifacts already; wait for one", _LATER_S)
+
+    def counted(self, principal: Principal, pieces: Generator[bytes]) -> Generator[bytes]:
+        """The same pieces; they count until all are taken or the generator is closed."""
+        self._add(principal.account, 1)
+        try:
+            yield from pieces
+        finally:
+            self._add(principal.account, -1)
+
+    def _add(self, account: str, more: int) -> None:
+        with self._lock:
+            self._of_one[account] += more
+            if not self._of_one[account]:
+                del self._of_one[account]

@@ -1,0 +1,91 @@
+"""Artifacts in and out; most may have only what the chain has made public."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from orchestrator.access import permissions
+from orchestrator.access.principal import Principal
+from orchestrator.artifacts.ports import ArtifactStore, UploadPiece, UploadProgress
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.service import logged_digest
+from orchestrator.audit.usage import Usage, add_usage, check_usage, usage_of
+from orchestrator.common.clock import DAY_S, Clock
+from orchestrator.common.errors import NotPublicYet
+from orchestrator.database import Records
+from orchestrator.projection.queries import ProjectionRepository
+
+UPLOAD = "put_artifact"
+"""The operation that the audit log has for an artifact's arrival."""
+
+
+@dataclass(frozen=True)
+class ArtifactService:
+    """The store behind the API."""
+
+    records: Records
+    store: ArtifactStore
+    clock: Clock
+    daily_bytes: int
+    """What one caller may store in a day."""
+
+    def put(
+        self, digest: str, principal: Principal, chunks: Iterable[bytes], length_bytes: int | None = None
+    ) -> bool:
+        """Store bytes under their digest; True when they are new.
+
+        Raises:
+            DailyLimit: the caller has stored as much as it may in a day. Others as ``ArtifactStore.put``.
+        """
+        self._require_allowance(principal)
+        is_new = self.store.put(digest, chunks, length_bytes)
+        self._note(digest, principal, is_new=is_new)
+        return is_new
+
+    def append(
+        self, digest: str, principal: Principal, piece: UploadPiece, chunks: Iterable[bytes]
+    ) -> UploadProgress:
+        """Add a piece to what the caller has sent. Errors as ``put`` and ``ArtifactStore.append``."""
+        self._require_allowance(principal)
+        progress = self.store.append(digest, principal.account, piece, chunks)
+        if progress.is_complete:
+            self._note(digest, principal, is_new=progress.is_new)
+        return progress
+
+    def _require_allowance(self, principal: Principal) -> None:
+        """Before anything is stored. A day's last artifact may go beyond it: only the store judges sizes."""
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.read() as unit:
+            usage = usage_of(unit, principal.account, now_unix_s // DAY_S)
+        after = Usage(usage.changes + 1, usage.stored_bytes + 1)
+        check_usage(after, principal.role, now_unix_s, most_bytes=self.daily_bytes)
+
+    def _note(self, digest: str, principal: Principal, *, is_new: bool) -> None:
+        """Have the audit log say that an artifact is there now.
+
+        Also of one that is there already when the log does not say so: whoever stored it died before.
+        """
+        if not is_new:
+            with self.records.read() as unit:
+                if unit[AuditRepository].tells_of(UPLOAD, logged_digest(digest)):
+                    return
+        size_bytes = self.store.size_bytes(digest)
+        with self.records.write() as unit:
+            add_usage(
+                unit, principal.account, self.clock.now_unix_s() // DAY_S, Usage(stored_bytes=size_bytes)
+            )
+            unit.note_change()
+
+    def size_bytes(self, digest: str, principal: Principal) -> int:
+        """An artifact's size, for whoever may read it.
+
+        Raises:
+            NotPublicYet: the chain has not made it public, and the caller is no conductor.
+            NotFound: it is not stored.
+        """
+        if not permissions.may(principal, "get_unpublished_artifact"):
+            with self.records.read() as unit:
+                is_public = unit[ProjectionRepository].digest_is_named(digest)
+            if not is_public:
+                # Said for unknown digests too: what is stored is nobody's business before it is public.
+                raise NotPublicYet("this artifact is not public: the chain does not name it")
+        return self.store.size_bytes(digest)

@@ -1,0 +1,94 @@
+"""Closes epochs of the audit log and has the Merkle root of each put on chain.
+
+What that costs has a bound: however fast rows come, epochs do not. What strangers alone cause waits for a
+day, or for a row of somebody else.
+
+Epochs go one after the other: the next is closed when the one before is on chain, because the contract takes
+them only in order.
+"""
+
+from dataclasses import dataclass
+
+from contracts.audit import epoch_root
+from orchestrator.access.attempts import NO_ROLE
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.refusals import write_counts
+from orchestrator.audit.tables import AuditEpoch
+from orchestrator.chain.ports import AnchorEpoch
+from orchestrator.common.clock import Clock
+from orchestrator.database import Records, Unit
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.rules import Intent, may_ask_again
+from orchestrator.outbox.service import enqueue
+
+_EARLY_PARTS = 4
+_STRANGERS_WAIT_S = 24 * 3600
+
+
+@dataclass(frozen=True)
+class AuditAnchoring:
+    """An epoch ends ``epoch_s`` after its first row; with ``epoch_rows`` or more, after a quarter of that."""
+
+    records: Records
+    clock: Clock
+    epoch_s: int
+    epoch_rows: int
+
+    def run_once(self) -> Intent | None:
+        """Close the epoch that is due, if one is, and have its root put on chain; or ask for it again."""
+        now_unix_s = self.clock.now_unix_s()
+        write_counts(self.records, now_unix_s)
+        with self.records.read() as unit:
+            last = unit[AuditRepository].last_epoch()
+            if last is not None and not _is_anchored(unit, last):
+                return self._ask_again(last, now_unix_s)
+            epoch = self._due(unit, last, now_unix_s)
+        if epoch is None:
+            return None
+        with self.records.write() as unit:
+            if unit[AuditRepository].last_epoch() != last:
+                return None  # another worker was faster
+            unit.add(epoch)
+            return enqueue(unit, _key(epoch), _call(epoch), now_unix_s)
+
+    def _due(self, unit: Unit, last: AuditEpoch | None, now_unix_s: int) -> AuditEpoch | None:
+        newest = unit[AuditRepository].last()
+        first = 1 if last is None else last.last + 1
+        if newest is None or newest.number < first:
+            return None
+        if not self._has_waited(unit, last, first, newest.number, now_unix_s):
+            return None
+        # Rows never change, so that this may be computed before the write lock is taken.
+        root = epoch_root(unit[AuditRepository].rows(first, newest.number))
+        return AuditEpoch(first, newest.number, root, now_unix_s)
+
+    def _has_waited(
+        self, unit: Unit, last: AuditEpoch | None, first: int, newest: int, now_unix_s: int
+    ) -> bool:
+        is_full = newest - first + 1 >= self.epoch_rows
+        if is_full and (last is None or now_unix_s >= last.closed_unix_s + self.epoch_s // _EARLY_PARTS):
+            return True
+        if now_unix_s >= next(unit[AuditRepository].rows(first, first)).time_unix_s + _STRANGERS_WAIT_S:
+            return True
+        known = unit[AuditRepository].first_not_in(NO_ROLE, first)
+        return known is not None and now_unix_s >= known.time_unix_s + self.epoch_s
+
+    def _ask_again(self, epoch: AuditEpoch, now_unix_s: int) -> Intent | None:
+        with self.records.write() as unit:
+            intent = unit[OutboxRepository].by_key(_key(epoch))
+            if intent is None or may_ask_again(intent, now_unix_s):
+                return enqueue(unit, _key(epoch), _call(epoch), now_unix_s)
+        return None
+
+
+def _is_anchored(unit: Unit, epoch: AuditEpoch) -> bool:
+    intent = unit[OutboxRepository].by_key(_key(epoch))
+    return intent is not None and intent.is_on_chain
+
+
+def _key(epoch: AuditEpoch) -> str:
+    return f"anchor:{epoch.first}"
+
+
+def _call(epoch: AuditEpoch) -> AnchorEpoch:
+    return AnchorEpoch(epoch.root, epoch.first, epoch.last)

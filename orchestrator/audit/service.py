@@ -1,0 +1,107 @@
+"""Keeps the audit log: a change is recorded within its own transaction, a refusal in one for itself."""
+
+import logging
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
+
+from contracts.audit import AuditRow
+from contracts.digests import sha256_digest
+from contracts.hash_chain import MOST_EXACT
+from orchestrator.access.attempts import Attempt, current_attempt
+from orchestrator.access.permissions import NEVER_REFUSED
+from orchestrator.audit.queries import AuditFilter, AuditRepository
+from orchestrator.audit.refusals import RefusalLog
+from orchestrator.audit.usage import MOST_CHANGES, Usage, add_usage, check_usage
+from orchestrator.common.clock import DAY_S, Clock
+from orchestrator.common.errors import OrchestratorError
+from orchestrator.common.pages import Key, Page
+from orchestrator.database import Records, Unit
+
+logger = logging.getLogger(__name__)
+
+MOST_SEARCHED = 100_000
+"""Rows that are looked at for a page. The log grows for ever, and what somebody searches may not be in it."""
+
+
+def record_change(unit: Unit, now_unix_s: int) -> None:
+    """Write the row of the attempt at hand, if the unit has changed anything since the row before.
+
+    A unit that several requests share calls it after each, in that request's context.
+    """
+    attempt = current_attempt.get()
+    if attempt is not None and unit.take_changes():
+        entry = attempt.entry("done", now_unix_s)
+        if attempt.role in MOST_CHANGES:
+            usage = add_usage(unit, attempt.account, now_unix_s // DAY_S, Usage(changes=1))
+            if entry.operation not in NEVER_REFUSED:
+                check_usage(usage, attempt.role, now_unix_s)
+        unit[AuditRepository].append(entry)
+
+
+@dataclass(frozen=True)
+class AuditedRecords:
+    """``Records`` whose writing units end with a row of the audit log, when they changed something."""
+
+    records: Records
+    clock: Clock
+
+    def read(self) -> AbstractContextManager[Unit]:
+        """A unit that sees one consistent state and changes nothing."""
+        return self.records.read()
+
+    def version(self) -> int | None:
+        """A number that changes whenever anything is written; None when that cannot be told at once."""
+        return self.records.version()
+
+    @contextmanager
+    def write(self) -> Iterator[Unit]:
+        """A unit that is committed at the end of its block, its row with it, or undone by an error."""
+        with self.records.write() as unit:
+            yield unit
+            record_change(unit, self.clock.now_unix_s())
+
+
+@dataclass(frozen=True)
+class AuditService:
+    """Writes refusals, and reads the log."""
+
+    records: Records
+    """Those without the log's own bookkeeping."""
+    clock: Clock
+    refusals: RefusalLog
+
+    def refuse(self, attempt: Attempt) -> None:
+        """Record a refusal; the caller is refused all the same when the log cannot be written.
+
+        What a stranger says that a request is about would make every refusal another kind.
+        """
+        entry = attempt.entry("refused", self.clock.now_unix_s())
+        try:
+            self.refusals.record(entry, None if attempt.is_by_stranger else attempt.account)
+        except OrchestratorError as error:
+            logger.error("a refusal of %s is not in the audit log: %s", entry.operation, error)
+
+    def close(self) -> None:
+        """Write the refusals that are only counted so far."""
+        try:
+            self.refusals.flush()
+        except OrchestratorError as error:
+            logger.error("the last refusals are not in the audit log: %s", error)
+
+    def page(self, after: Key | None, limit: int, wanted: AuditFilter) -> Page[AuditRow]:
+        """Rows, oldest first; only those that are wanted. A page may have few or none, and others follow."""
+        number = 0 if after is None else int(after[0])
+        until = min(number + MOST_SEARCHED, MOST_EXACT)
+        with self.records.read() as unit:
+            found = unit[AuditRepository].after(number, until, limit + 1, wanted)
+            newest = unit[AuditRepository].last()
+        page = Page.of(found, limit, lambda row: (row.number,))
+        if page.next_key is None and newest is not None and newest.number > until:
+            return Page(page.items, (until,))
+        return page
+
+
+def logged_digest(digest: str) -> str:
+    """What the audit log has for an artifact: the SHA-256 of its name, since a sealed adapter's is secret."""
+    return sha256_digest(digest.encode())

@@ -1,0 +1,156 @@
+"""One sending account: estimates, prices, signs, broadcasts and follows its transactions (EIP-1559)."""
+
+import time
+from typing import Any
+
+from contracts.accounts import Account, unsigned_transaction
+from orchestrator.chain.calls import CallData
+from orchestrator.chain.connection import Connection, Request, translated_errors
+from orchestrator.chain.ports import (
+    CallRefused,
+    ChainError,
+    FeeMarket,
+    Fees,
+    NonceUsed,
+    OutboxRules,
+    SignedTransaction,
+)
+
+_GAS_MARGIN_PERCENT = 150
+"""Gas limit in percent of the estimate: other transactions may come first and change the work."""
+_BASE_FEE_MULTIPLE = 2
+"""The base fee may double before the transaction is out-priced."""
+_MINED_WITHIN_S = 180.0
+_POLL_S = 0.02
+_LONGEST_POLL_S = 0.5
+
+
+class SendingAccount:
+    """An account with gas; the key stays inside. Every method may raise ChainError."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        chain_id: int,
+        private_key: str,
+        most_fee_wei: int = OutboxRules.most_fee_wei,
+    ) -> None:
+        self._connection = connection
+        self._chain_id = chain_id
+        self._most_fee_wei = most_fee_wei
+        self._account = Account.from_key(private_key)
+        self.sender = str(self._account.address)
+
+    def next_nonce(self) -> int:
+        """The account's nonce counting transactions that are mined."""
+        return self._connection.ask_number("eth_getTransactionCount", self.sender, "latest")
+
+    def nonce_at(self, block_number: int) -> int:
+        """The account's next nonce as of the end of a block."""
+        return self._connection.ask_number("eth_getTransactionCount", self.sender, hex(block_number))
+
+    def market(self) -> FeeMarket:
+        """What the next block asks for a unit of gas."""
+        return self._market_and_gas_limit()[0]
+
+    def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
+        """The same transaction at the same nonce, signed for other fees."""
+        prices = {"maxFeePerGas": fees.most_wei, "maxPriorityFeePerGas": fees.tip_wei}
+        return self._with_signature(unsigned_transaction(transaction.raw) | prices, fees)
+
+    def broadcast(self, transaction: SignedTransaction) -> None:
+        """Hand a signed transaction to the chain; handing it twice is harmless.
+
+        Nodes word "I have it already" in many ways, so a refusal is judged by what the chain then knows.
+
+        Raises:
+            NonceUsed: it can never be mined, because another transaction took its nonce.
+        """
+        try:
+            self._connection.ask("eth_sendRawTransaction", "0x" + transaction.raw.hex())
+        except ChainError as refusal:
+            if isinstance(refusal, CallRefused):
+                return  # a node that executes on arrival: the transaction is in, its receipt says it failed
+            if self.knows(transaction.hash):
+                return
+            if self.next_nonce() > transaction.nonce:
+                taken = f"another transaction took nonce {transaction.nonce} of {self.sender}"
+                raise NonceUsed(taken) from refusal
+            raise
+
+    def knows(self, transaction_hash: str) -> bool:
+        """Whether the chain has the transaction, mined or waiting."""
+        return self._connection.ask("eth_getTransactionByHash", transaction_hash) is not None
+
+    def transact(self, data: CallData) -> dict[str, Any]:
+        """Send one transaction and wait for its receipt: for commands, which have no outbox.
+
+        Raises:
+            CallRefused: the contract would revert, or did.
+            ChainError: it was not mined in time; it may still be.
+        """
+        transaction = self._sign_data(data, self.next_nonce())
+        self.broadcast(transaction)
+        deadline_s, pause_s = time.monotonic() + _MINED_WITHIN_S, _POLL_S
+        while (receipt := self._connection.ask("eth_getTransactionReceipt", transaction.hash)) is None:
+            if time.monotonic() > deadline_s:
+                raise ChainError(
+                    f"transaction {transaction.hash} is not mined yet; look for it before you send another"
+                )
+            time.sleep(pause_s)
+            pause_s = min(pause_s + _POLL_S, _LONGEST_POLL_S)
+        if receipt["status"] != "0x1":
+            raise CallRefused(f"transaction {transaction.hash} reverted in its block")
+        return dict(receipt)
+
+    def _sign_data(self, data: CallData, nonce: int) -> SignedTransaction:
+        # Estimated on the pending block: its time and height are what ``advance`` will see.
+        (estimate,) = self._connection.estimates(self.sender, [data])
+        if isinstance(estimate, CallRefused):
+            raise estimate
+        return self._signed(data, estimate, nonce)
+
+    def _market_and_gas_limit(self) -> tuple[FeeMarket, int]:
+        latest: Request = ("eth_getBlockByNumber", ["latest", False])
+        try:
+            price, header = self._connection.batch([("eth_maxPriorityFeePerGas", []), latest])
+            has_base_fee = False
+        except ChainError:
+            # Some endpoints say only what a unit of gas costs altogether.
+            price, header = self._connection.batch([("eth_gasPrice", []), latest])
+            has_base_fee = True
+        if "baseFeePerGas" not in header:
+            raise ChainError("the chain has no base fee: it must follow EIP-1559")
+        with translated_errors():
+            base_fee_wei = int(header["baseFeePerGas"], 16)
+            tip_wei = max(0, int(price, 16) - base_fee_wei * has_base_fee)
+            return FeeMarket(base_fee_wei, tip_wei), int(header["gasLimit"], 16)
+
+    def _signed(self, data: CallData, gas: int, nonce: int) -> SignedTransaction:
+        market, gas_limit = self._market_and_gas_limit()
+        most_wei = min(_BASE_FEE_MULTIPLE * market.base_fee_wei + market.tip_wei, self._most_fee_wei)
+        if most_wei < market.base_fee_wei:
+            limit = self._most_fee_wei
+            raise ChainError(f"the base fee of {market.base_fee_wei} wei is above the limit of {limit}")
+        fees = Fees(most_wei, min(market.tip_wei, most_wei))
+        fields = {
+            "type": 2,
+            "chainId": self._chain_id,
+            "nonce": nonce,
+            "to": data.to or b"",
+            "data": data.data,
+            "value": 0,
+            "gas": min(gas * _GAS_MARGIN_PERCENT // 100, gas_limit),
+            "maxFeePerGas": fees.most_wei,
+            "maxPriorityFeePerGas": fees.tip_wei,
+        }
+        return self._with_signature(fields, fees)
+
+    def _with_signature(self, fields: dict[str, Any], fees: Fees) -> SignedTransaction:
+        signed = self._account.sign_transaction(fields)
+        return SignedTransaction(
+            hash="0x" + bytes(signed.hash).hex(),
+            raw=bytes(signed.raw_transaction),
+            nonce=fields["nonce"],
+            fees=fees,
+        )

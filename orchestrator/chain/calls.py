@@ -1,0 +1,53 @@
+"""The domain's calls as call data for the contracts.
+
+Encoded by the ABI: web3 looks for a function that fits the arguments and then builds a transaction, which
+takes many times as long.
+"""
+
+from dataclasses import dataclass
+
+from eth_abi.exceptions import EncodingError
+
+from contracts.abi import ContractName
+from contracts.deployment import Deployment
+from contracts.views import calldata
+from orchestrator.chain.ports import CALLS, Call, CallRefused, ExecuteOrder, RelayProposal
+
+
+@dataclass(frozen=True)
+class CallData:
+    """What a transaction carries: the contract's address (None creates one), and data as 0x text."""
+
+    to: str | None
+    data: str
+
+    @property
+    def size_in_batch_bytes(self) -> int:
+        """At most what it adds to a transaction with several: its bytes, their place, length and padding."""
+        return len(self.data) // 2 + 96
+
+
+def call_data(deployment: Deployment, call: Call) -> CallData:
+    """What a transaction carries that makes a call. Errors as ``function_data``."""
+    if isinstance(call, ExecuteOrder):
+        return CallData(deployment.council, "0x" + call.file.calldata.hex())
+    _, contract, function = CALLS[type(call)]
+    # The other fields of a proposal are the secret that its seal keeps.
+    arguments = (call.message, call.signature) if isinstance(call, RelayProposal) else vars(call).values()
+    return function_data(deployment, contract, function, *arguments)
+
+
+def function_data(
+    deployment: Deployment, contract: ContractName, function: str, *arguments: object
+) -> CallData:
+    """What a transaction carries that calls any function of the deployment.
+
+    Raises:
+        CallRefused: the contract is not there, or the arguments do not fit; trying again cannot help.
+    """
+    if contract not in deployment.addresses:
+        raise CallRefused(f"this deployment has no {contract}")
+    try:
+        return CallData(deployment.addresses[contract], "0x" + calldata(contract, function, *arguments).hex())
+    except (EncodingError, ValueError) as error:
+        raise CallRefused(f"the arguments do not fit: {error}") from error

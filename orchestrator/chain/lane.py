@@ -1,0 +1,104 @@
+"""The relayer's account as the outbox uses it: the domain's calls, alone or in batches, and receipts."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from contracts.deployment import Deployment
+from contracts.events import EventDecoder, RelaySkipped
+from orchestrator.chain.account import SendingAccount
+from orchestrator.chain.calls import CallData, call_data, function_data
+from orchestrator.chain.connection import Connection, error_name, translated_errors
+from orchestrator.chain.ports import (
+    Call,
+    CallRefused,
+    OutboxRules,
+    Receipt,
+    RoundMessageCall,
+    SignedBatch,
+    SignedTransaction,
+)
+
+_MOST_BATCH_BYTES = 120 * 1024
+"""Nodes pass on no transaction above 128 KiB: its nonce, and all after it, would wait for ever."""
+
+
+class Web3TransactionLane(SendingAccount):
+    """The ``TransactionLane`` port over JSON-RPC."""
+
+    def __init__(
+        self, connection: Connection, deployment: Deployment, private_key: str, rules: OutboxRules
+    ) -> None:
+        super().__init__(connection, deployment.chain_id, private_key, rules.most_fee_wei)
+        self._deployment = deployment
+        self._most_batch_gas = rules.most_batch_gas
+        self._decoder = EventDecoder(deployment)
+
+    def sign(self, call: Call, nonce: int) -> SignedTransaction:
+        """Estimate, price and sign a call.
+
+        Raises:
+            CallRefused: the contract would revert, or the arguments do not fit its types.
+        """
+        return self._sign_data(call_data(self._deployment, call), nonce)
+
+    def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
+        """Estimate, price and sign one transaction that carries as many of the calls as may share one.
+
+        Each call is estimated by itself, which also says which the contract refuses. The sum has every
+        call's own base cost in it, so it is more than the batch takes.
+        """
+        messages: dict[int, CallData] = {}
+        refused: dict[int, str] = {}
+        for place, call in enumerate(calls):
+            try:
+                messages[place] = call_data(self._deployment, call)
+            except CallRefused as error:
+                refused[place] = error.reason
+        estimates = self._connection.estimates(self.sender, list(messages.values()))
+        taken: list[int] = []
+        gas = size_bytes = 0
+        for place, estimate in zip(messages, estimates, strict=True):
+            if isinstance(estimate, CallRefused):
+                refused[place] = estimate.reason
+                continue
+            after_gas, after_bytes = gas + estimate, size_bytes + messages[place].size_in_batch_bytes
+            if not taken or (after_gas <= self._most_batch_gas and after_bytes <= _MOST_BATCH_BYTES):
+                taken.append(place)
+                gas, size_bytes = after_gas, after_bytes
+        if not taken:
+            return SignedBatch(None, (), refused)
+        data = messages[taken[0]]
+        if len(taken) > 1:
+            data = function_data(
+                self._deployment, "Rounds", "relay", [messages[place].data for place in taken]
+            )
+        return SignedBatch(self._signed(data, gas, nonce), tuple(taken), refused)
+
+    def receipt(self, transaction_hash: str) -> Receipt | None:
+        """The receipt, or None while the transaction is not mined."""
+        found = self._connection.ask("eth_getTransactionReceipt", transaction_hash)
+        if found is None:
+            return None
+        with translated_errors():
+            return Receipt(
+                transaction_hash=transaction_hash,
+                block_number=int(found["blockNumber"], 16),
+                block_hash=found["blockHash"],
+                succeeded=int(found["status"], 16) == 1,
+                gas_used=int(found["gasUsed"], 16),
+                skipped=self._skipped(found["logs"]),
+            )
+
+    def _skipped(self, logs: Sequence[dict[str, Any]]) -> dict[int, str]:
+        decoded = [
+            self._decoder.decode(
+                log["address"],
+                [bytes.fromhex(topic[2:]) for topic in log["topics"]],
+                bytes.fromhex(log["data"][2:]),
+                # A batch has a log for every message, and reading them all takes its time.
+                only=RelaySkipped,
+            )
+            for log in logs
+        ]
+        skips = [event for event in decoded if isinstance(event, RelaySkipped)]
+        return {skip.index: error_name(skip.reason) for skip in skips}

@@ -1,0 +1,1 @@
+"""Errors, the clock, pages of lists, and other small things that all folders use."""

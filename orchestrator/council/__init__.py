@@ -1,0 +1,1 @@
+"""The council's orders, from a draft to the chain."""

@@ -1,1 +1,0 @@
-"""The pure core of the control plane: no I/O, no clock, no randomness."""

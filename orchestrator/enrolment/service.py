@@ -1,0 +1,154 @@
+"""Enrolment of networks: an admin invites, the network names its keys, the council admits it by an order."""
+
+import hashlib
+import secrets
+from dataclasses import dataclass
+
+from sqlalchemy import select
+
+from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, EnrolmentStatus, InviteAnswer
+from contracts.deployment import Deployment
+from contracts.messages import Enrolment
+from contracts.orders import Admit
+from orchestrator.access.attempts import identify
+from orchestrator.chain.rules import SignatureClaim
+from orchestrator.chain.signatures import SignatureService
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import NotFound
+from orchestrator.common.pages import Key, Page
+from orchestrator.council.checks import stands
+from orchestrator.council.service import OrderService
+from orchestrator.database import Records, Unit
+from orchestrator.enrolment.checks import EnrolmentDecided, check_invite, check_statement
+from orchestrator.enrolment.tables import EnrolmentRecord, InviteRecord
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+
+_PREFIX = "collegium_invite_"
+_SECRET_BYTES = 32
+_INVITED = "invited network"
+_answer = EnrolmentAnswer.model_validate
+
+
+@dataclass(frozen=True)
+class EnrolmentService:
+    """Invites, statements and decisions."""
+
+    records: Records
+    deployment: Deployment
+    clock: Clock
+    signatures: SignatureService
+    orders: OrderService
+
+    def invite(self, network: str, group: int, lasts_s: int) -> InviteAnswer:
+        """A new invite and its secret, which nobody sees again.
+
+        Raises:
+            Conflict: a node has the network's name.
+        """
+        secret = _PREFIX + secrets.token_urlsafe(_SECRET_BYTES)
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.write() as unit:
+            self.orders.free_name(unit, network)
+            record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + lasts_s)
+            unit.add(record)
+        return InviteAnswer.of(record, secret=secret)
+
+    def enrol(self, secret: str, statement: Enrolment, signature: str) -> EnrolmentAnswer:
+        """Keep a network's statement until an admin decides; the same again changes nothing.
+
+        Raises:
+            InviteUnknown, InviteExpired, InviteUsed: as ``check_invite``.
+            ForeignInvite, BadSignature, KeyTaken: as ``check_statement``.
+            TooManyRequests, Unavailable: as ``SignatureService.settle``.
+        """
+        return self.signatures.settle(lambda accepted: self._enrol(secret, statement, signature, accepted))
+
+    def _enrol(
+        self, secret: str, statement: Enrolment, signature: str, accepted: SignatureClaim | None
+    ) -> EnrolmentAnswer:
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.write() as unit:
+            found = unit.scalar(select(InviteRecord).filter_by(digest=invite_digest(secret)))
+            if found is not None:
+                identify(found.network, _INVITED, f"{_INVITED}:{found.network}")
+                known = None if found.enrolment is None else _answer(_record(unit, found.enrolment))
+                if known is not None and (known.statement, known.signature) == (statement, signature):
+                    return known
+            invite = check_invite(found, now_unix_s)
+            domain = self.deployment.registry_domain
+            others = unit.scalars(select(EnrolmentRecord).order_by(EnrolmentRecord.id))
+            check_statement(invite, statement, signature, domain, list(map(_answer, others)), accepted)
+            signed = statement.model_dump(mode="json")
+            record = EnrolmentRecord(statement.node, invite.group, signed, signature, now_unix_s, now_unix_s)
+            unit.add(record)
+            unit.flush()
+            invite.enrolment = record.id
+            announcement = Announcement(
+                "enrolment.received", node=statement.node, facts={"network": statement.network}
+            )
+            unit[StreamRepository].append(announcement, now_unix_s)
+            return _answer(record)
+
+    def list(self, after: Key | None, limit: int) -> Page[EnrolmentAnswer]:
+        """Enrolments, oldest first."""
+        with self.records.read() as unit:
+            return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).shown_as(_answer)
+
+    def get(self, enrolment: int) -> EnrolmentAnswer:
+        """One enrolment. Raises NotFound."""
+        with self.records.read() as unit:
+            return _answer(_record(unit, enrolment))
+
+    def approve(self, enrolment: int) -> EnrolmentApproval:
+        """Name the node, and draft its admission unless it is admitted already.
+
+        Again, it changes nothing, unless the order has expired.
+
+        Raises:
+            NotFound: there is no such enrolment.
+            EnrolmentDecided: it was refused.
+            Conflict: the node was admitted otherwise, or another one has the name.
+        """
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.write() as unit:
+            record = _record(unit, enrolment)
+            statement = _answer(record).statement
+            if record.status != "approved":
+                _decide(record, "approved", now_unix_s)
+            self.orders.name_node(unit, statement.node, statement.network)
+            action = Admit(node=statement.node, signer=statement.signer, group=record.group)
+            order = None if stands(unit, action) else self.orders.draft(unit, action).order
+            return EnrolmentApproval(enrolment=_answer(record), order=order)
+
+    def refuse(self, enrolment: int, reason: str) -> EnrolmentAnswer:
+        """Say no; the statement is kept, and its keys may come again with another invite.
+
+        Raises:
+            NotFound: there is no such enrolment.
+            EnrolmentDecided: it was approved or refused before.
+        """
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.write() as unit:
+            record = _record(unit, enrolment)
+            _decide(record, "refused", now_unix_s)
+            record.reason = reason
+            return _answer(record)
+
+
+def invite_digest(secret: str) -> str:
+    """What is kept of an invite, and what the network signs; 256 random bits need no slow hash."""
+    return "0x" + hashlib.sha256(secret.encode(errors="replace")).hexdigest()
+
+
+def _record(unit: Unit, enrolment: int) -> EnrolmentRecord:
+    record = unit.get(EnrolmentRecord, enrolment)
+    if record is None:
+        raise NotFound(f"there is no enrolment {enrolment}")
+    return record
+
+
+def _decide(record: EnrolmentRecord, status: EnrolmentStatus, now_unix_s: int) -> None:
+    if record.status != "pending":
+        raise EnrolmentDecided(f"enrolment {record.id} is {record.status} already")
+    record.status, record.changed_unix_s = status, now_unix_s

@@ -1,0 +1,42 @@
+"""The tables of enrolment."""
+
+from typing import Any
+
+from sqlalchemy import BigInteger, ForeignKey, String, Text
+from sqlalchemy.orm import Mapped, mapped_column
+
+from contracts.api.enrolment import EnrolmentStatus
+from orchestrator.database.base import Address, DigestText, Record, RowNumber
+
+
+class EnrolmentRecord(Record):
+    """A statement, as it was signed, and what became of it."""
+
+    __tablename__ = "enrolments"
+
+    id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
+    node: Mapped[str] = mapped_column(Address, index=True)
+    group: Mapped[int] = mapped_column("group_number")
+    statement: Mapped[dict[str, Any]]
+    signature: Mapped[str] = mapped_column(Text)
+    status: Mapped[EnrolmentStatus] = mapped_column(String(10), default="pending", kw_only=True)
+    received_unix_s: Mapped[int]
+    changed_unix_s: Mapped[int]
+    reason: Mapped[str | None] = mapped_column(String(500), default=None)
+
+
+class InviteRecord(Record):
+    """An invite; its secret is with the network alone, and ``digest`` is the secret's SHA-256."""
+
+    __tablename__ = "enrolment_invites"
+
+    id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
+    digest: Mapped[str] = mapped_column(DigestText, unique=True)
+    network: Mapped[str] = mapped_column(String(100))
+    group: Mapped[int] = mapped_column("group_number")
+    created_unix_s: Mapped[int]
+    expires_unix_s: Mapped[int]
+    enrolment: Mapped[int | None] = mapped_column(
+        BigInteger, ForeignKey("enrolments.id"), unique=True, default=None
+    )
+    """What it let in."""

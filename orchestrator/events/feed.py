@@ -1,0 +1,163 @@
+"""Following what happens, for streams: one look at the records serves every follower.
+
+The database is the queue, so nothing piles up for a follower that is slow: it is behind, and reads what it
+has missed from the database. Whoever keeps up is served from the newest events, held in memory once.
+"""
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import AsyncGenerator
+from dataclasses import dataclass, field
+from functools import partial
+
+from contracts.api.identity import Role
+from orchestrator.access.pace import Pace
+from orchestrator.access.principal import Principal
+from orchestrator.access.turns import Turns
+from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
+from orchestrator.database import Records
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import StreamEvent
+from orchestrator.web.waiting import in_turn
+
+_POLL_S = 0.2
+_HEARTBEAT_S = 15.0
+BATCH = 200
+PROMPT_BATCHES = 2000
+"""Of the past, for a member's streams together; more than all of the hub's own need after a restart."""
+BATCH_PAUSE_S = 0.02
+_NEWEST = 1000
+_LATER_S = 10
+MOST_FOLLOWERS = 4000
+MOST_OF_ONE: dict[Role, int] = {"admin": 1500, "conductor": 1500, "operator": 50, "auditor": 50}
+"""Streams of one principal. Whatever follows for all of the consortium has a token of the hub's own."""
+
+Batch = tuple[StreamEvent, ...]
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass
+class EventFeed:
+    """Gives events as they come, to a bounded number of followers in one event loop."""
+
+    records: Records
+    most_followers: int = MOST_FOLLOWERS
+    _followers: int = 0
+    _of_one: Counter[str] = field(default_factory=Counter)
+    _newest: deque[StreamEvent] = field(default_factory=lambda: deque(maxlen=_NEWEST))
+    _looked_to: int | None = None
+    """Every event up to this number is in ``_newest``, or was pushed out of it, or came before it began."""
+    _news: asyncio.Event = field(default_factory=asyncio.Event)
+    _looking: asyncio.Task[None] | None = None
+    _past: Pace = field(default_factory=lambda: Pace(PROMPT_BATCHES, BATCH_PAUSE_S))
+    _reading: Turns = field(default_factory=lambda: Turns(1))
+    """Of the past. More threads read no more in the same time, and keep all requests from the processor."""
+
+    @property
+    def followers(self) -> int:
+        """How many follow at the moment."""
+        return self._followers
+
+    def events_after(self, event_id: int, limit: int) -> tuple[StreamEvent, ...]:
+        """What happened after an event, oldest first."""
+        with self.records.read() as unit:
+            return tuple(unit[StreamRepository].after(event_id, limit))
+
+    def last_event_id(self) -> int:
+        """The newest event's number; 0 without any."""
+        with self.records.read() as unit:
+            return unit[StreamRepository].last_id()
+
+    def require_room(self, principal: Principal) -> None:
+        """Refuse another follower when there are too many.
+
+        Raises:
+            TooManyRequests: the principal has as many as it may.
+            Unavailable: all together are too many.
+        """
+        most = MOST_OF_ONE[principal.role]
+        if self._of_one[principal.account] >= most:
+            raise TooManyRequests(f"you follow the events {most} times already; end one first", _LATER_S)
+        if self._followers >= self.most_followers:
+            raise Unavailable("too many programs follow the events already; try again later")
+
+    async def follow(self, after_id: int, principal: Principal) -> AsyncGenerator[Batch]:
+        """The events after a number, for ever, some at a time.
+
+        A batch is empty now and then, as a sign of life. Of those who found room at the same moment, and are
+        too many together, the last get nothing.
+        """
+        try:
+            self.require_room(principal)
+        except (TooManyRequests, Unavailable):
+            return
+        self._followers += 1
+        self._of_one[principal.account] += 1
+        try:
+            last_id = after_id
+            while True:
+                self._keep_looking()
+                # Taken before looking, so that what comes in between is not missed.
+                news = self._news
+                events = await self._after(last_id, principal.account)
+                if events:
+                    last_id = events[-1].id
+                    yield events
+                    continue
+                try:
+                    async with asyncio.timeout(_HEARTBEAT_S):
+                        await news.wait()
+                except TimeoutError:
+                    yield ()
+        finally:
+            self._followers -= 1
+            self._of_one[principal.account] -= 1
+            if not self._of_one[principal.account]:
+                del self._of_one[principal.account]
+            if self._followers == 0 and self._looking is not None:
+                self._looking.cancel()
+                self._looking = None
+
+    async def _after(self, last_id: int, account: str) -> Batch:
+        if self._looked_to is not None and last_id >= self._looked_to:
+            return ()
+        if self._newest and self._newest[0].id <= last_id + 1:
+            return tuple(event for event in self._newest if event.id > last_id)[:BATCH]
+        await asyncio.sleep(min(_HEARTBEAT_S, self._past.take(account, _HEARTBEAT_S)))
+        read = partial(asyncio.to_thread, self.events_after, last_id, BATCH)
+        return await in_turn({}, self._reading.of(account, 1), read)
+
+    def _keep_looking(self) -> None:
+        """Have somebody look, also when the last one met an error that nobody foresaw."""
+        if self._looking is not None and self._looking.done() and not self._looking.cancelled():
+            logger.error("looking for events anew", exc_info=self._looking.exception())
+            self._looking = None
+        if self._looking is None:
+            self._newest.clear()
+            self._looked_to = None
+            self._news = asyncio.Event()
+            self._looking = asyncio.create_task(self._look())
+
+    async def _look(self) -> None:
+        """Read what is new for everybody, until nobody follows."""
+        while True:
+            try:
+                if self._looked_to is None:
+                    self._looked_to = await asyncio.to_thread(self.last_event_id)
+                    # What came in until now is in the database only: whoever waits has to look there.
+                    self._wake()
+                events = await asyncio.to_thread(self.events_after, self._looked_to, BATCH)
+            except RecordsUnavailable:
+                events = ()
+            if events:
+                self._newest.extend(events)
+                self._looked_to = events[-1].id
+                self._wake()
+            if len(events) < BATCH:
+                await asyncio.sleep(_POLL_S)
+
+    def _wake(self) -> None:
+        waiting, self._news = self._news, asyncio.Event()
+        waiting.set()

@@ -1,0 +1,47 @@
+"""What happened, in its table."""
+
+from collections.abc import Iterable
+
+from sqlalchemy import delete, func, select
+
+from orchestrator.database import Repository
+from orchestrator.events.rules import Announcement, StreamEvent
+from orchestrator.events.tables import StreamRow
+
+
+class StreamRepository(Repository):
+    """What happened, for whoever follows."""
+
+    def append(self, announcement: Announcement, now_unix_s: int) -> None:
+        """Add one line."""
+        self._session.add(
+            StreamRow(created_unix_s=now_unix_s, **vars(announcement) | {"facts": dict(announcement.facts)})
+        )
+        # Flushed at once, so that lines are numbered in the order they were added.
+        self._session.flush()
+
+    def after(self, event_id: int, limit: int) -> list[StreamEvent]:
+        """The lines after a number, oldest first."""
+        query = select(StreamRow).where(StreamRow.id > event_id).order_by(StreamRow.id).limit(limit)
+        return [_stream_event(row) for row in self._session.scalars(query)]
+
+    def newest(self, limit: int) -> list[StreamEvent]:
+        """The newest lines, newest first."""
+        query = select(StreamRow).order_by(StreamRow.id.desc()).limit(limit)
+        return [_stream_event(row) for row in self._session.scalars(query)]
+
+    def last_id(self) -> int:
+        """The newest line's number; 0 without any."""
+        return self._session.scalar(select(func.max(StreamRow.id))) or 0
+
+    def remove_before(self, unix_s: int, needed: Iterable[int | None]) -> None:
+        """Forget lines from before a time, but none from a needed one on; the newest stays."""
+        first = min(number for number in (self.last_id(), *needed) if number is not None)
+        self._session.execute(
+            delete(StreamRow).where(StreamRow.created_unix_s < unix_s, StreamRow.id < first)
+        )
+
+
+def _stream_event(row: StreamRow) -> StreamEvent:
+    announcement = Announcement(row.kind, row.task, row.round, row.node, row.facts)
+    return StreamEvent(row.id, row.created_unix_s, announcement)

@@ -1,0 +1,89 @@
+"""What people and programs that follow the hub are told, and how the chain's events read to them."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from contracts import events
+from contracts.settlement import Fault, Standing
+
+Fact = str | int | bool | None
+
+
+@dataclass(frozen=True)
+class Announcement:
+    """A kind, its subjects and a few facts."""
+
+    kind: str
+    task: int | None = None
+    round: int | None = None
+    node: str | None = None
+    facts: Mapping[str, Fact] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class StreamEvent:
+    """One line of what happened, numbered for replay."""
+
+    id: int
+    created_unix_s: int
+    announcement: Announcement
+
+
+_TOLD: dict[type[events.Event], tuple[str, ...]] = {
+    events.OrderExecuted: ("order.executed",),
+    events.CouncilChanged: ("council.changed", "threshold"),
+    events.HelperNamed: ("council.helper_named", "helper"),
+    events.NodeAdmitted: ("node.admitted", "group"),
+    events.NodeDismissed: ("node.dismissed",),
+    events.SignerRotated: ("node.signer_rotated", "signer"),
+    events.TaskCreated: ("task.created", "spec_digest"),
+    events.Approved: ("task.approved",),
+    events.Revoked: ("task.revoked",),
+    events.TaskPauseChanged: ("task.paused",),
+    events.TaskCancelled: ("task.cancelled",),
+    events.TaskEnded: ("task.ended",),
+    events.RoundRequested: ("round.requested",),
+    events.Drawn: ("round.drawn",),
+    events.PhaseChanged: ("round.phase", "deadline_unix_s"),
+    events.Proposed: ("round.proposed",),
+    events.Opened: ("round.opened", "adapter_digest"),
+    events.Committed: ("round.committed",),
+    events.Revealed: ("round.revealed",),
+    events.Tallied: ("round.tallied",),
+    events.Attested: ("round.attested",),
+    events.Settled: ("round.settled",),
+    events.RoundClosed: ("round.closed", "parent_digest"),
+    events.RoundVoided: ("round.voided",),
+    events.Funded: ("treasury.funded", "amount", "funder"),
+    events.Deposited: ("treasury.deposited", "amount"),
+    events.Withdrawn: ("treasury.withdrawn", "amount"),
+    events.Fined: ("fault.fined", "amount", "appeal_until_unix_s"),
+    events.RoundBooked: ("treasury.booked",),
+    events.Waived: ("fault.waived", "amount"),
+    events.Claimed: ("treasury.claimed", "amount", "group"),
+    events.Refunded: ("treasury.refunded", "amount", "funder"),
+}
+"""Of each event its kind, then the fields that are told as they are."""
+
+
+def announcements_of(event: events.Event) -> Iterator[Announcement]:
+    """What to tell of an event."""
+    if isinstance(event, events.RelaySkipped):
+        return
+    (kind, *names), fields = _TOLD[type(event)], vars(event)
+    # An amount is beyond what a number of JSON holds exactly.
+    facts: dict[str, Fact] = {name: str(fields[name]) if name == "amount" else fields[name] for name in names}
+    match event:
+        case events.OrderExecuted():
+            facts["order"] = event.digest
+        case events.TaskPauseChanged(is_paused=False):
+            kind = "task.unpaused"
+        case events.PhaseChanged() | events.RoundClosed():
+            facts["phase"] = event.phase.label
+        case events.Tallied():
+            facts = {"accepted": event.standings.count(Standing.ACCEPTED), "proposals": len(event.nodes)}
+        case events.Settled(task, number, nodes, _, faults):
+            for node, fault in zip(nodes, faults, strict=True):
+                if fault is not Fault.NONE:
+                    yield Announcement("fault.recorded", task, number, node, {"fault": fault.name.lower()})
+    yield Announcement(kind, fields.get("task"), fields.get("round"), fields.get("node"), facts)

@@ -1,0 +1,25 @@
+"""The table of what happened."""
+
+from typing import Any
+
+from sqlalchemy import String
+from sqlalchemy.orm import Mapped, mapped_column
+
+from orchestrator.database.base import Address, Base, RowNumber
+
+
+class StreamRow(Base):
+    """One line of what happened."""
+
+    __tablename__ = "event_stream"
+    is_state = False
+    # A number is never given twice, also not after rows were removed: followers resume by it.
+    __table_args__ = {"sqlite_autoincrement": True}  # noqa: RUF012
+
+    id: Mapped[int] = mapped_column(RowNumber, primary_key=True)
+    created_unix_s: Mapped[int]
+    kind: Mapped[str] = mapped_column(String(40))
+    task: Mapped[int | None]
+    round: Mapped[int | None]
+    node: Mapped[str | None] = mapped_column(Address)
+    facts: Mapped[dict[str, Any]]

@@ -1,0 +1,27 @@
+"""The table of requests that carry an ``Idempotency-Key``."""
+
+from typing import Any
+
+from sqlalchemy import String
+from sqlalchemy.orm import Mapped, mapped_column
+
+from orchestrator.database.base import Record
+
+
+class KeptRequest(Record):
+    """One request: ``scope`` says whose key of which operation it is, ``fingerprint`` what was asked.
+
+    Who knows its ``claim`` may answer it. ``status`` is None until then, ``body`` also if it held a secret.
+    """
+
+    __tablename__ = "idempotency_keys"
+    is_state = False
+
+    scope: Mapped[str] = mapped_column(String(64), primary_key=True)
+    claim: Mapped[str] = mapped_column(String(32))
+    account: Mapped[str] = mapped_column(String(250), index=True)
+    fingerprint: Mapped[str] = mapped_column(String(64))
+    claimed_unix_s: Mapped[int] = mapped_column(index=True)
+    status: Mapped[int | None] = mapped_column(default=None)
+    headers: Mapped[dict[str, Any]] = mapped_column(default_factory=dict)
+    body: Mapped[bytes | None] = mapped_column(default=None)

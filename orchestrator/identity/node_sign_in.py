@@ -1,0 +1,114 @@
+"""Nodes sign in with their signing key: a challenge, one signed answer, a short-lived operator's token."""
+
+import secrets
+from dataclasses import dataclass
+from functools import cached_property
+
+from sqlalchemy import select
+
+from contracts.api.identity import TokenSecretAnswer
+from contracts.deployment import Deployment
+from contracts.digests import digest_text
+from contracts.errors import InvalidMessage
+from contracts.sign_in import SignIn
+from orchestrator.access.attempts import identify
+from orchestrator.access.principal import Principal
+from orchestrator.chain.rules import SignatureClaim, UnprovenSignature
+from orchestrator.chain.signatures import SignatureService
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import BadSignature, Unauthenticated
+from orchestrator.database import Records
+from orchestrator.identity.challenges import Challenge, new_nonce, read_nonce
+from orchestrator.identity.sessions import find_session, keep_session
+from orchestrator.identity.tables import ChallengeKeyRow
+from orchestrator.identity.tokens import TokenService
+from orchestrator.projection.lookups import node_of_unit
+
+CHALLENGE_S = 300
+TOKEN_S = 3600
+_WORTHLESS = "this challenge is not known, was used already, or is too old"
+
+
+@dataclass(frozen=True)
+class NodeSignInService:
+    """Challenges and what answers them; ``public_url`` is the address that nodes dial."""
+
+    records: Records
+    clock: Clock
+    tokens: TokenService
+    deployment: Deployment
+    public_url: str
+    signatures: SignatureService
+
+    def challenge(self, node: str) -> SignIn:
+        """What the node's signing key is to sign within five minutes.
+
+        Raises:
+            UnknownNode: the node was never admitted.
+        """
+        expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
+        with self.records.read() as unit:
+            signer = node_of_unit(unit, node).signer
+        return self._sign_in(
+            node, signer, new_nonce(self._key, Challenge(node, expires_unix_s)), expires_unix_s
+        )
+
+    def redeem(self, nonce: str, signature: str) -> TokenSecretAnswer:
+        """A token for the signed challenge of that nonce, which is used up by it.
+
+        Raises:
+            Unauthenticated: the challenge is not the hub's, was used or is too old, or neither the signing
+                key nor, where that is a contract, the contract signed.
+            TooManyRequests, Unavailable: as ``SignatureService.settle``.
+        """
+        made = read_nonce(self._key, nonce)
+        if made is None or self.clock.now_unix_s() >= made.expires_unix_s:
+            raise Unauthenticated(_WORTHLESS)
+        with self.records.read() as unit:
+            signer = node_of_unit(unit, made.node).signer
+        asked = self._sign_in(made.node, signer, nonce, made.expires_unix_s)
+        try:
+            self.signatures.settle(lambda accepted: _require_signed(asked, signature, accepted))
+        except BadSignature as error:
+            raise Unauthenticated(str(error)) from error
+        self._use_up(nonce, made)
+        identify(made.node, "operator")
+        return self.tokens.issue_to_signer(made.node, signer, TOKEN_S)
+
+    @cached_property
+    def _key(self) -> str:
+        """The same for all processes and after a restart. Raises RecordsUnavailable."""
+        with self.records.write() as unit:
+            kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))
+            unit.add(kept)
+            return kept.key
+
+    def _use_up(self, nonce: str, made: Challenge) -> None:
+        """Keep what was met until it ends by itself. Raises Unauthenticated when it was met before."""
+        holder = Principal(made.node, "operator", made.expires_unix_s, made.node)
+        with self.records.write() as unit:
+            if find_session(unit, "challenge", nonce) is not None:
+                raise Unauthenticated(_WORTHLESS)
+            keep_session(unit, "challenge", nonce, holder, self.clock.now_unix_s())
+
+    def _sign_in(self, node: str, signer: str, nonce: str, expires_unix_s: int) -> SignIn:
+        return SignIn(
+            url=self.public_url,
+            node=node,
+            signer=signer,
+            chain_id=self.deployment.chain_id,
+            registry=self.deployment.registry,
+            nonce=nonce,
+            issued_unix_s=expires_unix_s - CHALLENGE_S,
+            expires_unix_s=expires_unix_s,
+        )
+
+
+def _require_signed(asked: SignIn, signature: str, accepted: SignatureClaim | None) -> None:
+    try:
+        is_by_key = asked.signer_of(signature) == asked.signer
+    except InvalidMessage:
+        is_by_key = False
+    claim = SignatureClaim(asked.signer, digest_text(asked.digest), signature)
+    if not is_by_key and claim != accepted:
+        raise UnprovenSignature("the signature is not by the node's signing key over this challenge", claim)

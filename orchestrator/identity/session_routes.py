@@ -1,0 +1,43 @@
+"""Who is signed in at the dashboard: links that open a session, the open ones, and their end."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter, Depends, Path
+
+from contracts.api.base import ListPage
+from contracts.api.identity import SessionAnswer, TicketAnswer
+from orchestrator.identity.sessions import SessionService
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.idempotency import holds_a_secret
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(tags=["sessions"], route_class=TokenFirst)
+
+_SESSIONS = Listing("sessions", (int,))
+
+SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's number, as listed")]
+
+
+@router.get("/v1/sessions")
+def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[SessionAnswer]:
+    """The browsers that are signed in, by number; a session that a token opened names it."""
+    return _SESSIONS.answer(services[SessionService].list(paging.after(_SESSIONS), paging.limit))
+
+
+@router.delete("/v1/sessions/{session}", status_code=HTTPStatus.NO_CONTENT)
+def end_session(session: SessionInPath, services: ServicesOfApp, _: Caller) -> None:
+    """Sign a browser out at once."""
+    services[SessionService].end(session)
+
+
+@router.post(
+    "/dashboard/tickets",
+    operation_id="createDashboardTicket",
+    status_code=HTTPStatus.CREATED,
+    dependencies=[Depends(holds_a_secret)],
+)
+def create_ticket(services: ServicesOfApp, caller: Caller) -> TicketAnswer:
+    """Make a single-use link that signs a browser in to the dashboard."""
+    return services[SessionService].link(caller)

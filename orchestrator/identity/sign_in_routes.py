@@ -1,0 +1,41 @@
+"""Nodes sign in: a challenge, and a token for whoever signed it with the node's signing key."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter
+from pydantic import Field
+
+from contracts.api.identity import ChallengeAnswer, TokenSecretAnswer
+from contracts.messages import Address, Signature
+from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.web.access import OpenRoute
+from orchestrator.web.bodies import Body
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/sign-in", tags=["sign-in"], route_class=OpenRoute)
+
+
+class ChallengeRequest(Body):
+    """The node that somebody means to act for."""
+
+    node: Address
+
+
+class SignInRequest(Body):
+    """A signed challenge."""
+
+    nonce: Annotated[str, Field(pattern=r"^[A-Za-z0-9]{16,64}$")]
+    signature: Signature
+
+
+@router.post("/challenges", status_code=HTTPStatus.CREATED, responses={404: {}})
+def create_challenge(order: ChallengeRequest, services: ServicesOfApp) -> ChallengeAnswer:
+    """Ask for a text that the node's signing key has to sign within five minutes."""
+    return ChallengeAnswer.model_validate(services[NodeSignInService].challenge(order.node))
+
+
+@router.post("/tokens", status_code=HTTPStatus.CREATED)
+def sign_in_node(answer: SignInRequest, services: ServicesOfApp) -> TokenSecretAnswer:
+    """Exchange a signed challenge for an operator's token that lasts an hour. A challenge works once."""
+    return services[NodeSignInService].redeem(answer.nonce, answer.signature)

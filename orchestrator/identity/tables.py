@@ -1,0 +1,66 @@
+"""The tables of credentials: hashes of tokens and sessions."""
+
+from typing import Literal
+
+from sqlalchemy import JSON, ForeignKey, String, delete
+from sqlalchemy.orm import Mapped, Session, mapped_column
+
+from contracts.api.identity import Role
+from orchestrator.access.principal import Principal
+from orchestrator.database.base import Address, Base, Record, RowNumber
+
+SessionKind = Literal["session", "ticket", "challenge"]
+
+
+class _Credential(Record):
+    """Whom a secret stands for, as in ``Principal``."""
+
+    __abstract__ = True
+
+    id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
+    secret_hash: Mapped[str] = mapped_column(String(64), unique=True, repr=False)
+    name: Mapped[str] = mapped_column(String(100))
+    role: Mapped[Role] = mapped_column(String(20))
+    node: Mapped[str | None] = mapped_column(Address)
+    operations: Mapped[list[str] | None] = mapped_column(JSON(none_as_null=True))
+    expires_unix_s: Mapped[int]
+
+    def holder(self, token: int | None) -> Principal:
+        """Whoever shows the secret; ``token`` is the number of the token that they rest on."""
+        operations = None if self.operations is None else frozenset(self.operations)
+        return Principal(self.name, self.role, self.expires_unix_s, self.node, operations, token)
+
+
+class TokenRecord(_Credential):
+    """An API token. ``issued_by`` names who asked for it.
+
+    ``signer`` is the signing key that its holder proved, if it was given for that: it ends with that key.
+    """
+
+    __tablename__ = "api_tokens"
+
+    created_unix_s: Mapped[int]
+    issued_by: Mapped[str] = mapped_column(String(100))
+    signer: Mapped[str | None] = mapped_column(Address, default=None)
+
+
+class SessionRecord(_Credential):
+    """A browser's session, a ticket that opens one, or a challenge that was met; it goes with its token."""
+
+    __tablename__ = "sessions"
+
+    kind: Mapped[SessionKind] = mapped_column(String(10))
+    token: Mapped[int | None] = mapped_column(ForeignKey("api_tokens.id", ondelete="CASCADE"), index=True)
+
+
+class ChallengeKeyRow(Base):
+    """What the challenges of nodes are made with: one row. It opens nothing, but dates what nodes sign."""
+
+    __tablename__ = "challenge_key"
+
+    key: Mapped[str] = mapped_column(String(64), primary_key=True)
+
+
+def remove_expired(unit: Session, table: type[_Credential], now_unix_s: int) -> None:
+    """Forget the tokens, or the sessions, that have ended."""
+    unit.execute(delete(table).where(table.expires_unix_s <= now_unix_s))

@@ -1,0 +1,57 @@
+"""API tokens: made, listed, replaced and revoked. A secret is shown once, in the answer that makes it."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter, Depends, Path
+
+from contracts.api.base import ListPage
+from contracts.api.identity import TokenAnswer, TokenSecretAnswer
+from orchestrator.identity.tokens import TokenOrder, TokenService
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.idempotency import holds_a_secret
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/tokens", tags=["tokens"], route_class=TokenFirst)
+
+_TOKENS = Listing("tokens", (int,))
+_SECRET = [Depends(holds_a_secret)]
+
+TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's number, as listed")]
+
+
+@router.get("")
+def list_tokens(services: ServicesOfApp, caller: Caller, paging: PagingOfRequest) -> ListPage[TokenAnswer]:
+    """All tokens that have not been revoked, oldest first; an operator sees those of its own node."""
+    return _TOKENS.answer(services[TokenService].list(caller, paging.after(_TOKENS), paging.limit))
+
+
+@router.post("", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
+def create_token(order: TokenOrder, services: ServicesOfApp, caller: Caller) -> TokenSecretAnswer:
+    """Make a token. It cannot have more rights than the one that asks for it."""
+    return services[TokenService].create(caller, order)
+
+
+@router.get("/current")
+def get_current_token(services: ServicesOfApp, caller: Caller) -> TokenAnswer:
+    """The token that this request shows."""
+    return services[TokenService].current(caller)
+
+
+@router.delete("/current", status_code=HTTPStatus.NO_CONTENT)
+def revoke_current_token(services: ServicesOfApp, caller: Caller) -> None:
+    """Make the token that this request shows, and the browser sessions that it opened, worthless at once."""
+    services[TokenService].revoke(caller, services[TokenService].current(caller).token)
+
+
+@router.post("/{token}/rotation", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
+def rotate_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> TokenSecretAnswer:
+    """Give a token a new secret, for as long again; the old secret is worthless at once."""
+    return services[TokenService].rotate(caller, token)
+
+
+@router.delete("/{token}", status_code=HTTPStatus.NO_CONTENT)
+def revoke_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> None:
+    """Make a token, and the browser sessions that it opened, worthless at once."""
+    services[TokenService].revoke(caller, token)

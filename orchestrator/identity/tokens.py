@@ -1,0 +1,313 @@
+"""API tokens: 256 random bits, shown once, kept as a SHA-256 (a random token needs no slow hash).
+
+A token has a role, ends, and may be narrowed to some operations. Nobody gets one with more rights than those
+of whoever asks for it; the first ones are made on the hub's own machine.
+"""
+
+import hashlib
+import secrets
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Annotated
+
+from pydantic import ConfigDict, Field
+from sqlalchemy import delete, select
+
+from contracts.api.base import Integer, Name
+from contracts.api.identity import Role, TokenAnswer, TokenSecretAnswer
+from contracts.messages import Address
+from orchestrator.access import permissions
+from orchestrator.access.principal import Principal
+from orchestrator.common.batcher import Batcher
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable, Unauthenticated
+from orchestrator.common.pages import Key, Page
+from orchestrator.common.private_files import private_file
+from orchestrator.database import Records, Unit
+from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.web.bodies import Body
+
+DEFAULT_LIFETIME_S = 90 * 86_400
+LONGEST_LIFETIME_S = 366 * 86_400
+BOOTSTRAP_ROLES: tuple[Role, ...] = ("admin", "conductor", "auditor")
+_PREFIX = "collegium_"
+_TOKEN_BYTES = 32
+MOST_TOKENS_OF_A_NODE = 100
+"""Of those that its operators made, and of those that came from signing in."""
+BY_KEY = "sign-in by key"
+_MOST_AT_A_TIME = 100
+"""Tokens that are looked up together."""
+
+
+_MOST_OPERATIONS = 200
+
+OperationId = Annotated[str, Field(max_length=80)]
+
+
+class TokenOrder(Body):
+    """A token to be made. ``operations`` narrows it to some of its role's; left out, it may all of them."""
+
+    model_config = ConfigDict(
+        json_schema_extra={
+            "example": {
+                "name": "nightly export",
+                "role": "auditor",
+                "operations": ["list_tasks", "list_rounds"],
+                "lasts_s": 604_800,
+            }
+        },
+    )
+
+    name: Name
+    role: Role
+    node: Address | None = Field(default=None, description="the node of an operator; nobody else has one")
+    operations: (
+        Annotated[tuple[OperationId, ...], Field(min_length=1, max_length=_MOST_OPERATIONS)] | None
+    ) = None
+    lasts_s: Annotated[Integer, Field(ge=60, le=LONGEST_LIFETIME_S)] = DEFAULT_LIFETIME_S
+
+
+@dataclass(frozen=True)
+class TokenService:
+    """Issues, checks, replaces and revokes tokens."""
+
+    records: Records
+    clock: Clock
+
+    @cached_property
+    def _shown(self) -> Batcher[str, Principal | None]:
+        return Batcher(self._authenticate_all, _MOST_AT_A_TIME)
+
+    def issue(self, role: Role, name: str, expires_unix_s: int | None = None, node: str | None = None) -> str:
+        """A new token's secret, for whoever holds the database itself."""
+        lasts_s = DEFAULT_LIFETIME_S if expires_unix_s is None else expires_unix_s - self.clock.now_unix_s()
+        request = TokenOrder.model_construct(name=name, role=role, node=node, lasts_s=lasts_s)
+        _require_sense(request)
+        with self.records.write() as unit:
+            return self._add(unit, request, issued_by="the hub").secret
+
+    def create(self, caller: Principal, request: TokenOrder) -> TokenSecretAnswer:
+        """A new token in the name of ``caller``.
+
+        Raises:
+            NotAllowed: it would have more rights than the caller, or outlive an operator's own token.
+            Unacceptable: an operation does not exist or is not its role's; the node does not fit the role.
+            Unauthenticated: the caller's own token was revoked or replaced meanwhile.
+            Conflict: the node has as many tokens as it may.
+        """
+        _require_sense(request)
+        _require_within(caller, request.role, request.node, request.operations)
+        _require_no_longer(caller, self.clock.now_unix_s() + request.lasts_s)
+        with self.records.write() as unit:
+            # What an operator makes after signing in with a key ends with that key too.
+            signer = self._still(unit, caller).signer
+            remove_expired(unit, TokenRecord, self.clock.now_unix_s())
+            made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
+            if len(made) >= MOST_TOKENS_OF_A_NODE:
+                raise Conflict(f"your node has {len(made)} tokens already; revoke one first")
+            return self._add(unit, request, issued_by=caller.name, signer=signer)
+
+    def list(self, caller: Principal, after: Key | None, limit: int) -> Page[TokenAnswer]:
+        """The tokens, oldest first; an operator's are those of its node."""
+        query = select(TokenRecord)
+        if caller.role == "operator":
+            query = query.filter_by(node=caller.node)
+        with self.records.read() as unit:
+            return unit.page(query, TokenRecord.id, after, limit).shown_as(_answer)
+
+    def current(self, caller: Principal) -> TokenAnswer:
+        """The token that the caller showed. Raises NotFound when it was none."""
+        with self.records.read() as unit:
+            return _answer(_owned(unit, caller, caller.token))
+
+    def rotate(self, caller: Principal, token: int) -> TokenSecretAnswer:
+        """A new secret for a token, for as long again; the old one is worthless from now on.
+
+        Raises:
+            NotFound: there is no such token, or none that the caller may touch.
+            NotAllowed: it has more rights than the caller or outlives an operator's own, or came from
+                signing in.
+            Unauthenticated: as ``create``.
+        """
+        secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
+        with self.records.write() as unit:
+            self._still(unit, caller)
+            record = _owned(unit, caller, token)
+            if record.signer is not None:
+                raise NotAllowed("this token came from signing in with a key: sign in again")
+            lifetime_s = record.expires_unix_s - record.created_unix_s
+            if record.id != caller.token:
+                _require_within(caller, record.role, record.node, record.operations)
+                _require_no_longer(caller, now_unix_s + lifetime_s)
+            record.secret_hash = _hash(secret)
+            record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
+            unit.execute(delete(SessionRecord).filter_by(token=token))
+        return TokenSecretAnswer.of(_answer(record), secret=secret)
+
+    def revoke(self, caller: Principal, token: int) -> None:
+        """Make a token and its sessions worthless from now on. Raises NotFound, Unauthenticated."""
+        with self.records.write() as unit:
+            self._still(unit, caller)
+            unit.delete(_owned(unit, caller, token))
+
+    def authenticate(self, token: str) -> Principal | None:
+        """Who holds the token; None when it is unknown, has expired, or its node has another signing key now.
+
+        The lookup is by the hash of 256 random bits, so what its timing tells is of no use to a guesser.
+        """
+        return self._shown.ask(_hash(token))
+
+    def _authenticate_all(self, token_hashes: Sequence[str]) -> Sequence[Principal | None]:
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.read() as unit:
+            found = unit.scalars(select(TokenRecord).where(TokenRecord.secret_hash.in_(set(token_hashes))))
+            holders = {
+                each.secret_hash: each.holder(each.id)
+                for each in found.all()
+                if is_live(unit, each, now_unix_s)
+            }
+        return [holders.get(token_hash) for token_hash in token_hashes]
+
+    def still_holds(self, principal: Principal) -> bool:
+        """Whether the token that somebody showed is good still, with the same secret."""
+        with self.records.read() as unit:
+            return self._held(unit, principal) is not None
+
+    def _held(self, unit: Unit, principal: Principal) -> TokenRecord | None:
+        """The token that somebody showed; None when it is good no more."""
+        record = None if principal.token is None else unit.get(TokenRecord, principal.token)
+        if record is None or record.expires_unix_s != principal.expires_unix_s:
+            return None
+        return record if is_live(unit, record, self.clock.now_unix_s()) else None
+
+    def _still(self, unit: Unit, caller: Principal) -> TokenRecord:
+        """The caller's token, looked at in the unit that changes tokens: one that was just revoked does not.
+
+        Raises Unauthenticated.
+        """
+        record = self._held(unit, caller)
+        if record is None:
+            raise Unauthenticated("the token has expired, or was revoked or replaced")
+        return record
+
+    def issue_to_signer(self, node: str, signer: str, lasts_s: int) -> TokenSecretAnswer:
+        """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
+        request = TokenOrder(name=f"operator of {node}", role="operator", node=node, lasts_s=lasts_s)
+        with self.records.write() as unit:
+            issued = self._add(unit, request, issued_by=BY_KEY, signer=signer)
+            # The oldest make room: whoever has the key always gets in.
+            for token in _of_node(unit, node, by_key=True)[:-MOST_TOKENS_OF_A_NODE]:
+                unit.delete(token)
+            return issued
+
+    def bootstrap(self, folder: Path) -> tuple[Path, ...]:
+        """Write the first token of each role into a file that only its owner can read; the files.
+
+        Run again, it makes new tokens and those of the run before are worthless.
+        """
+        files = []
+        for role in BOOTSTRAP_ROLES:
+            name = f"bootstrap-{role}"
+            with self.records.write() as unit:
+                unit.execute(delete(TokenRecord).filter_by(name=name))
+            with private_file(folder / role) as file:
+                file.write(self.issue(role, name) + "\n")
+            files.append(folder / role)
+        return tuple(files)
+
+    def _add(
+        self, unit: Unit, request: TokenOrder, issued_by: str, signer: str | None = None
+    ) -> TokenSecretAnswer:
+        secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
+        new = TokenRecord(
+            secret_hash=_hash(secret),
+            name=request.name,
+            role=request.role,
+            node=request.node,
+            operations=None if request.operations is None else sorted(set(request.operations)),
+            created_unix_s=now_unix_s,
+            expires_unix_s=now_unix_s + request.lasts_s,
+            issued_by=issued_by,
+            signer=signer,
+        )
+        remove_expired(unit, TokenRecord, now_unix_s)
+        unit.add(new)
+        unit.flush()
+        return TokenSecretAnswer.of(_answer(new), secret=secret)
+
+
+def _of_node(unit: Unit, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
+    """A node's tokens that came from signing in, or the others, oldest first."""
+    query = select(TokenRecord).filter_by(node=node).order_by(TokenRecord.id)
+    found = unit.scalars(query.limit(3 * MOST_TOKENS_OF_A_NODE))
+    return [token for token in found if (token.issued_by == BY_KEY) is by_key]
+
+
+def is_live(unit: Unit, token: TokenRecord, now_unix_s: int) -> bool:
+    """Whether a token has not ended, and the key that it was given to still signs for its node."""
+    if now_unix_s >= token.expires_unix_s:
+        return False
+    if token.signer is None or token.node is None:
+        return True
+    node = unit[ProjectionRepository].node(token.node)
+    return node is not None and node.signer == token.signer
+
+
+def _owned(unit: Unit, caller: Principal, token: int | None) -> TokenRecord:
+    record = None if token is None else unit.get(TokenRecord, token)
+    if record is not None:
+        is_of_its_node = caller.role == "operator" and record.node == caller.node
+        if caller.role == "admin" or record.id == caller.token or is_of_its_node:
+            return record
+    # In the same words as for a number that was never given: whose tokens there are is not told.
+    raise NotFound(f"there is no token {token}")
+
+
+def _answer(record: TokenRecord) -> TokenAnswer:
+    return TokenAnswer.of(record, token=record.id)
+
+
+def _require_within(
+    caller: Principal, role: Role, node: str | None, operations: Iterable[str] | None
+) -> None:
+    """Raises NotAllowed unless such a token has no right that the caller lacks."""
+    if caller.role != "admin" and (role != caller.role or node != caller.node):
+        raise NotAllowed("you can make tokens of your own role and node only")
+    if caller.role == "admin" and caller.operations is None:
+        # Also of what only a network's operator may do, and an admin not.
+        return
+    wanted = permissions.operations_of(role) if operations is None else frozenset(operations)
+    owned = permissions.operations_of(caller.role) if caller.operations is None else caller.operations
+    if more := wanted - owned:
+        raise NotAllowed(f"the token would have rights that yours has not: {', '.join(sorted(more))}")
+
+
+def _require_no_longer(caller: Principal, ends_unix_s: int) -> None:
+    """Raises NotAllowed when somebody who is no admin would get a token that outlives their own."""
+    if caller.role != "admin" and ends_unix_s > caller.expires_unix_s:
+        raise NotAllowed("a token that you make or replace ends with your own at the latest")
+
+
+def _require_sense(request: TokenOrder) -> None:
+    if request.name == BY_KEY:
+        raise Unacceptable(f"no token may be named {BY_KEY!r}")
+    if (request.role == "operator") != (request.node is not None):
+        raise Unacceptable("an operator's token names its node, and no other token names one")
+    if request.lasts_s > LONGEST_LIFETIME_S:
+        raise Unacceptable(f"a token lasts at most {LONGEST_LIFETIME_S} s")
+    if request.operations is not None:
+        unknown = set(request.operations) - permissions.operations_of(request.role)
+        if unknown or not request.operations:
+            named = ", ".join(sorted(unknown)) or "none at all"
+            raise Unacceptable(f"operations that the role {request.role} does not have: {named}")
+
+
+def _new_secret() -> str:
+    return _PREFIX + secrets.token_urlsafe(_TOKEN_BYTES)
+
+
+def _hash(token: str) -> str:
+    return hashlib.sha256(token.encode(errors="replace")).hexdigest()

@@ -1,0 +1,1 @@
+"""Nodes, and what their networks declare of themselves."""

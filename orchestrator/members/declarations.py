@@ -1,0 +1,186 @@
+"""What a network declares of itself at the hub: its sites, and the policy that its approvals name by digest.
+
+Nobody else may declare it, the consortium's admin neither. A policy is kept in every version that there was,
+so that an approval on chain can be read with the document that its digest stands for.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any
+
+import rfc8785
+from sqlalchemy import delete, select
+
+from contracts.digests import sha256_digest
+from orchestrator.access import permissions
+from orchestrator.access.principal import Principal
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import NotAllowed, NotFound, Unacceptable
+from orchestrator.common.pages import Key, Page
+from orchestrator.common.versions import check_version
+from orchestrator.database import Records, Unit
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.members.tables import PolicyVersion, Site
+from orchestrator.projection.lookups import node_of_unit
+from orchestrator.projection.queries import ProjectionRepository
+
+MOST_POLICY_BYTES = 1 << 16
+MOST_POLICY_LEVELS = 32
+MOST_POLICY_VERSIONS = 100
+"""Of each network, beside those that it approved tasks under."""
+
+
+NO_POLICY = "none"
+"""The version of a policy that was never declared."""
+
+_VERSION_CHARACTERS = 32
+
+
+class NotTheOperator(NotAllowed):
+    """Only the operator of the network may declare this."""
+
+    code = "not_the_operator"
+
+
+class InvalidPolicy(Unacceptable):
+    """The document cannot be written as canonical JSON, is too long, or too deep."""
+
+    code = "invalid_policy"
+
+
+@dataclass(frozen=True)
+class DeclarationService:
+    """Reads and replaces what networks declare; ``expected`` names the versions that a change may meet."""
+
+    records: Records
+    clock: Clock
+
+    def sites(self, caller: Principal, node: str) -> tuple[Site, ...]:
+        """A network's sites, by name. Raises NotAllowed, UnknownNode."""
+        permissions.require_node(caller, node)
+        with self.records.read() as unit:
+            node_of_unit(unit, node)
+            return _sites(unit, node)
+
+    def declare_sites(
+        self, caller: Principal, node: str, sites: Sequence[Site], expected: frozenset[str] | None
+    ) -> tuple[Site, ...]:
+        """Replace a network's sites.
+
+        Raises:
+            NotTheOperator: somebody else asks. UnknownNode: it was never admitted.
+            Unacceptable: two sites have one name. PreconditionFailed: they were changed meanwhile.
+        """
+        require_operator(caller, node)
+        if len({site.name for site in sites}) < len(sites):
+            raise Unacceptable("two sites have the same name")
+        with self.records.write() as unit:
+            node_of_unit(unit, node)
+            known = _sites(unit, node)
+            check_version(version_of_sites(known), expected)
+            declared = tuple(sorted(sites, key=lambda site: site.name))
+            if declared != known:
+                unit.execute(delete(Site).filter_by(node=node))
+                unit.add_all(declared)
+                self._announce(unit, "sites.declared", node, sites=len(declared))
+            return declared
+
+    def policy(self, caller: Principal, node: str) -> PolicyVersion:
+        """A network's policy as it is now. Raises NotAllowed, NotFound."""
+        permissions.require_node(caller, node)
+        with self.records.read() as unit:
+            node_of_unit(unit, node)
+            newest = _newest_policy(unit, node)
+        if newest is None:
+            raise NotFound(f"{node} has declared no policy")
+        return newest
+
+    def policies(self, caller: Principal, node: str, after: Key | None, limit: int) -> Page[PolicyVersion]:
+        """The versions of a network's policy, oldest first. Raises NotAllowed, UnknownNode."""
+        permissions.require_node(caller, node)
+        with self.records.read() as unit:
+            node_of_unit(unit, node)
+            return unit.page(select(PolicyVersion).filter_by(node=node), PolicyVersion.version, after, limit)
+
+    def declare_policy(
+        self, caller: Principal, node: str, document: dict[str, Any], expected: frozenset[str] | None
+    ) -> PolicyVersion:
+        """Keep a new version of a network's policy; the same document again changes nothing.
+
+        Raises:
+            NotTheOperator: somebody else asks. UnknownNode: it was never admitted.
+            InvalidPolicy: the document has no canonical form, is too long, or too deep.
+            PreconditionFailed: the policy was changed meanwhile.
+        """
+        require_operator(caller, node)
+        canonical = _canonical(document)
+        with self.records.write() as unit:
+            node_of_unit(unit, node)
+            newest = _newest_policy(unit, node)
+            check_version(NO_POLICY if newest is None else newest.digest, expected)
+            digest = sha256_digest(canonical)
+            if newest is not None and newest.digest == digest:
+                return newest
+            version = 1 if newest is None else newest.version + 1
+            policy = PolicyVersion(node, version, digest, canonical.decode(), self.clock.now_unix_s())
+            unit.add(policy)
+            if version > MOST_POLICY_VERSIONS:
+                approved = unit[ProjectionRepository].approved_policies(node)
+                is_old = PolicyVersion.version <= version - MOST_POLICY_VERSIONS
+                old = delete(PolicyVersion).filter_by(node=node).where(is_old)
+                unit.execute(old.where(PolicyVersion.digest.not_in(approved)))
+            self._announce(unit, "policy.declared", node, version=policy.version, digest=digest)
+            return policy
+
+    def _announce(self, unit: Unit, kind: str, node: str, **facts: str | int) -> None:
+        unit[StreamRepository].append(Announcement(kind, node=node, facts=facts), self.clock.now_unix_s())
+
+
+def version_of_sites(sites: Sequence[Site]) -> str:
+    """A text that is another one when anything about the sites is."""
+    text = "\n".join(f"{site.name}\t{site.state}" for site in sites)
+    return sha256(text.encode()).hexdigest()[:_VERSION_CHARACTERS]
+
+
+def require_operator(principal: Principal, node: str) -> None:
+    """Raises NotTheOperator unless the principal operates the node."""
+    if principal.role != "operator" or principal.node != node:
+        raise NotTheOperator(f"only the operator of {node} declares this, with an operator's token")
+
+
+def _newest_policy(unit: Unit, node: str) -> PolicyVersion | None:
+    query = select(PolicyVersion).filter_by(node=node).order_by(PolicyVersion.version.desc())
+    return unit.scalar(query.limit(1))
+
+
+def _sites(unit: Unit, node: str) -> tuple[Site, ...]:
+    return tuple(sorted(unit.scalars(select(Site).filter_by(node=node)), key=lambda site: site.name))
+
+
+def _canonical(document: dict[str, Any]) -> bytes:
+    _check_levels(document)
+    try:
+        canonical = rfc8785.dumps(document)
+    except rfc8785.CanonicalizationError as error:
+        raise InvalidPolicy(f"the document cannot be written as canonical JSON: {error}") from error
+    if len(canonical) > MOST_POLICY_BYTES:
+        raise InvalidPolicy(f"a policy has at most {MOST_POLICY_BYTES} bytes")
+    return canonical
+
+
+def _check_levels(document: dict[str, Any]) -> None:
+    """Refuse what is nested so deep that those who read it would give up."""
+    level: list[Any] = [document]
+    for _ in range(MOST_POLICY_LEVELS):
+        level = [part for value in level for part in _parts(value)]
+        if not level:
+            return
+    raise InvalidPolicy(f"a policy has at most {MOST_POLICY_LEVELS} levels")
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    if isinstance(value, dict):
+        return value.values()
+    return value if isinstance(value, list) else ()

@@ -1,0 +1,103 @@
+"""Nodes: who takes part, and with which keys."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter
+from pydantic import Field
+
+from contracts.api.base import Integer, ListPage, Name
+from contracts.api.council import OrderAnswer
+from contracts.api.ledger import IntentAnswer
+from contracts.api.nodes import NodeAnswer, SignatureCheckAnswer
+from contracts.digests import Digest
+from contracts.messages import Address, Rotation, Signature
+from contracts.orders import Admit
+from orchestrator.access import permissions
+from orchestrator.chain.ports import RelayRotation
+from orchestrator.common.pages import Page
+from orchestrator.council.service import OrderService
+from orchestrator.members.answers import node_view
+from orchestrator.messages.service import MessageService
+from orchestrator.outbox.rules import intent_view
+from orchestrator.projection.lookups import node_of_unit
+from orchestrator.projection.names import NameRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.bodies import Body
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.paths import NodeInPath
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/nodes", tags=["nodes"], route_class=TokenFirst)
+
+_NODES = Listing("nodes", (str,))
+
+
+class NodeRequest(Body):
+    """A node to admit. ``group`` is shared by sister networks."""
+
+    node: Address
+    signer: Address
+    group: Annotated[Integer, Field(ge=1, lt=1 << 64)]
+    name: Name
+
+
+class RotationRequest(Body):
+    """A new signing key, signed by the node's own account."""
+
+    message: Rotation
+    signature: Signature
+
+
+class SignatureCheckRequest(Body):
+    """What a node is to have signed, as the digest that keys sign."""
+
+    digest: Digest
+    signature: Signature
+
+
+@router.get("")
+def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeAnswer]:
+    """All nodes ever admitted, by address."""
+    (after,) = paging.after(_NODES) or ("",)
+    with services.records.read() as unit:
+        names = unit[NameRepository].names()
+        found = unit[ProjectionRepository].nodes(str(after), paging.limit + 1)
+        views = [node_view(unit, state, names.get(state.node)) for state in found]
+    return _NODES.answer(Page.of(views, paging.limit, lambda view: (view.node,)))
+
+
+@router.post("", status_code=HTTPStatus.ACCEPTED)
+def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+    """Draft the council's order that admits a node. The same request again changes nothing."""
+    return services[OrderService].admit(Admit(**request.model_dump(exclude={"name"})), request.name)
+
+
+@router.get("/{node}")
+def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeAnswer:
+    """One node."""
+    with services.records.read() as unit:
+        return node_view(unit, node_of_unit(unit, node), unit[NameRepository].names().get(node))
+
+
+# What a node signs is proof enough; still, an operator speaks for its own node only.
+
+
+@router.post("/{node}/rotations", status_code=HTTPStatus.ACCEPTED)
+def rotate_signer(
+    node: NodeInPath, request: RotationRequest, services: ServicesOfApp, caller: Caller
+) -> IntentAnswer:
+    """Relay the replacement of a node's signing key."""
+    permissions.require_node(caller, node)
+    call = RelayRotation(request.message, request.signature)
+    return intent_view(services[MessageService].relay_of_node(node, call))
+
+
+@router.post("/{node}/signature-checks")
+def check_signature(
+    node: NodeInPath, request: SignatureCheckRequest, services: ServicesOfApp, _: Caller
+) -> SignatureCheckAnswer:
+    """Ask the chain whether a node's signing key, which may be a contract, has signed something."""
+    is_accepted = services[MessageService].has_signed(node, request.digest, request.signature)
+    return SignatureCheckAnswer(is_accepted=is_accepted)

@@ -1,0 +1,1 @@
+"""What nodes sign: checked as the chain would, then relayed."""

@@ -1,0 +1,154 @@
+"""Whether a node's message may be relayed: what its contract would check, checked where it can be explained.
+
+``now_unix_s`` is the newest block's time; ``accepted`` is what the signer's contract has accepted, if it was
+asked. Nothing here reads artifacts.
+"""
+
+from contracts.deployment import Deployment
+from contracts.digests import ZERO_DIGEST
+from contracts.messages import (
+    ZERO_ADDRESS,
+    Approval,
+    Attestation,
+    Commit,
+    Domain,
+    Opening,
+    Proposal,
+    Reveal,
+    Revocation,
+    Rotation,
+)
+from contracts.phase import Phase
+from orchestrator.chain.ports import (
+    NodeMessageCall,
+    RelayOpening,
+    RelayProposal,
+    RelayReveal,
+    RoundMessageCall,
+)
+from orchestrator.chain.rules import SignatureClaim, require_signed
+from orchestrator.common import errors
+from orchestrator.projection.state import NodeState, RoundState, TaskState
+
+_PHASE_OF: dict[type, Phase] = {
+    Proposal: Phase.TRAINING,
+    Opening: Phase.OPENING,
+    Commit: Phase.COMMITTING,
+    Reveal: Phase.REVEALING,
+    Attestation: Phase.ATTESTING,
+}
+
+
+def check_round_message(
+    call: RoundMessageCall,
+    state: RoundState,
+    node: NodeState | None,
+    domain: Domain,
+    now_unix_s: int,
+    accepted: SignatureClaim | None,
+) -> None:
+    """Refuse a message for this round that the contract would refuse now.
+
+    Raises:
+        WrongPhase, DeadlinePassed, WrongContext, NotDrawn: any kind of message.
+        UnprovenSignature: a message that is signed.
+        WrongSeal, RepeatsParent, Unacceptable: a proposal or an opening.
+        WrongCommitment, WrongScoreCount: a reveal.
+        Conflict: the chain has this node's message of this kind already.
+    """
+    message = call.message
+    phase, kind = _PHASE_OF[type(message)], type(message).__name__.lower()
+    if state.phase is not phase:
+        raise errors.WrongPhase(f"the round is {state.phase.label}, the message belongs to {phase.label}")
+    if 0 < state.deadline_unix_s < now_unix_s:
+        raise errors.DeadlinePassed(f"the deadline of {phase.label} passed at {state.deadline_unix_s}")
+    if message.context != state.context:
+        raise errors.WrongContext(f"the {kind} is for context {message.context}, not for {state.context}")
+    role, drawn = ("proposer", state.proposers) if phase <= Phase.OPENING else ("voter", state.voters)
+    if node is None or node.node not in drawn:
+        raise errors.NotDrawn(f"{message.node} was not drawn as a {role} of this round")
+    match call:
+        case RelayProposal():
+            _check_opening(call.opening, call.message.seal, state)
+        case RelayOpening():
+            _check_opening(call.message, state.seals.get(node.node), state)
+        case RelayReveal():
+            _check_reveal(call.message, state)
+    if not isinstance(call, RelayOpening | RelayReveal):
+        refusal = f"the {kind} is not signed for {node.node}"
+        require_signed(call.message, domain, call.signature, node.signer, accepted=accepted, refusal=refusal)
+    if node.node in state.answered(phase):
+        raise errors.Conflict(f"the chain holds the {kind} of {node.node} already")
+
+
+def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> None:
+    if opening.seal(state.parent_digest) != seal:
+        raise errors.WrongSeal(f"{opening.node} has no seal over these digests and the round's parent")
+    if opening.adapter_digest == state.parent_digest:
+        raise errors.RepeatsParent("the proposal repeats the adapter that the round starts from")
+    if ZERO_DIGEST in (opening.adapter_digest, opening.report_digest):
+        raise errors.Unacceptable("a proposal's digests are not zero")
+
+
+def _check_reveal(reveal: Reveal, state: RoundState) -> None:
+    vote = state.vote_of(reveal.node)
+    if vote is None or reveal.commitment != vote.commitment:
+        raise errors.WrongCommitment(f"{reveal.node} has not committed to these scores and this salt")
+    scores, proposals = len(reveal.scores_micronats), len(state.proposals)
+    if scores != proposals:
+        raise errors.WrongScoreCount(f"the reveal has {scores} scores, the round has {proposals} proposals")
+
+
+def check_node_message(
+    call: NodeMessageCall,
+    node: NodeState,
+    deployment: Deployment,
+    now_unix_s: int,
+    accepted: SignatureClaim | None,
+) -> None:
+    """Refuse a message without a round, whatever it says. Raises Expired, WrongNonce, UnprovenSignature."""
+    message, kind = call.message, type(call.message).__name__.lower()
+    if isinstance(message, Rotation):
+        domain, nonce = deployment.registry_domain, node.registry_nonce
+        signer, whose = node.node, "own account"
+    else:
+        domain, nonce = deployment.tasks_domain, node.tasks_nonce
+        signer, whose = node.signer, "signing key"
+    if now_unix_s > message.expiry_unix_s:
+        raise errors.Expired(f"the {kind} expired at {message.expiry_unix_s}; sign it again")
+    if message.nonce != nonce:
+        raise errors.WrongNonce(
+            f"the message carries nonce {message.nonce}; the node's next one is {nonce}, as far as the hub "
+            "has read the chain; if it is behind, try again in a moment"
+        )
+    refusal = f"the {kind} must be signed by the node's {whose}, {signer}"
+    require_signed(message, domain, call.signature, signer, accepted=accepted, refusal=refusal)
+
+
+def check_rotation(rotation: Rotation, node: NodeState) -> None:
+    """Refuse a key that is none, or is not new. Raises Unacceptable, NothingChanges."""
+    if rotation.signer == ZERO_ADDRESS:
+        raise errors.Unacceptable("the zero address is nobody's signing key")
+    if rotation.signer == node.signer:
+        raise errors.NothingChanges(f"{rotation.signer} is the node's signing key already")
+
+
+def check_approval(
+    message: Approval | Revocation, node: NodeState, task: TaskState, last_policy: str | None
+) -> None:
+    """Refuse an approval or its revocation; ``last_policy`` is that of the node's last approval of the task.
+
+    Raises:
+        TaskOver: either. NotApproved: a revocation. NodeDismissed, WrongTerms, NothingChanges: an approval.
+    """
+    if task.is_over:
+        raise errors.TaskOver(f"task {task.task} is over: nobody is drawn for it any more")
+    if isinstance(message, Revocation):
+        if node.node not in task.approved:
+            raise errors.NotApproved(f"{node.node} does not approve task {task.task}")
+    elif not node.admitted:
+        raise errors.NodeDismissed(f"the council has dismissed {node.node}")
+    elif message.terms_digest != task.terms.digest:
+        raise errors.WrongTerms(f"the approval is for terms {message.terms_digest}, not {task.terms.digest}")
+    elif node.node in task.approved and message.policy_digest == last_policy:
+        raise errors.NothingChanges(f"{node.node} approves task {task.task} under that policy already")

@@ -1,0 +1,61 @@
+"""Bring a database to the schema that this version of the code needs."""
+
+from importlib import import_module
+from pathlib import Path
+
+from alembic import command
+from alembic.config import Config
+from sqlalchemy import MetaData
+from sqlalchemy.orm import Session
+
+from contracts.audit import AuditEntry
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.database.base import Base
+from orchestrator.database.engine import open_engine, writing
+from orchestrator.migrations.revision import revision_of, revisions
+
+_SCRIPTS = "orchestrator:migrations"
+
+
+def migrate(database_url: str, entry: AuditEntry | None = None) -> str:
+    """Make the tables in an empty database, else run the migrations that are missing; the revision then.
+
+    The ``entry`` goes into the audit log with them, if there were any.
+
+    Raises:
+        UnknownSchema: nothing was changed.
+    """
+    engine = open_engine(database_url, is_patient=True)
+    try:
+        # Two that migrate at the same time do so one after the other.
+        with writing(engine).connect() as connection:
+            config = alembic_config()
+            config.attributes["connection"] = connection
+            before, after = revision_of(connection), revisions()[-1]
+            if before is None:
+                all_tables().create_all(connection, checkfirst=False)
+                command.stamp(config, after)
+            else:
+                command.upgrade(config, after)
+            if entry is not None and after != before:
+                with Session(connection, join_transaction_mode="control_fully") as session:
+                    AuditRepository(session).append(entry)
+                    session.commit()
+            connection.commit()
+            return after
+    finally:
+        engine.dispose()
+
+
+def alembic_config() -> Config:
+    """Alembic's settings; its commands also need ``attributes["connection"]``."""
+    config = Config()
+    config.set_main_option("script_location", _SCRIPTS)
+    return config
+
+
+def all_tables() -> MetaData:
+    """The tables of all subjects."""
+    for file in Path(__file__).parents[1].glob("*/tables.py"):
+        import_module(f"orchestrator.{file.parent.name}.tables")
+    return Base.metadata

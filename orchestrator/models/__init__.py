@@ -1,0 +1,1 @@
+"""What final rounds ended with: lineage, cards and evaluations."""

@@ -1,0 +1,46 @@
+"""Evaluations of adapters on test sets, as the admin measured them; round 0 is the base model."""
+
+from dataclasses import dataclass
+
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import Conflict
+from orchestrator.database import Records
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.models.queries import EvaluationRepository
+from orchestrator.models.tables import EvaluationRecord
+from orchestrator.projection.lookups import round_of_unit, task_of_unit
+
+MOST_OF_A_ROUND = 100
+
+
+@dataclass(frozen=True)
+class EvaluationService:
+    """Records evaluations."""
+
+    records: Records
+    clock: Clock
+
+    def record(self, record: EvaluationRecord) -> EvaluationRecord:
+        """Keep an evaluation, in place of an earlier one of the same name.
+
+        Raises:
+            NotFound: the chain has no such task or round.
+            Conflict: the round has as many evaluations of other names as it may.
+        """
+        with self.records.write() as unit:
+            task_of_unit(unit, record.task)
+            if record.round != 0:
+                round_of_unit(unit, record.task, record.round)
+            others = unit[EvaluationRepository].of_round(record.task, record.round)
+            if len(others) >= MOST_OF_A_ROUND and record.name not in {each.name for each in others}:
+                raise Conflict(f"the round has {MOST_OF_A_ROUND} evaluations already")
+            unit.merge(record)
+            facts: dict[str, str | int | bool | None] = {
+                "name": record.name,
+                "correct": record.correct,
+                "records": record.records,
+            }
+            announcement = Announcement("evaluation.recorded", record.task, record.round, facts=facts)
+            unit[StreamRepository].append(announcement, self.clock.now_unix_s())
+        return record

@@ -1,0 +1,44 @@
+"""Whether the process is alive, and whether it can work."""
+
+from http import HTTPStatus
+from typing import Any
+
+from fastapi import APIRouter, Response
+
+from contracts.api.health import HealthAnswer, ReadyAnswer
+from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.web.access import OpenRoute
+from orchestrator.web.services import ServicesOfApp
+from orchestrator.witnesses.tables import last_verdicts
+from orchestrator.witnesses.verdicts import sentences
+
+router = APIRouter(tags=["health"])
+open_router = APIRouter(tags=["health"], route_class=OpenRoute)
+
+
+@router.get("/healthz", operation_id="health")
+async def health() -> HealthAnswer:
+    """Always 200 while the process answers."""
+    return HealthAnswer(status="ok")
+
+
+_NOT_READY: dict[int | str, dict[str, Any]] = {
+    503: {"model": ReadyAnswer, "description": "What is not ready."}
+}
+
+
+@open_router.get("/readyz", operation_id="readiness", responses=_NOT_READY)
+def readiness(services: ServicesOfApp, response: Response) -> ReadyAnswer:
+    """200 when requests can be served; 503 names what is not ready."""
+    try:
+        with services.records.read() as unit:
+            not_ready, warnings = sentences(last_verdicts(unit))
+            if unit[ProjectionRepository].last_block() is None:
+                not_ready = ("the worker has not read the chain yet; is `collegium worker` running?",)
+    except RecordsUnavailable:
+        not_ready = ("the database does not answer or is not migrated; run `collegium migrate`",)
+        warnings = ()
+    if not_ready:
+        response.status_code = HTTPStatus.SERVICE_UNAVAILABLE
+    return ReadyAnswer(not_ready=not_ready, warnings=warnings)

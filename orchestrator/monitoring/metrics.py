@@ -1,0 +1,165 @@
+"""What Prometheus is told: requests of this process, and figures of the records and the store at each scrape.
+
+Labels come from closed sets (operations, phases, statuses, kinds), so that no request can make up a series.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from fastapi import APIRouter, Request, Response
+from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.registry import Collector
+
+from contracts.api.events import DeliveryStatus
+from contracts.api.ledger import IntentStatus
+from contracts.phase import Phase
+from orchestrator.access.turns import THREADS
+from orchestrator.artifacts.ports import ArtifactStore, StoreUsage
+from orchestrator.common.batcher import Batcher
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import OrchestratorError
+from orchestrator.database import Records, Unit
+from orchestrator.events.feed import EventFeed
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.tasks.answers import task_status
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.webhooks.tables import Delivery
+from orchestrator.witnesses.tables import Verdict, last_verdicts
+
+_LATENCY_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
+_USAGE_AGE_S = 60
+_SETTLED = (IntentStatus.MINED, IntentStatus.FINAL, IntentStatus.REFUSED)
+
+
+class Metrics:
+    """One process's registry."""
+
+    def __init__(self, hub: Collector) -> None:
+        self.registry = CollectorRegistry()
+        self.requests = Counter(
+            "collegium_http_requests",
+            "Requests answered, by operation and class of the status.",
+            ("operation", "status"),
+            registry=self.registry,
+        )
+        self.latency_s = Histogram(
+            "collegium_http_request_seconds",
+            "Time from a request to the beginning of its answer.",
+            ("operation",),
+            buckets=_LATENCY_S,
+            registry=self.registry,
+        )
+        ProcessCollector(registry=self.registry)
+        self.registry.register(hub)
+        # Some figures are sums over whole tables: whoever scrapes without end has one look at a time.
+        self._scrapes = Batcher(self._texts, THREADS)
+
+    def text(self) -> bytes:
+        """Everything in the text format. Raises RecordsUnavailable after a minute."""
+        return self._scrapes.ask(None)
+
+    def _texts(self, asked: Sequence[None]) -> list[bytes]:
+        return [generate_latest(self.registry)] * len(asked)
+
+
+@dataclass(eq=False)
+class HubCollector(Collector):
+    """Reads the hub's figures at each scrape; the database may be down then, which is a figure too."""
+
+    records: Records
+    artifacts: ArtifactStore
+    feed: EventFeed
+    clock: Clock
+    _usage: StoreUsage | None = None
+    _usage_unix_s: int = 0
+
+    def collect(self) -> Iterator[Metric]:
+        """The metrics of one scrape."""
+        yield GaugeMetricFamily("collegium_event_followers", "Listeners to the stream.", self.feed.followers)
+        for look, name, text in (
+            (self.of_records, "collegium_database_up", "Whether the records can be read."),
+            (self.of_store, "collegium_artifact_store_up", "Whether the store can be read."),
+        ):
+            try:
+                found = list(look())
+            except OrchestratorError:
+                found = []
+            yield GaugeMetricFamily(name, text, int(bool(found)))
+            yield from found
+
+    def of_records(self) -> Iterator[Metric]:
+        """One look at the records. Raises RecordsUnavailable."""
+        with self.records.read() as unit:
+            yield from _of_unit(unit, self.clock.now_unix_s())
+
+    def of_store(self) -> Iterator[Metric]:
+        """What the store holds, at most a minute old: counting visits every file. Raises Unavailable."""
+        now_unix_s = self.clock.now_unix_s()
+        if self._usage is None or not 0 <= now_unix_s - self._usage_unix_s < _USAGE_AGE_S:
+            self._usage, self._usage_unix_s = self.artifacts.usage(), now_unix_s
+        yield GaugeMetricFamily("collegium_artifacts", "Artifacts in the store.", self._usage.artifacts)
+        yield GaugeMetricFamily(
+            "collegium_artifacts_bytes", "Bytes of artifacts in the store.", self._usage.size_bytes
+        )
+
+
+def _of_unit(unit: Unit, now_unix_s: int) -> Iterator[Metric]:
+    statuses: list[str] = [task_status(task) for task in unit[ProjectionRepository].tasks()]
+    tasks = {status: statuses.count(status) for status in set(statuses)}
+    yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)
+    phases = dict.fromkeys((phase.label for phase in Phase if phase is not Phase.NONE), 0)
+    phases |= unit[ProjectionRepository].count_rounds()
+    yield _labelled("collegium_rounds", "Rounds by phase.", "phase", phases)
+    depth = dict.fromkeys(map(str, IntentStatus), 0)
+    age_s = dict.fromkeys((str(status) for status in IntentStatus if status not in _SETTLED), 0)
+    for each in unit[OutboxRepository].backlog():
+        depth[each.status] = each.intents
+        if each.status in age_s:
+            age_s[each.status] = max(0, now_unix_s - each.oldest_unix_s)
+    yield _labelled("collegium_outbox_intents", "Intents by status.", "status", depth)
+    help_text = "Age of the oldest intent that is not settled, by status."
+    yield _labelled("collegium_outbox_oldest_seconds", help_text, "status", age_s)
+    yield _labelled(
+        "collegium_gas_used", "Gas of settled transactions.", "kind", unit[OutboxRepository].gas_by_kind()
+    )
+    told = {str(status): unit.count(Delivery, Delivery.status == status) for status in DeliveryStatus}
+    yield _labelled("collegium_webhook_deliveries", "Deliveries of webhooks by status.", "status", told)
+    yield from _of_endpoints(last_verdicts(unit))
+    if (last := unit[ProjectionRepository].last_block()) is not None:
+        yield GaugeMetricFamily("collegium_indexed_block", "The last block in the projection.", last.number)
+        lag_s = max(0, now_unix_s - last.timestamp_unix_s)
+        yield GaugeMetricFamily(
+            "collegium_indexer_lag_seconds", "Age of the last block in the projection.", lag_s
+        )
+
+
+def _of_endpoints(verdicts: Sequence[Verdict]) -> Iterator[Metric]:
+    """What the worker last found out about the chain's nodes; they are named by their place."""
+    sound = {each.name: int(each.fault is None) for each in verdicts}
+    text = "Whether the worker found nothing wrong with an RPC endpoint."
+    yield _labelled("collegium_rpc_endpoint_sound", text, "endpoint", sound)
+    heads = {each.name: each.head for each in verdicts if each.head is not None}
+    yield _labelled("collegium_rpc_endpoint_head_block", "The endpoint's newest block.", "endpoint", heads)
+    disputed = any(each.is_disputed for each in verdicts)
+    text = "Whether two RPC endpoints contradict one another on a final block."
+    yield GaugeMetricFamily("collegium_chain_disputed", text, int(disputed))
+
+
+def _labelled(name: str, text: str, label: str, values: dict[str, int]) -> GaugeMetricFamily:
+    family = GaugeMetricFamily(name, text, labels=(label,))
+    for value, count in sorted(values.items()):
+        family.add_metric((value,), count)
+    return family
+
+
+router = APIRouter(tags=["health"], route_class=TokenFirst)
+
+
+@router.get("/metrics", operation_id="get_metrics", response_class=Response)
+def get_metrics(request: Request, _: Caller) -> Response:
+    """Prometheus' text format. How busy a hub is concerns those who have a token."""
+    found: Metrics = request.app.state.metrics
+    return Response(found.text(), media_type=CONTENT_TYPE_LATEST)

@@ -1,0 +1,84 @@
+"""Every request is counted and timed; one that changed something, or was refused, is a line of the log.
+
+Strangers may be refused without end: of their requests so many a minute have a line each, and the first line
+of a later minute says how many had none.
+"""
+
+import logging
+import time
+from time import monotonic
+
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from orchestrator.monitoring.metrics import Metrics
+from orchestrator.web.access import operation_of
+
+_READS = ("GET", "HEAD", "OPTIONS")
+_METHODS = (*_READS, "POST", "PUT", "PATCH", "DELETE")
+
+MOST_STRANGERS_LINES = 600
+"""In a minute, by one process."""
+_MINUTE_S = 60.0
+
+logger = logging.getLogger(__name__)
+
+
+class ObservationMiddleware:
+    """Counts by operation, never by path: a path is whatever a stranger writes, and may hold a secret."""
+
+    def __init__(self, app: ASGIApp, metrics: Metrics) -> None:
+        self._app = app
+        self._metrics = metrics
+        self._minute_ends_s = 0.0
+        self._strangers = 0
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle one request."""
+        if scope["type"] != "http":
+            await self._app(scope, receive, send)
+            return
+        began_s = time.perf_counter()
+        status, answered_s = 0, 0.0
+
+        async def send_observed(message: Message) -> None:
+            nonlocal status, answered_s
+            if message["type"] == "http.response.start":
+                status, answered_s = message["status"], time.perf_counter()
+            await send(message)
+
+        try:
+            await self._app(scope, receive, send_observed)
+        except BaseException:
+            # The server answers with 500 further out, unless the client is gone.
+            if not answered_s:
+                status, answered_s = 500, time.perf_counter()
+            raise
+        finally:
+            if answered_s:
+                self._observe(scope, status, answered_s - began_s)
+
+    def _observe(self, scope: Scope, status: int, taken_s: float) -> None:
+        operation = operation_of(scope)
+        self._metrics.requests.labels(operation, f"{status // 100}xx").inc()
+        self._metrics.latency_s.labels(operation).observe(taken_s)
+        method = scope["method"]
+        if status >= 400 or method not in _READS:
+            facts: dict[str, object] = {
+                "operation": operation,
+                "method": method if method in _METHODS else "other",
+                "status": status,
+                "milliseconds": round(1000 * taken_s, 1),
+            }
+            is_known = scope.get("state", {}).get("principal") is not None
+            if is_known or self._may_write(facts):
+                logger.info("request", extra=facts)
+
+    def _may_write(self, facts: dict[str, object]) -> bool:
+        """Whether another stranger's request has a line; the first of a minute tells of those without."""
+        now_s = monotonic()
+        if now_s >= self._minute_ends_s:
+            if self._strangers > MOST_STRANGERS_LINES:
+                facts["without_a_line"] = self._strangers - MOST_STRANGERS_LINES
+            self._strangers, self._minute_ends_s = 0, now_s + _MINUTE_S
+        self._strangers += 1
+        return self._strangers <= MOST_STRANGERS_LINES

@@ -1,0 +1,1 @@
+"""What the hub means to put on chain, each call exactly once."""

@@ -1,0 +1,207 @@
+"""The questions to the projection, answered from its documents; a statement or few for each."""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import asdict
+from functools import cached_property
+from typing import Literal
+
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
+
+from contracts.phase import Phase
+from orchestrator.chain.ports import Block
+from orchestrator.common.pages import Key
+from orchestrator.database import Repository
+from orchestrator.projection.document_kinds import Label
+from orchestrator.projection.documents import DocumentStore
+from orchestrator.projection.rows import ProjectionRow, insert_rows, read_rows
+from orchestrator.projection.rules import Ledger
+from orchestrator.projection.state import (
+    ApprovalState,
+    CouncilState,
+    ExecutedOrder,
+    NodeState,
+    Projected,
+    ResultState,
+    RoundState,
+    TaskState,
+    key_of,
+)
+from orchestrator.projection.tables import BLOCKS, CURSOR, PROJECTION_TABLES
+
+KEPT_BLOCKS = 256
+"""Blocks that can be gone back to; a reorganisation that goes deeper has the chain read from the start."""
+_FINAL = {Label.CLOSED: Phase.FINAL.label}
+
+
+class ProjectionRepository(Repository):
+    """The chain's state as last indexed; may be dropped and built again."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._documents = DocumentStore(session)
+
+    @cached_property
+    def _cursor(self) -> tuple[Block | None, int | None]:
+        row = self._session.execute(select(CURSOR)).first()
+        if row is None:
+            return None, None
+        return Block(row.number, row.hash, row.parent_hash, row.timestamp_unix_s), row.final_number
+
+    def last_block(self) -> Block | None:
+        """The last indexed block."""
+        return self._cursor[0]
+
+    def final_block(self) -> int | None:
+        """The height up to which the indexed blocks are final; None before the first was indexed."""
+        return self._cursor[1]
+
+    def is_final(self, state: Projected) -> bool:
+        """Whether the last block that changed a value is final."""
+        final = self.final_block()
+        return final is not None and state.changed_block <= final
+
+    def set_last_block(self, block: Block, final_block: int) -> None:
+        """Remember how far the chain is indexed, and how far that is final."""
+        row = {"id": 1, **asdict(block), "final_number": final_block}
+        self._session.execute(insert(CURSOR) if self.last_block() is None else update(CURSOR), row)
+        self._cursor = block, final_block
+
+    def add_blocks(self, blocks: Sequence[Block]) -> None:
+        """Keep the hashes of the newest indexed blocks, and forget what it takes to go back to older ones."""
+        hashes = [{"number": block.number, "hash": block.hash} for block in blocks[-KEPT_BLOCKS:]]
+        self._session.execute(insert(BLOCKS), hashes)
+        too_old = blocks[-1].number - KEPT_BLOCKS
+        self._session.execute(delete(BLOCKS).where(BLOCKS.c.number <= too_old))
+        self._documents.prune(too_old)
+
+    def block_hashes(self) -> dict[int, str]:
+        """The kept hashes, by height in ascending order."""
+        rows = self._session.execute(select(BLOCKS).order_by(BLOCKS.c.number))
+        return {row.number: row.hash for row in rows}
+
+    def clear(self) -> None:
+        """Forget everything that came from the chain."""
+        for table in PROJECTION_TABLES:
+            self._session.execute(delete(table))
+        self._cursor = None, None
+
+    def rows(self) -> Iterator[ProjectionRow]:
+        """Everything that came from the chain, by table and key."""
+        return read_rows(self._session)
+
+    def replace(self, rows: Iterable[ProjectionRow]) -> None:
+        """Forget everything that came from the chain, and keep these rows instead."""
+        self.clear()
+        insert_rows(self._session, rows)
+        del self._cursor
+
+    def save(self, *states: Projected) -> None:
+        """Keep each as its version of its ``changed_block``; versions of one thing come oldest first."""
+        self._documents.save(states)
+
+    def rewind(self, block_number: int) -> None:
+        """Undo what was saved of the blocks above one whose hash is kept."""
+        self._session.execute(delete(BLOCKS).where(BLOCKS.c.number > block_number))
+        self._documents.rewind(block_number)
+
+    def ledger(self) -> Ledger:
+        """A ledger that goes on from what is stored."""
+        return Ledger(self._documents.of_keys)
+
+    def council(self) -> CouncilState | None:
+        """The council; None before its creation was indexed."""
+        return self._documents.get(CouncilState, key_of())
+
+    def executed_orders(self, digests: Iterable[str]) -> dict[str, ExecutedOrder]:
+        """Those of some orders that were executed, by digest."""
+        return {order.digest: order for order in self._documents.of_keys(ExecutedOrder, digests)}
+
+    def node(self, node: str) -> NodeState | None:
+        """A node by its address."""
+        return self.nodes_of((node,)).get(node)
+
+    def nodes(self, after: str = "", limit: int | None = None) -> list[NodeState]:
+        """The nodes by address: all, or some after an address."""
+        return self._documents.find(NodeState, after=key_of(after), limit=limit)
+
+    def nodes_of(self, addresses: Collection[str]) -> dict[str, NodeState]:
+        """The nodes of some addresses, as far as there are any."""
+        return {state.node: state for state in self._documents.of_keys(NodeState, map(key_of, addresses))}
+
+    def task(self, task: int) -> TaskState | None:
+        """A task by its number."""
+        return self._documents.get(TaskState, key_of(task))
+
+    def tasks(self, after: int = 0, limit: int | None = None) -> list[TaskState]:
+        """The tasks by number: all, or some after a number."""
+        return self._documents.find(TaskState, after=key_of(after), limit=limit)
+
+    def tasks_of_spec(self, spec_digest: str) -> list[TaskState]:
+        """The tasks on chain with that spec, by number."""
+        return self._documents.find(TaskState, {Label.SPEC: spec_digest})
+
+    def round(self, task: int, round_number: int) -> RoundState | None:
+        """A round by task and number."""
+        return self._documents.get(RoundState, key_of(task, round_number))
+
+    def final_rounds(self, task: int) -> list[RoundState]:
+        """A task's final rounds, by number: at most as many as its terms say."""
+        return self._documents.find(RoundState, _FINAL, under=key_of(task))
+
+    def rounds_after(self, task: int, round_number: int, limit: int) -> list[RoundState]:
+        """A task's rounds after a number, by number."""
+        return self._documents.find(
+            RoundState, under=key_of(task), after=key_of(task, round_number), limit=limit
+        )
+
+    def final_rounds_after(self, task: int, round_number: int, limit: int) -> list[RoundState]:
+        """The final rounds of all tasks after (task, round), by task and round."""
+        return self._documents.find(RoundState, _FINAL, after=key_of(task, round_number), limit=limit)
+
+    def final_round_of(self, aggregate_digest: str) -> RoundState | None:
+        """The first final round, by task and number, that ended with an aggregate."""
+        return next(iter(self._documents.find(RoundState, {Label.MODEL: aggregate_digest}, limit=1)), None)
+
+    def result(self, task: int, round_number: int, node: str) -> ResultState | None:
+        """What a round brought a node; None when that is nothing."""
+        return self._documents.get(ResultState, key_of(task, round_number, node))
+
+    def results(
+        self, having: Literal["points", "fault"], after: Key, limit: int, task: int | None, node: str | None
+    ) -> list[ResultState]:
+        """The results after (task, round, node), of a task or a node where one is named."""
+        labels, under = {Label.HAS: having, Label.NODE: node}, None if task is None else key_of(task)
+        return self._documents.find(ResultState, labels, under=under, after=key_of(*after), limit=limit)
+
+    def newest_faults(self, limit: int, task: int | None = None) -> list[ResultState]:
+        """The newest results with a fault, newest first; of a task where one is named."""
+        under = None if task is None else key_of(task)
+        return self._documents.newest(ResultState, Label.HAS, "fault", under, limit)
+
+    def model_digests(self, task: int) -> frozenset[str]:
+        """The aggregates that a task's final rounds ended with."""
+        return self._documents.values_of(Label.MODEL, under=key_of(task))
+
+    def count_rounds(self) -> dict[str, int]:
+        """How many rounds are in which phase, by the phase's label."""
+        keys = [key_of(task.task, task.rounds_requested) for task in self.tasks() if task.has_open_round]
+        still_open = Counter(state.phase.label for state in self._documents.of_keys(RoundState, keys))
+        return {**still_open, **self._documents.count(Label.CLOSED)}
+
+    def approval(self, task: int, node: str) -> ApprovalState | None:
+        """A node's last approval of a task, taken back since or not."""
+        return self._documents.get(ApprovalState, key_of(node, task))
+
+    def approvals(self, task: int) -> dict[str, ApprovalState]:
+        """Each node's last approval of a task, taken back since or not."""
+        return {state.node: state for state in self._documents.find(ApprovalState, {Label.TASK: task})}
+
+    def approved_policies(self, node: str) -> frozenset[str]:
+        """The policies under which a node ever approved tasks, by digest."""
+        return self._documents.values_of(Label.POLICY, under=key_of(node))
+
+    def digest_is_named(self, digest: str) -> bool:
+        """Whether the chain names an artifact, which makes it public; a seal names none."""
+        return self._documents.has(Label.ARTIFACT, digest)

@@ -1,0 +1,75 @@
+"""The tables of the projection. They hold nothing that the chain could not tell again."""
+
+from sqlalchemy import BigInteger, Column, Index, String, Table, Text, text
+from sqlalchemy.orm import Mapped, mapped_column
+
+from orchestrator.database.base import Base, DigestText
+
+# Lists are paged by key, and PostgreSQL would order text by the language of its operator.
+_Key = String(100).with_variant(String(100, collation="C"), "postgresql")
+_CURRENT, _REPLACED = text("replaced_block IS NULL"), text("replaced_block IS NOT NULL")
+
+CURSOR = Table(
+    "chain_cursor",
+    Base.metadata,
+    Column("id", BigInteger, primary_key=True, autoincrement=False),
+    Column("number", BigInteger, nullable=False),
+    Column("hash", DigestText, nullable=False),
+    Column("parent_hash", DigestText, nullable=False),
+    Column("timestamp_unix_s", BigInteger, nullable=False),
+    Column("final_number", BigInteger, nullable=False),
+)
+"""The last indexed block; one row."""
+
+BLOCKS = Table(
+    "chain_blocks",
+    Base.metadata,
+    Column("number", BigInteger, primary_key=True, autoincrement=False),
+    Column("hash", DigestText, nullable=False),
+)
+"""The hashes of the newest indexed blocks."""
+
+DOCUMENTS = Table(
+    "chain_documents",
+    Base.metadata,
+    Column("kind", String(20), primary_key=True),
+    Column("key", _Key, primary_key=True),
+    Column("block", BigInteger, primary_key=True, index=True),
+    Column("replaced_block", BigInteger),
+    Column("body", Text, nullable=False),
+    Index(
+        "ix_chain_documents_current",
+        "kind",
+        "key",
+        unique=True,
+        sqlite_where=_CURRENT,
+        postgresql_where=_CURRENT,
+    ),
+    Index(
+        "ix_chain_documents_replaced", "replaced_block", sqlite_where=_REPLACED, postgresql_where=_REPLACED
+    ),
+)
+"""A document's JSON from the end of ``block`` on, until ``replaced_block`` brought its next version."""
+
+LABELS = Table(
+    "chain_labels",
+    Base.metadata,
+    Column("label", String(20), primary_key=True),
+    Column("value", String(100), primary_key=True),
+    Column("kind", String(20), primary_key=True),
+    Column("key", _Key, primary_key=True),
+    Column("block", BigInteger, nullable=False, index=True),
+    Index("ix_chain_labels_key", "label", "key"),
+)
+"""What a document is found by beside its key, from ``block`` on."""
+
+PROJECTION_TABLES = (CURSOR, BLOCKS, DOCUMENTS, LABELS)
+
+
+class NameRow(Base):
+    """The display name of a node, by its address, or of a task, by its spec's digest."""
+
+    __tablename__ = "names"
+
+    subject: Mapped[str] = mapped_column(DigestText, primary_key=True)
+    name: Mapped[str] = mapped_column(String(100))

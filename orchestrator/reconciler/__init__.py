@@ -1,0 +1,1 @@
+"""What the hub sends next for each task."""

@@ -1,0 +1,1 @@
+"""Rounds, their reports, points and faults, to be read."""

@@ -1,0 +1,29 @@
+"""The reports that networks hand in with their proposals, as far as they can be read."""
+
+from pydantic import ValidationError
+
+from contracts.api.models import NetworkReportAnswer, ReportAnswer
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.common.errors import NotFound, TooLarge
+from orchestrator.projection.state import RoundState
+
+_MOST_REPORT_BYTES = 1 << 16
+
+
+def reports_of(
+    state: RoundState, names: dict[str, str], artifacts: ArtifactStore
+) -> tuple[ReportAnswer, ...]:
+    """The reports of a round's proposals."""
+    return tuple(
+        ReportAnswer.of(
+            proposal, node_name=names.get(proposal.node), report=_read(artifacts, proposal.report_digest)
+        )
+        for proposal in state.proposals
+    )
+
+
+def _read(artifacts: ArtifactStore, digest: str) -> NetworkReportAnswer | None:
+    try:
+        return NetworkReportAnswer.model_validate_json(artifacts.read(digest, _MOST_REPORT_BYTES))
+    except (NotFound, TooLarge, ValidationError):
+        return None

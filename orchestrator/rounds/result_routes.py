@@ -1,0 +1,56 @@
+"""What closed rounds brought the nodes: points and faults."""
+
+from functools import partial
+
+from fastapi import APIRouter
+
+from contracts.api.base import ListPage
+from contracts.api.ledger import FaultAnswer, PointsAnswer
+from orchestrator.common.pages import Key, Page
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.state import ResultState
+from orchestrator.rounds.answers import fault_view
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.paths import NodeInQuery, TaskInQuery
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1", tags=["ledger"], route_class=TokenFirst)
+
+
+@router.get("/points", operation_id="list_points")
+def list_points(
+    services: ServicesOfApp,
+    _: Caller,
+    paging: PagingOfRequest,
+    task: TaskInQuery = None,
+    node: NodeInQuery = None,
+) -> ListPage[PointsAnswer]:
+    """Points in units, 1,000 to a point, by task, round and node; of one task or one node, if wanted."""
+    listing = Listing(f"points of {task or 'all'}, {node or 'all'}", (int, int, str))
+    with services.records.read() as unit:
+        found = unit[ProjectionRepository].results(
+            "points", paging.after(listing) or (), paging.limit + 1, task, node
+        )
+    return listing.answer(Page.of(found, paging.limit, _place).shown_as(PointsAnswer.of))
+
+
+@router.get("/faults", operation_id="list_faults")
+def list_faults(
+    services: ServicesOfApp,
+    _: Caller,
+    paging: PagingOfRequest,
+    task: TaskInQuery = None,
+    node: NodeInQuery = None,
+) -> ListPage[FaultAnswer]:
+    """Faults and their fines, by task, round and node; of one task or one node, if wanted."""
+    listing = Listing(f"faults of {task or 'all'}, {node or 'all'}", (int, int, str))
+    with services.records.read() as unit:
+        found = unit[ProjectionRepository].results(
+            "fault", paging.after(listing) or (), paging.limit + 1, task, node
+        )
+        return listing.answer(Page.of(found, paging.limit, _place).shown_as(partial(fault_view, unit)))
+
+
+def _place(result: ResultState) -> Key:
+    return result.task, result.round, result.node

@@ -1,0 +1,60 @@
+"""Rounds: their state and reports."""
+
+from http import HTTPStatus
+
+from fastapi import APIRouter, Response
+
+from contracts.api.base import ListPage
+from contracts.api.models import ReportAnswer
+from contracts.api.rounds import RoundAnswer
+from orchestrator.artifacts.service import ArtifactService
+from orchestrator.common.pages import Page
+from orchestrator.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.projection.names import NameRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.rounds.answers import rounds_of_unit
+from orchestrator.rounds.reports import reports_of
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.media_types import json_answer
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.paths import RoundInPath, TaskInPath
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=TokenFirst)
+
+MOST_ROUNDS = 20
+"""On one page: a large round has hundreds of seats and a thousand scores."""
+
+
+@router.get("", operation_id="list_rounds")
+def list_rounds(
+    task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+) -> ListPage[RoundAnswer]:
+    """A task's rounds, by number."""
+    listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MOST_ROUNDS)
+    with services.records.read() as unit:
+        found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
+        task_of_unit(unit, task)
+        page = Page.of(found, limit, lambda state: (state.round,))
+        return listing.answer(Page(rounds_of_unit(unit, page.items, services.clock), page.next_key))
+
+
+@router.get("/{round_number}", operation_id="get_round", response_model=RoundAnswer)
+def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
+    """One round."""
+    with services.records.read() as unit:
+        (answer,) = rounds_of_unit(unit, [round_of_unit(unit, task, round_number)], services.clock)
+    return json_answer(answer, HTTPStatus.OK)
+
+
+@router.get("/{round_number}/reports", operation_id="list_reports")
+def list_reports(
+    task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+) -> ListPage[ReportAnswer]:
+    """What the networks say of their opened proposals, by node."""
+    listing = Listing(f"reports of {task}/{round_number}", (str,))
+    with services.records.read() as unit:
+        state, names = round_of_unit(unit, task, round_number), unit[NameRepository].names()
+    found = reports_of(state, names, services[ArtifactService].store)
+    page = Page.within(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
+    return listing.answer(page)

@@ -1,1 +1,0 @@
-"""Use cases: load, decide with the domain, save together with the outbox, one transaction each."""

@@ -1,0 +1,102 @@
+"""Tasks: what is fine-tuned, on what terms, and which nodes approve."""
+
+from http import HTTPStatus
+
+from fastapi import APIRouter, Response
+
+from contracts.api.base import ListPage
+from contracts.api.ledger import IntentAnswer
+from contracts.api.tasks import ApprovalAnswer, TaskAnswer
+from contracts.messages import Approval, Revocation, Signature
+from orchestrator.access import permissions
+from orchestrator.chain.ports import RelayApproval, RelayRevocation
+from orchestrator.common.pages import Page
+from orchestrator.common.versions import version_of_task
+from orchestrator.messages.service import MessageService
+from orchestrator.outbox.rules import intent_view
+from orchestrator.projection.lookups import task_of_unit
+from orchestrator.projection.names import NameRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.tasks.answers import task_view
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.bodies import Body
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.paths import TaskInPath
+from orchestrator.web.preconditions import entity_tag
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=TokenFirst)
+
+_TASKS = Listing("tasks", (int,))
+
+
+class ApprovalRequest(Body):
+    """A signed approval."""
+
+    message: Approval
+    signature: Signature
+
+
+class RevocationRequest(Body):
+    """A signed revocation of an approval."""
+
+    message: Revocation
+    signature: Signature
+
+
+@router.get("", operation_id="list_tasks")
+def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[TaskAnswer]:
+    """All tasks on chain, by number."""
+    with services.records.read() as unit:
+        found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
+        views = [task_view(unit, state) for state in found]
+    return _TASKS.answer(Page.of(views, paging.limit, lambda view: (view.task,)))
+
+
+@router.get("/{task}", operation_id="get_task")
+def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskAnswer:
+    """One task. Its ``ETag`` is what ``If-Match`` of an edit takes."""
+    with services.records.read() as unit:
+        view = task_view(unit, task_of_unit(unit, task))
+    response.headers["ETag"] = entity_tag(version_of_task(view))
+    return view
+
+
+@router.get("/{task}/approvals", operation_id="list_approvals")
+def list_approvals(
+    task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+) -> ListPage[ApprovalAnswer]:
+    """The approvals of a task that stand on chain, by node."""
+    listing = Listing(f"approvals of {task}", (str,))
+    with services.records.read() as unit:
+        state, names = task_of_unit(unit, task), unit[NameRepository].names()
+        newest = unit[ProjectionRepository].approvals(task)
+    digest = state.terms.digest
+    views = (
+        ApprovalAnswer.of(
+            each, name=names.get(each.node), terms_digest=digest, block_number=each.changed_block
+        )
+        for each in (newest[node] for node in state.approved)
+    )
+    page = Page.within(views, paging.after(listing), paging.limit, lambda view: (view.node.lower(),))
+    return listing.answer(page)
+
+
+@router.post("/{task}/approvals", operation_id="approve_task", status_code=HTTPStatus.ACCEPTED)
+def approve_task(
+    task: TaskInPath, request: ApprovalRequest, services: ServicesOfApp, caller: Caller
+) -> IntentAnswer:
+    """Relay a node's approval; what it signs is proof enough, whoever hands it in."""
+    permissions.require_node(caller, request.message.node)
+    intent = services[MessageService].relay_of_task(task, RelayApproval(request.message, request.signature))
+    return intent_view(intent)
+
+
+@router.post("/{task}/revocations", operation_id="revoke_task", status_code=HTTPStatus.ACCEPTED)
+def revoke_task(
+    task: TaskInPath, request: RevocationRequest, services: ServicesOfApp, caller: Caller
+) -> IntentAnswer:
+    """Relay a node's revocation of its approval, from the next round on."""
+    permissions.require_node(caller, request.message.node)
+    intent = services[MessageService].relay_of_task(task, RelayRevocation(request.message, request.signature))
+    return intent_view(intent)

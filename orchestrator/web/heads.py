@@ -1,0 +1,48 @@
+"""Bounds of what a request begins with: its address and its headers."""
+
+from http import HTTPStatus
+
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from orchestrator.web.problems import problem_response
+
+URL_LIMIT_BYTES = 1 << 13
+MOST_PARAMETERS = 64
+HEADERS_LIMIT_BYTES = 1 << 14
+MOST_HEADERS = 100
+
+
+class HeadLimitMiddleware:
+    """Refuses addresses and headers that nobody needs, before anything takes its time to parse them."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle one request."""
+        if scope["type"] == "http" and (refused := _refused(scope)) is not None:
+            status, detail = refused
+            answer = problem_response(status, "head_too_large", detail, {"Connection": "close"})
+            await answer(scope, receive, send)
+            return
+        await self._app(scope, receive, send)
+
+
+def _refused(scope: Scope) -> tuple[HTTPStatus, str] | None:
+    """What is wrong with a request's head; backslashes are taken out of its cookies."""
+    query, headers = scope["query_string"], scope["headers"]
+    if len(scope["path"]) + len(query) > URL_LIMIT_BYTES:
+        return HTTPStatus.REQUEST_URI_TOO_LONG, f"an address has at most {URL_LIMIT_BYTES} bytes"
+    if query.count(b"&") >= MOST_PARAMETERS:
+        return HTTPStatus.REQUEST_URI_TOO_LONG, f"an address has at most {MOST_PARAMETERS} parameters"
+    size_bytes = 0
+    for place, (name, value) in enumerate(headers):
+        size_bytes += len(name) + len(value)
+        if name == b"cookie" and b"\\" in value:
+            # Python undoes quoting in a time that grows with the square of their number: seconds for one.
+            # No cookie of ours has any.
+            headers[place] = (name, value.replace(b"\\", b""))
+    if size_bytes > HEADERS_LIMIT_BYTES or len(headers) > MOST_HEADERS:
+        most = f"at most {MOST_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
+        return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request has {most}"
+    return None

@@ -1,0 +1,1 @@
+"""Receivers that are told of what happens."""

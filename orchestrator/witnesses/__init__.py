@@ -1,0 +1,1 @@
+"""RPC endpoints, held against one another."""

@@ -1,0 +1,1 @@
+"""The process that follows the chain and acts, and its chores."""

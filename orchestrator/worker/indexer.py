@@ -1,0 +1,250 @@
+"""Follows the chain: applies new events to the projection, and undoes what a reorganisation took away."""
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import groupby
+
+from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
+from orchestrator.common.clock import Clock
+from orchestrator.database import Records, Unit
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement, announcements_of
+from orchestrator.outbox.queries import OutboxRepository
+from orchestrator.outbox.rules import reorganised
+from orchestrator.projection.queries import ProjectionRepository
+
+_BATCH_BLOCKS = 500
+_EVENTS_AT_ONCE = 500
+"""Written in one transaction, if they are of several blocks: nobody else writes meanwhile."""
+RESTORED_AFTER_S = 60
+"""A head that stays so long below what is indexed is a chain that was restored to an earlier height. Before
+that, it is one of several nodes behind an address that lags."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class _Batch:
+    """A stretch of the chain, read whole: its events, when their blocks were made, its blocks."""
+
+    events: Sequence[IndexedEvent]
+    block_times_unix_s: Mapping[int, int]
+    blocks: Sequence[Block]
+
+    @property
+    def last(self) -> Block:
+        """Its last block."""
+        return self.blocks[-1]
+
+
+@dataclass
+class Indexer:
+    """Keeps the projection at the chain's head; ``first_block`` is the deployment's.
+
+    A block is final when ``confirmations`` others lie on it; what is younger may still leave the chain.
+    """
+
+    records: Records
+    reader: ChainReader
+    clock: Clock
+    first_block: int
+    confirmations: int
+    until: Block | None = None
+    """A block to take for the head, if the chain is to be read only so far."""
+    _lower_since_unix_s: int | None = field(default=None, init=False)
+
+    def run_once(self) -> bool:
+        """Read what is new; whether anything was.
+
+        Raises:
+            ChainError: the chain does not answer, or moved while it was read; the projection is as it was.
+        """
+        head = self.until or self.reader.head()
+        with self.records.read() as unit:
+            last = unit[ProjectionRepository].last_block()
+        if last is None:
+            if head.number < self.first_block:
+                return False
+        elif head.number < last.number:
+            if not self._stays_lower(last, head):
+                return False
+            self.rebuild()
+            return True
+        elif last.hash == head.hash:
+            self._lower_since_unix_s = None
+            return False
+        elif self.reader.block(last.number).hash != last.hash:
+            self._rewind(last, head)
+            return True
+        self._lower_since_unix_s = None
+        for batch in self._read(last, head):
+            for piece in _pieces(batch):
+                self._apply(piece, last)
+                last = piece.last
+        return True
+
+    def rebuild(self) -> None:
+        """Forget the projection and read the chain from the deployment on, in one transaction.
+
+        The tables are the same afterwards, unless the projection was wrong. Raises ChainError.
+        """
+        head = self.until or self.reader.head()
+        self._lower_since_unix_s = None
+        logger.warning("building the projection again from block %d", self.first_block)
+        with self.records.read() as unit:
+            settled = {
+                intent.block_number for intent in unit[OutboxRepository].settled_from_block(self.first_block)
+            }
+        newest = head.number - _BATCH_BLOCKS
+        batches = [
+            # Of a long chain, the blocks whose hashes will be asked for.
+            replace(
+                batch,
+                blocks=[
+                    block
+                    for block in batch.blocks
+                    if block.number > newest or block.number in settled or block == batch.last
+                ],
+            )
+            for batch in self._read(None, head)
+        ]
+        with self.records.write() as unit:
+            unit[ProjectionRepository].clear()
+            for batch in batches:
+                self._project(unit, batch)
+            self._reopen(unit, self.first_block, batches, head)
+
+    def _stays_lower(self, last: Block, head: Block) -> bool:
+        """Whether the head has been below ``last`` for long, counted from when this was first seen."""
+        now_unix_s = self.clock.now_unix_s()
+        if self._lower_since_unix_s is None:
+            self._lower_since_unix_s = now_unix_s
+            logger.warning("the chain's head is %d, below block %d: waiting", head.number, last.number)
+        return now_unix_s >= self._lower_since_unix_s + RESTORED_AFTER_S
+
+    def _read(self, parent: Block | None, head: Block) -> Iterator[_Batch]:
+        """The chain after ``parent`` (None: from the deployment) to the head, each stretch of one piece."""
+        first_block = self.first_block if parent is None else parent.number + 1
+        for first in range(first_block, head.number + 1, _BATCH_BLOCKS):
+            batch = self._read_batch(first, min(first + _BATCH_BLOCKS - 1, head.number))
+            if parent is not None and batch.blocks[0].parent_hash != parent.hash:
+                raise ChainError("the chain was reorganised while it was read")
+            parent = batch.last
+            yield batch
+
+    def _read_batch(self, first: int, number: int) -> _Batch:
+        blocks = self.reader.blocks(first, number)
+        events = _once(self.reader.events(first, number))
+        by_number = {block.number: block for block in blocks}
+        for indexed in events:
+            if indexed.block_hash != by_number[indexed.block_number].hash:
+                raise ChainError("the chain was reorganised while it was read")
+        if self.reader.block(number).hash != blocks[-1].hash:
+            raise ChainError("the chain was reorganised while it was read")
+        times = {each.block_number: by_number[each.block_number].timestamp_unix_s for each in events}
+        return _Batch(events, times, blocks)
+
+    def _apply(self, batch: _Batch, last: Block | None) -> None:
+        with self.records.write() as unit:
+            if unit[ProjectionRepository].last_block() != last:
+                raise ChainError("another worker indexed the same blocks")
+            self._project(unit, batch)
+            self._announce(unit, batch)
+            # The outbox may have seen a block that left the chain before it was indexed.
+            hashes = {block.number: block.hash for block in batch.blocks}
+            for intent in unit[OutboxRepository].settled_from_block(batch.blocks[0].number):
+                known = hashes.get(intent.block_number or 0)
+                if known is not None and intent.block_hash != known:
+                    unit[OutboxRepository].save(reorganised(intent, self.clock.now_unix_s()), intent.status)
+
+    def _rewind(self, last: Block, head: Block) -> None:
+        """Undo the blocks that left the chain and apply those that took their place, in one transaction."""
+        self._lower_since_unix_s = None
+        fork = self._fork(last)
+        if fork is None:
+            logger.error("the chain was reorganised below all blocks whose hashes are kept")
+            self.rebuild()
+            return
+        depth = last.number - fork.number
+        logger.warning("the chain was reorganised: %d blocks after block %d left it", depth, fork.number)
+        batches = list(self._read(fork, head))
+        with self.records.write() as unit:
+            if unit[ProjectionRepository].last_block() != last:
+                raise ChainError("another worker indexed the same blocks")
+            if fork.number < (unit[ProjectionRepository].final_block() or 0):
+                logger.error("blocks that counted as final left the chain: the confirmations are too few")
+            unit[ProjectionRepository].rewind(fork.number)
+            self._reopen(unit, fork.number + 1, batches, head)
+            for batch in batches:
+                self._project(unit, batch)
+                self._announce(unit, batch)
+
+    def _fork(self, last: Block) -> Block | None:
+        """The newest indexed block below ``last`` that is still on the chain; None when no kept one is."""
+        with self.records.read() as unit:
+            hashes = unit[ProjectionRepository].block_hashes()
+        blocks = (self.reader.block(number) for number in reversed(hashes) if number < last.number)
+        return next((block for block in blocks if hashes.get(block.number) == block.hash), None)
+
+    def _reopen(self, unit: Unit, first_number: int, batches: Sequence[_Batch], head: Block) -> None:
+        """Send again what was mined in blocks that left the chain, and say so."""
+        now_unix_s = self.clock.now_unix_s()
+        hashes = {block.number: block.hash for batch in batches for block in batch.blocks}
+        gone = [
+            intent
+            for intent in unit[OutboxRepository].settled_from_block(first_number)
+            if intent.block_hash != hashes.get(intent.block_number or 0)
+        ]
+        for intent in gone:
+            unit[OutboxRepository].save(reorganised(intent, now_unix_s), intent.status)
+        facts = {"head": head.number, "reopened_intents": len(gone)}
+        unit[StreamRepository].append(Announcement("chain.reorganised", facts=facts), now_unix_s)
+
+    def _project(self, unit: Unit, batch: _Batch) -> None:
+        ledger = unit[ProjectionRepository].ledger()
+        for indexed in batch.events:
+            ledger.apply(indexed, batch.block_times_unix_s[indexed.block_number])
+        unit[ProjectionRepository].save(*ledger.versions)
+        unit[ProjectionRepository].add_blocks(batch.blocks)
+        unit[ProjectionRepository].set_last_block(batch.last, max(batch.last.number - self.confirmations, -1))
+
+    def _announce(self, unit: Unit, batch: _Batch) -> None:
+        for indexed in batch.events:
+            for announcement in announcements_of(indexed.event):
+                unit[StreamRepository].append(announcement, self.clock.now_unix_s())
+                logger.info("%s", _in_words(announcement))
+
+
+def _pieces(batch: _Batch) -> Iterator[_Batch]:
+    """The same stretch in parts of few events."""
+    events_of = {number: [*found] for number, found in groupby(batch.events, lambda each: each.block_number)}
+    blocks, together = list[Block](), list[IndexedEvent]()
+    for block in batch.blocks:
+        blocks.append(block)
+        together += events_of.get(block.number, ())
+        if len(together) >= _EVENTS_AT_ONCE or block is batch.last:
+            yield replace(batch, events=together, blocks=blocks)
+            blocks, together = [], []
+
+
+def _once(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:
+    """Events in their order, each once however often it was delivered.
+
+    Raises:
+        ChainError: one log was delivered with two meanings.
+    """
+    by_log: dict[tuple[str, str, int], IndexedEvent] = {}
+    for indexed in found:
+        log = (indexed.transaction_hash, indexed.block_hash, indexed.log_index)
+        if by_log.setdefault(log, indexed) != indexed:
+            place = f"log {indexed.log_index} of block {indexed.block_number}"
+            raise ChainError(f"{place} was delivered with two meanings")
+    return sorted(by_log.values(), key=lambda each: (each.block_number, each.log_index))
+
+
+def _in_words(announcement: Announcement) -> str:
+    subjects = {"task": announcement.task, "round": announcement.round, "node": announcement.node}
+    said = [f"{name} {value}" for name, value in subjects.items() if value is not None]
+    said += [f"{name} {value}" for name, value in announcement.facts.items()]
+    return " ".join([announcement.kind, *said])

@@ -1,0 +1,247 @@
+"""The worker: follows the chain, decides what is due, and puts intents on chain.
+
+It may be killed at any moment; what it was doing is finished or undone at the next start.
+"""
+
+import logging
+import signal
+import socket
+import threading
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from queue import SimpleQueue
+
+from orchestrator.audit.anchoring import AuditAnchoring
+from orchestrator.chain.endpoints import Endpoints
+from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.ports import ChainError
+from orchestrator.common.clock import Clock, SystemClock
+from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.composition import build_deliveries, open_database, open_outlet
+from orchestrator.council.service import release_orders
+from orchestrator.database import Records
+from orchestrator.flower.conductors import Conductors
+from orchestrator.flower.runs import FlowerCommandRuns
+from orchestrator.lease.service import LeasedRecords, LeaseLost, WorkerLease
+from orchestrator.monitoring.logs import configure_logs
+from orchestrator.monitoring.telemetry import start_tracing
+from orchestrator.outbox.service import OutboxProcessor
+from orchestrator.reconciler.service import Reconciler
+from orchestrator.settings import Settings
+from orchestrator.webhooks.deliveries import WebhookDeliveries
+from orchestrator.witnesses.endpoint import open_witnesses
+from orchestrator.witnesses.service import Witnesses
+from orchestrator.worker.housekeeping import forget_what_is_old
+from orchestrator.worker.indexer import Indexer
+from orchestrator.worker.metrics import WorkerMetrics
+from orchestrator.worker.retention import ChainNotCurrent, RetentionService, open_retention
+from orchestrator.worker.wake_up import WakeUp
+
+logger = logging.getLogger(__name__)
+
+_BUSY_PAUSE_S = 0.01
+_LONGEST_PAUSE_S = 10.0
+_DECIDE_EVERY_S = 5.0
+_SWEEP_EVERY_S = 3600.0
+_WITNESS_TIMEOUT_S = 3.0
+"""How long a node that is only looked at may hold up a turn."""
+
+
+@dataclass
+class Worker:
+    """One loop over everything that has to happen.
+
+    ``conductors`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
+    ``witnesses`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
+    ``wake_up`` where every pause has its whole length.
+    """
+
+    indexer: Indexer
+    reconciler: Reconciler
+    outbox: OutboxProcessor
+    anchoring: AuditAnchoring
+    conductors: Conductors | None
+    poll_s: float
+    metrics: WorkerMetrics
+    webhooks: WebhookDeliveries | None = None
+    lease: WorkerLease | None = None
+    witnesses: Witnesses | None = None
+    retention: RetentionService | None = None
+    wake_up: WakeUp | None = None
+    _stands_by: bool = False
+    _decide_again_s: float = 0.0
+    _sweep_again_s: float = 0.0
+
+    def run(self, stop: threading.Event) -> None:
+        """Work until ``stop`` is set."""
+        failures = 0
+        while not stop.is_set():
+            pause_s, wake_up = self.poll_s, None
+            try:
+                if self.run_once():
+                    # A call of the hub's own moves a round, and the round's nodes wait for that.
+                    pause_s = min(_BUSY_PAUSE_S, self.poll_s)
+                elif not self._stands_by:
+                    wake_up = self.wake_up
+                failures = 0
+                self.metrics.turn_done()
+            except LeaseLost:
+                logger.warning("another worker has taken the lease: this one stops what it was at")
+            except (ChainError, RecordsUnavailable) as error:
+                failures += 1
+                self.metrics.turn_failed()
+                logger.warning("trying again: %s", error)
+            except Exception:
+                # A loop that gives up would stop every round; the log says what it was, and every step is
+                # one transaction.
+                failures += 1
+                self.metrics.turn_failed()
+                logger.exception("trying again after an unexpected error")
+            if wake_up is None:
+                stop.wait(min(pause_s * 2 ** min(failures, 10), _LONGEST_PAUSE_S))
+            else:
+                wake_up.wait(stop, pause_s)
+        if self.conductors is not None:
+            self.conductors.close()
+        if self.webhooks is not None:
+            self.webhooks.close()
+        if self.lease is not None:
+            with suppress(RecordsUnavailable):  # it runs out by itself
+                self.lease.release()
+
+    def run_once(self) -> bool:
+        """One turn: read the chain, decide, send; nothing while another worker has the lease.
+
+        Whether it sent what moves a round: the next turn sees it in its block and should come at once. What
+        nodes send hurries less (``wake_up``): what comes together shares a transaction.
+
+        Raises:
+            LeaseLost: another worker took it meanwhile; nothing was done after that.
+        """
+        self._stands_by = self.lease is not None and not self.lease.hold()
+        if self._stands_by:
+            return False
+        if self.witnesses is not None:
+            self.witnesses.run_once()
+        has_news = self.indexer.run_once()
+        if self.conductors is not None:
+            has_news |= self.conductors.follow()
+        # Also now and then without news: what was refused is asked again after a while.
+        has_queued = False
+        if has_news or time.monotonic() >= self._decide_again_s:
+            has_queued = self._decide()
+        # What was just sent may complete a phase; the advance then goes into the same block.
+        if self.outbox.run_once():
+            has_queued |= self._decide()
+            self.outbox.run_once(finalises=False)
+        if self.webhooks is not None:
+            self.webhooks.run_once()
+        if time.monotonic() >= self._sweep_again_s:
+            self._sweep_again_s = time.monotonic() + _SWEEP_EVERY_S
+            forget_what_is_old(self.outbox.records, self.outbox.clock)
+            if self.retention is not None:
+                self._sweep(self.retention)
+        return has_queued
+
+    def _sweep(self, retention: RetentionService) -> None:
+        try:
+            swept = retention.sweep()
+        except ChainNotCurrent as error:
+            logger.info("artifacts are not swept: %s", error)
+            return
+        if swept.artifacts:
+            logger.info("removed %d artifacts that nothing names", len(swept.artifacts))
+
+    def _decide(self) -> bool:
+        self.anchoring.run_once()
+        release_orders(self.outbox.records, self.outbox.clock)
+        decided = self.reconciler.run_once()
+        for run in decided.runs:
+            if self.conductors is not None:
+                self.conductors.start(run)
+        self._decide_again_s = time.monotonic() + _DECIDE_EVERY_S
+        return decided.has_queued
+
+
+def build_worker(settings: Settings) -> Worker:
+    """The worker that the settings describe. Raises SettingsError, InvalidDeployment, ChainKeyError."""
+    deployment, endpoints = settings.deployment(), Endpoints(settings.chain_rpc_urls())
+    reader = open_reader(endpoints, deployment)
+    rules = settings.outbox_rules()
+    lane = open_lane(endpoints, deployment, settings.relayer_key(), rules=rules)
+    plain_records, clock = open_database(settings), SystemClock()
+    lease = WorkerLease(plain_records, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
+    records = LeasedRecords(plain_records, lease)
+    conductors = _conductors(settings, records, clock, lease)
+    outlet = open_outlet(settings)
+    leased_outlet = replace(outlet, receivers=lease.guard(outlet.receivers, "post"))
+    return Worker(
+        indexer=Indexer(records, reader, clock, deployment.block, settings.confirmations),
+        reconciler=Reconciler(
+            records, reader, clock, conducts=conductors is not None, treasury=deployment.treasury
+        ),
+        outbox=OutboxProcessor(records, lease.guard(lane, "broadcast"), reader, clock, rules),
+        anchoring=AuditAnchoring(
+            records, clock, epoch_s=60 * settings.audit_epoch_minutes, epoch_rows=settings.audit_epoch_rows
+        ),
+        conductors=conductors,
+        poll_s=settings.poll_s,
+        metrics=WorkerMetrics(plain_records, reader),
+        webhooks=build_deliveries(records, leased_outlet, clock),
+        lease=lease,
+        witnesses=Witnesses(
+            records,
+            clock,
+            open_witnesses(endpoints, deployment, timeout_s=_WITNESS_TIMEOUT_S),
+            deployment.chain_id,
+            settings.confirmations,
+            endpoints.avoid,
+        ),
+        retention=open_retention(settings, records, clock),
+        wake_up=WakeUp(plain_records),
+    )
+
+
+def run(settings: Settings) -> None:
+    """Work as the settings say until SIGTERM or SIGINT. Errors as ``build_worker``."""
+    configure_logs(settings.log_format == "lines")
+    start_tracing(settings, "collegium-worker")
+    worker = build_worker(settings)
+    stop = threading.Event()
+    set_at_signals(stop, (signal.SIGTERM, signal.SIGINT))
+    if settings.worker_metrics_port is None:
+        worker.run(stop)
+        return
+    server = worker.metrics.serve(settings.worker_metrics_host, settings.worker_metrics_port)
+    try:
+        worker.run(stop)
+    finally:
+        server.shutdown()
+        server.server_close()
+
+
+def set_at_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> None:
+    """Have ``stop`` set when one of the signals comes; call it in the main thread.
+
+    A handler that called ``stop.set()`` would wait for ever where it interrupts ``stop.wait()`` with the
+    event's lock in its hand: both are the main thread. ``SimpleQueue.put`` may be called from a handler.
+    """
+    asked: SimpleQueue[int] = SimpleQueue()
+    for number in numbers:
+        signal.signal(number, lambda number, _frame: asked.put(number))
+
+    def set_when_asked() -> None:
+        asked.get()
+        stop.set()
+
+    threading.Thread(target=set_when_asked, name="stop", daemon=True).start()
+
+
+def _conductors(settings: Settings, records: Records, clock: Clock, lease: WorkerLease) -> Conductors | None:
+    if settings.flower_app_folder is None or settings.flower_home is None:
+        logger.warning("no conductors are started here: COLLEGIUM_FLOWER_APP_FOLDER or _HOME is not set")
+        return None
+    runs = FlowerCommandRuns(settings.flower_app_folder, settings.flower_home, settings.flower_connection)
+    return Conductors(records, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)

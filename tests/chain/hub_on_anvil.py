@@ -1,0 +1,94 @@
+"""The hub's API and worker in one process, over the real contracts on a chain of its own."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx
+from fastapi.testclient import TestClient
+
+from contracts.api.council import OrderAnswer
+from contracts.orders import OrderFile
+from orchestrator.app import create_app
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.audit.anchoring import AuditAnchoring
+from orchestrator.chain.ports import OutboxRules
+from orchestrator.chain.signers import Web3ContractSigners
+from orchestrator.composition import WebhookOutlet
+from orchestrator.identity.tokens import TokenService
+from orchestrator.options import AppOptions
+from orchestrator.outbox.service import OutboxProcessor
+from orchestrator.reconciler.service import Reconciler
+from orchestrator.worker.indexer import Indexer
+from orchestrator.worker.loop import Worker
+from orchestrator.worker.metrics import WorkerMetrics
+from tests.chain.world import World, wait_until
+from tests.integration.databases import new_database, open_quick_records
+from tests.integration.orchestrator_double_rig import NO_LIMITS, ClockDouble
+
+
+class Hub:
+    """The worker works only when a test says so."""
+
+    def __init__(self, world: World, folder: Path) -> None:
+        self.world, reader, deployment = world, world.reader, world.deployment
+        self.clock = clock = ClockDouble(reader.head().timestamp_unix_s)
+        self.records = records = open_quick_records(new_database(folder))
+        store = FolderArtifactStore(folder / "stored", 1 << 16)
+        signers = Web3ContractSigners([world.anvil.rpc_url], deployment)
+        options, rules = AppOptions(limits=NO_LIMITS), OutboxRules(confirmations=50)
+        self.app = create_app(records, store, deployment, clock, WebhookOutlet(), options, signers)
+        self.client = TestClient(self.app)
+        self.tokens = {role: TokenService(records, clock).issue(role, role) for role in ("admin", "auditor")}
+        self.worker = Worker(
+            indexer=Indexer(records, reader, clock, deployment.block, rules.confirmations),
+            reconciler=Reconciler(records, reader, clock, conducts=False, treasury=deployment.treasury),
+            outbox=OutboxProcessor(records, world.lane, reader, clock, rules),
+            anchoring=AuditAnchoring(records, clock, epoch_s=1 << 40, epoch_rows=1 << 20),
+            conductors=None,
+            poll_s=0.01,
+            metrics=WorkerMetrics(records, reader),
+        )
+        self.worker.indexer.run_once()
+
+    def ask(self, method: str, path: str, body: Any = None, role: str = "admin") -> httpx.Response:
+        """One request."""
+        return self.client.request(
+            method, path, json=body, headers={"Authorization": f"Bearer {self.tokens[role]}"}
+        )
+
+    def submit(self, file: OrderFile, role: str = "auditor") -> str:
+        """Hand in an order; its status, or the code of the refusal."""
+        answer = self.ask("POST", "/v1/orders", file.model_dump(mode="json"), role)
+        return str(answer.json()["status" if answer.is_success else "code"])
+
+    def order(self, file: OrderFile) -> OrderAnswer:
+        """An order as the hub has it."""
+        return OrderAnswer.model_validate(self.ask("GET", f"/v1/orders/{file.order.digest}").json())
+
+    def turn(self) -> None:
+        """Some seconds pass, a block is made, and the worker works."""
+        self.clock.unix_s += 10
+        self.world.anvil.mine()
+        self.worker.run_once()
+
+    def until(self, file: OrderFile, status: str) -> OrderAnswer:
+        """Work until an order has a status."""
+
+        def has_it() -> bool:
+            self.turn()
+            return self.order(file).status == status
+
+        wait_until(has_it, f"the order to be {status}")
+        return self.order(file)
+
+
+@contextmanager
+def hub_on(world: World, folder: Path) -> Iterator[Hub]:
+    """A new hub; afterwards the chain is as it was before."""
+    with world.anvil.undone():
+        hub = Hub(world, folder)
+        with hub.client:
+            yield hub
+        hub.records.close()

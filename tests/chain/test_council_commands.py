@@ -1,0 +1,251 @@
+"""``collegium council``, ``treasury`` and ``deploy-contracts`` over the real contracts."""
+
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from eth_account import Account
+from typer.testing import CliRunner, Result
+
+from contracts.api.council import OrderAnswer
+from contracts.deployment import Deployment
+from contracts.orders import (
+    Admit,
+    Cancel,
+    CreateTask,
+    SetMember,
+    VoidRound,
+    Waive,
+)
+from contracts.signatures import address_of
+from contracts.terms import DAY_S, Terms
+from orchestrator.cli import app
+from orchestrator.client.api import Client
+from orchestrator.worker.retention import is_named
+from tests.chain.anvil import running_anvil
+from tests.chain.hub_on_anvil import Hub, hub_on
+from tests.chain.world import (
+    COUNCIL_KEYS,
+    DEFAULT_TERMS,
+    GENESIS,
+    MEMBERS,
+    PAYER_KEY,
+    Script,
+    World,
+    make_spec,
+    write_key,
+)
+from tests.integration.orchestrator_server import serving
+
+NODE = "0x" + "11" * 20
+ADMIT = Admit(node=NODE, signer=NODE, group=9)
+COLLATERAL, POOL = 1_000, 3_000_000
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    folder = tmp_path_factory.mktemp("council")
+    with running_anvil(folder / "anvil.log") as anvil:
+        yield World.build(anvil, folder, collateral=COLLATERAL)
+
+
+@pytest.fixture
+def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
+    with hub_on(world, tmp_path) as hub:
+        yield hub
+
+
+@pytest.fixture(autouse=True)
+def _desk(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    for name, key in zip(("a", "b", "c", "payer"), (*COUNCIL_KEYS, PAYER_KEY), strict=True):
+        write_key(tmp_path / name, key)
+    Path("deployment.json").write_bytes(world.deployment.to_json())
+    monkeypatch.setenv("COLLEGIUM_DEPLOYMENT_FILE", "deployment.json")
+    monkeypatch.setenv("COLLEGIUM_RPC_URL", world.anvil.rpc_url)
+    with world.anvil.undone():
+        yield
+
+
+def typed(line: str, answer: str = "") -> Result:
+    return CliRunner().invoke(app, [*line.split(), "--json"], input=answer, catch_exceptions=False)
+
+
+def done(line: str, answer: str = "") -> Any:
+    result = typed(line, answer)
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout)["data"]
+
+
+def fails(line: str, exit_code: int, words: str, answer: str = "") -> None:
+    result = typed(line, answer)
+    assert result.exit_code == exit_code, result.output
+    assert words in json.loads(result.stdout)["error"]["message"]
+
+
+def test_a_key_is_private_and_never_overwritten() -> None:
+    made = typed("council key --out new/key")
+    key = Path("new/key").read_text().strip()
+    assert (key in made.output, Path("new/key").stat().st_mode & 0o777) == (False, 0o600)
+    assert done("council key --out new/key") == {"address": address_of(key)}
+
+
+def test_the_council_needs_no_hub(world: World) -> None:
+    done(f"council draft admit node={NODE} signer={NODE} group=9 --out order")
+    done("council sign order --key-file a", "yes\n")
+    fails("council send order --key-file payer", 2, "signatures of 2")
+    shown = CliRunner().invoke(app, ["council", "show", "order", "--typed-data"])
+    by_wallet = Account.sign_typed_data(COUNCIL_KEYS[1], full_message=json.loads(shown.stdout)).signature
+    done(f"council sign order --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
+    done("council send order --key-file payer")
+    assert world.views.node(NODE).group == 9
+    fails("council send order --key-file payer", 3, "OrderUsed")
+
+
+def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> None:
+    file = world.signed(SetMember(member=NODE, is_member=True, threshold=1), COUNCIL_KEYS[:1])
+    forged = file.with_signature(MEMBERS[2], file.signatures[MEMBERS[0]]).to_json()
+    Path("order").write_bytes(forged)
+    for answer in ("", "\n", "no\n"):
+        result = typed("council sign order --key-file b", answer)
+        assert (result.exit_code, Path("order").read_bytes()) == (3, forged)
+    assert f"Make {NODE} a member of the council; from then on 1 of" in result.stderr
+    assert f"Signed by the key of {MEMBERS[0]}.\nNOT proven: that {MEMBERS[2]} signed." in result.stderr
+    other_gate = CreateTask(terms=DEFAULT_TERMS.model_copy(update={"gate": NODE}))
+    for change, words in (
+        ({"chain_id": 1}, "chain"),
+        ({"council": NODE}, "council"),
+        ({"target": NODE}, "target"),
+        ({"action": other_gate.model_dump(), "target": world.deployment.tasks}, "gate"),
+        ({"expiry_unix_s": file.order.expiry_unix_s + 365 * DAY_S}, "more than 30 days"),
+        ({"words": "Pause task 1."}, "no order file"),
+    ):
+        Path("order").write_text(json.dumps({"order": file.order.model_dump() | change}))
+        fails("council sign order --key-file b --yes", 2, words)
+
+
+def test_a_wrong_draft_says_what_there_is(world: World) -> None:
+    Path("terms").write_text(DEFAULT_TERMS.model_dump_json())
+    done("council draft create_task terms=terms --out order")
+    Path("deployment.json").write_bytes(
+        world.deployment.model_copy(update={"least_phase_s": 2_000}).to_json()
+    )
+    for given, words in (
+        ("create_task terms=terms", "at least 2000 seconds"),
+        ("stop task=1", "pause, unpause"),
+        ("void_round task=1", "takes task, round"),
+        (f"dismiss node=0x{MEMBERS[0][2:].swapcase()}", "mistyped"),
+    ):
+        fails(f"council draft {given} --out order", 2, words)
+
+
+def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    Path("spec").write_bytes(make_spec(DEFAULT_TERMS.genesis_digest).canonical_bytes())
+    Path("genesis").write_bytes(GENESIS)
+    Path("terms").write_text(DEFAULT_TERMS.model_dump_json(exclude={"spec_digest", "genesis_digest"}))
+    for role, token in hub.tokens.items():
+        Path(role).write_text(token)
+    create = "task create --spec spec --genesis genesis --terms terms --token-file admin"
+    with serving(hub) as url:
+        monkeypatch.setenv("COLLEGIUM_URL", url)
+        monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")
+        monkeypatch.setattr("orchestrator.commands.waiting.sleep", lambda _: hub.turn())
+        assert set(done("council members")["members"]) == set(MEMBERS)
+        digest = done(create)["order"]
+        with hub.records.read() as unit:
+            assert is_named(unit, DEFAULT_TERMS.genesis_digest), "it is kept while the order waits"
+        assert [each["order"] for each in done("council list --status waiting")["items"]] == [digest]
+        for member in "ac":
+            done(f"council fetch {digest} --out {member}.json")
+            done(f"council sign {member}.json --key-file {member} --yes")
+        fails("council submit a.json --wait --timeout-s 0", 4, digest)
+        assert done("council submit c.json --wait")["task"] == done(create)["task"] == 1
+        fails("task unpause --task 1 --token-file admin", 3, "not paused")
+        cancel = OrderAnswer.model_validate(done("task cancel --task 1 --token-file admin"))
+        assert cancel.file.order.action == Cancel(task=1)
+        done(f"council discard {cancel.order} --token-file admin")
+        assert len(done("council list")["items"]) == 1
+        monkeypatch.setattr(Client, "order", lambda *_: cancel.model_copy(update={"order": digest}))
+        fails(f"council fetch {digest} --out swapped", 1, "another order")
+        assert not Path("swapped").exists()
+
+
+def test_money_goes_in_and_out_without_a_hub(world: World) -> None:
+    def read(view: str, *arguments: object) -> int:
+        return world.views.read(int, "Treasury", view, *arguments)
+
+    def settled() -> list[str]:
+        items = done("treasury settle --task 1 --key-file payer")["items"]
+        return [each["kind"] for each in items if each["refused"] is None]
+
+    task, silent = world.create_task(), next(iter(world.nodes))
+    fails(f"treasury fund --task 1 --amount {10**28} --key-file payer", 3, "ERC20InsufficientBalance")
+    done(f"treasury fund --task 1 --amount {POOL} --key-file payer")
+    assert read("fundedOf", task) == POOL
+    world.play_round(task, Script(silent_voters=frozenset({silent})))
+    assert settled() == ["book"]
+    for missing in (COLLATERAL // 100, 0):
+        paid = done(f"treasury deposit --task 1 --node {silent} --key-file payer")["deposited"]
+        assert paid == {silent: str(missing)}
+    world.order(Cancel(task=task))
+    world.anvil.pass_time(DEFAULT_TERMS.appeal_s)
+    assert set(settled()) == {"claim", "refund", "withdraw"}
+    assert (read("totalOwed"), settled()) == (0, [])
+    Path("deployment.json").write_bytes(world.deployment.model_copy(update={"treasury": None}).to_json())
+    fails("treasury fund --task 1 --amount 1 --key-file payer", 3, "no Treasury")
+
+
+def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> None:
+    task, silent = world.create_task(rounds=1), next(iter(world.nodes))
+    world.play_round(task, Script(silent_voters=frozenset({silent})))
+    done("treasury settle --task 1 --key-file payer")
+    hub.turn()
+    for action in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
+        file = world.signed(action)
+        assert hub.submit(file) == "sending"
+        hub.until(file, "executed")
+        assert hub.submit(world.signed(action)) == "conflict"
+
+
+def test_a_wrong_deployment_costs_no_gas(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLLEGIUM_RELAYER_KEY_FILE", "payer")
+    monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
+    done("migrate")
+    deploy, nonce = (
+        f"deploy-contracts --out new.json --member {MEMBERS[0]} --threshold",
+        world.payer.next_nonce(),
+    )
+    for rest, exit_code, words in (
+        ("2", 2, "--threshold members"),
+        (f"1 --member {MEMBERS[0].lower()}", 2, "each once"),
+        (f"1 --member {world.payer.sender}", 2, "cannot be a member"),
+        ("1 --collateral 5", 2, "--token"),
+        ("1 --out a/file", 2, "a/file"),
+        (f"1 --token {NODE}", 3, "no token"),
+    ):
+        fails(f"{deploy} {rest}", exit_code, words)
+    assert (world.payer.next_nonce(), Path("new.json").exists()) == (nonce, False)
+    done(f"{deploy} 1")
+    deployment = Deployment.parse(Path("new.json").read_bytes())
+    assert (deployment.treasury, deployment.least_phase_s) == (None, 600)
+
+
+def test_the_document_can_be_pasted(world: World) -> None:
+    page = (Path(__file__).parents[2] / "docs" / "council.md").read_text()
+    digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "genesis_digest"})
+    terms = Terms.parse(json.loads(page.split("```json")[1].split("```")[0]) | digests)
+    terms.require_creatable(least_phase_s=600, now_unix_s=0)
+    task = world.create_task()
+    for name, there in (("a", "member.key"), ("b", "other-member.key"), ("payer", "payer.key")):
+        Path(name).rename(there)
+    for line in re.findall(r"^    collegium (.*)", page.partition("## Without the hub")[2], re.MULTILINE):
+        done(line.replace("$NODE", next(iter(world.nodes))), "yes\n")
+    assert (world.views.task(task).is_paused, world.views.read(int, "Treasury", "fundedOf", task)) == (
+        True,
+        POOL,
+    )

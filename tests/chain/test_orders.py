@@ -1,0 +1,224 @@
+"""The council's orders at the hub, over the real contracts."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from contracts.api.council import OrderAnswer
+from contracts.orders import (
+    Admit,
+    Cancel,
+    CreateTask,
+    Dismiss,
+    OrderFile,
+    Pause,
+    SetMember,
+    Unpause,
+    VoidRound,
+)
+from contracts.terms import DAY_S
+from orchestrator.council import service as orders
+from orchestrator.council.queries import OrderRepository
+from orchestrator.worker.housekeeping import forget_what_is_old
+from tests.chain.anvil import running_anvil
+from tests.chain.hub_on_anvil import Hub, hub_on
+from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, RELAYER_KEY, World
+
+NODE = "0x" + "11" * 20
+ADMIT = Admit(node=NODE, signer=NODE, group=9)
+REQUEST = {"node": NODE, "signer": NODE, "group": 9, "name": "aurora"}
+WALLET = "0x" + "77" * 20
+SAYS_YES, SAYS_NOTHING = "0x631626ba7e60e01b60005260206000f3", "0x00"
+"""The code of a wallet (ERC-1271) whose owners have approved an order, and of one whose owners have not."""
+CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
+A, B, C = COUNCIL_KEYS
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    folder = tmp_path_factory.mktemp("council")
+    with running_anvil(folder / "anvil.log") as anvil:
+        yield World.build(anvil, folder, groups=())
+
+
+@pytest.fixture
+def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
+    with hub_on(world, tmp_path) as hub:
+        yield hub
+
+
+def drafted(hub: Hub, **changes: object) -> OrderFile:
+    answer = hub.ask("POST", "/v1/nodes", REQUEST | changes)
+    assert answer.status_code == 202, answer.text
+    return OrderAnswer.model_validate(answer.json()).file
+
+
+def waiting(hub: Hub) -> list[str]:
+    return [each["order"] for each in hub.ask("GET", "/v1/orders?status=waiting").json()["items"]]
+
+
+def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World) -> None:
+    nonce, file = world.lane.next_nonce(), drafted(hub)
+    assert drafted(hub) == file
+    assert [hub.submit(file.signed(A)), hub.submit(file.signed(A), "admin")] == ["waiting"] * 2
+    hub.turn()
+    assert (waiting(hub), world.lane.next_nonce()) == ([file.order.digest], nonce)
+    body = {"member": MEMBERS[2], "signature": file.signed(C).signatures[MEMBERS[2]]}
+    answer = hub.ask("POST", f"/v1/orders/{file.order.digest}/signatures", body, "auditor")
+    assert answer.json()["status"] == "sending"
+    assert set(hub.until(file, "executed").signed) == {MEMBERS[0], MEMBERS[2]}
+    assert hub.ask("GET", f"/v1/nodes/{NODE}").json()["name"] == "aurora"
+    rows = hub.ask("GET", "/v1/audit").json()["items"]
+    assert [row["operation"] for row in rows] == ["admit_node", "submit_order", "sign_order"]
+    assert (drafted(hub).order, hub.submit(file.signed(B), "admin")) == (file.order, "executed")
+    hub.turn()
+    assert (waiting(hub), world.lane.next_nonce()) == ([], nonce + 1)
+
+
+def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: World) -> None:
+    file = world.signed(ADMIT, [A])
+    good = file.signatures[MEMBERS[0]]
+    assert hub.submit(world.signed(ADMIT, [RELAYER_KEY])) == "not_allowed"
+    assert hub.submit(file.signed(RELAYER_KEY)) == "waiting"
+    s, v = int(good[66:130], 16), int(good[130:], 16)
+    twins = (f"{good[:66]}{CURVE_ORDER - s:064x}{55 - v:02x}", f"{good[:130]}{v - 27:02x}")
+    for wrong in (*twins, "0x", world.signed(ADMIT).signatures[MEMBERS[0]]):
+        assert hub.submit(file.with_signature(MEMBERS[0], wrong)) == "bad_signature"
+    for member in (MEMBERS[1], NODE):
+        answer = hub.ask(
+            "POST", f"/v1/orders/{file.order.digest}/signatures", {"member": member, "signature": good}
+        )
+        assert answer.json()["code"] == "bad_signature"
+    assert hub.order(file).file == file
+
+
+def test_nobody_is_asked_to_sign_what_is_known_to_fail(hub: Hub, world: World) -> None:
+    for action in (ADMIT, Dismiss(node=NODE), CreateTask(terms=DEFAULT_TERMS)):
+        world.order(action)
+    hub.turn()
+    for action, code in (
+        (Admit(node=NODE, signer=WALLET, group=9), "conflict"),
+        (Dismiss(node=WALLET), "unknown_node"),
+        (CreateTask(terms=DEFAULT_TERMS), "artifact_missing"),
+        (Unpause(task=1), "task_not_paused"),
+        (Cancel(task=(1 << 64) - 1), "not_found"),
+        (VoidRound(task=1, round=1), "not_found"),
+    ):
+        assert hub.submit(world.signed(action)) == code, action
+    order = world.signed(ADMIT).order
+    for change in ({"chain_id": 1}, {"target": NODE}, {"expiry_unix_s": 1}, {"expiry_unix_s": 1 << 63}):
+        assert hub.submit(OrderFile(order=order.model_copy(update=change)), "admin") == "invalid_order"
+    assert hub.ask("GET", "/v1/orders").json()["items"] == []
+
+
+def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, world: World) -> None:
+    mistyped = drafted(hub, node=WALLET)
+    for other in (REQUEST, REQUEST | {"node": WALLET, "group": 2}):
+        assert hub.ask("POST", "/v1/nodes", other).status_code == 409
+    assert hub.ask("DELETE", f"/v1/orders/{mistyped.order.digest}").status_code == 204
+    file = drafted(hub)
+    world.anvil.pass_time(orders.DRAFT_LASTS_S + 1)
+    hub.until(file, "expired")
+    assert hub.submit(file.signed(A).signed(B)) == "invalid_order"
+    anew = drafted(hub)
+    assert waiting(hub) == [anew.order.digest] != [file.order.digest]
+    hub.clock.unix_s = file.order.expiry_unix_s + 91 * DAY_S
+    forget_what_is_old(hub.worker.outbox.records, hub.worker.outbox.clock)
+    with hub.records.read() as unit:
+        assert [record.file for record in unit[OrderRepository].before(99, 9)] == [anew]
+
+
+def test_a_council_that_changes_while_an_order_waits(hub: Hub, world: World) -> None:
+    file = world.signed(ADMIT, [A, B])
+    assert hub.submit(file) == "sending"
+    world.order(SetMember(member=MEMBERS[0], is_member=False, threshold=2))
+    answer = hub.until(file, "waiting")
+    assert (answer.signed, answer.error) == ((MEMBERS[1],), "NotMember")
+    never_sent = world.signed(Admit(node=WALLET, signer=WALLET, group=1), [A, C])
+    assert hub.submit(never_sent) == "waiting"
+    world.payer.execute(world.signed(SetMember(member=MEMBERS[1], is_member=True, threshold=1), [A, B, C]))
+    assert hub.until(file, "executed").signed == (MEMBERS[1],)
+    assert hub.until(never_sent, "executed").signed == (MEMBERS[2],)
+
+
+def signed_by_a_wallet(hub: Hub, world: World) -> OrderFile:
+    world.order(SetMember(member=WALLET, is_member=True, threshold=2))
+    hub.turn()
+    file = world.signed(ADMIT, [A]).with_signature(WALLET, "0x")
+    for code, expected in ((SAYS_NOTHING, "bad_signature"), (SAYS_YES, "sending")):
+        world.anvil.ask("anvil_setCode", WALLET, code)
+        assert hub.submit(file) == expected
+    return file
+
+
+def test_a_member_may_be_a_wallet(hub: Hub, world: World) -> None:
+    assert WALLET in hub.until(signed_by_a_wallet(hub, world), "executed").signed
+
+
+def test_a_wallet_that_takes_its_word_back_has_no_veto(hub: Hub, world: World) -> None:
+    file = signed_by_a_wallet(hub, world)
+    world.anvil.ask("anvil_setCode", WALLET, SAYS_NOTHING)
+    assert hub.until(file, "refused").error == "WrongSignature"
+    assert hub.submit(file.signed(B)) == "sending"
+    assert set(hub.until(file, "executed").signed) == set(MEMBERS[:2])
+
+
+def test_an_order_that_reverts_in_its_blocks_is_paid_for_three_times(hub: Hub, world: World) -> None:
+    file = signed_by_a_wallet(hub, world)
+    nonce = world.lane.next_nonce()
+    world.anvil.ask("evm_setAutomine", False)
+    for _ in range(8):
+        world.anvil.ask("anvil_setCode", WALLET, SAYS_YES)
+        hub.submit(file, "admin")
+        hub.worker.outbox.run_once()
+        world.anvil.ask("anvil_setCode", WALLET, SAYS_NOTHING)
+        world.anvil.mine()
+    assert (hub.order(file).status, world.lane.next_nonce()) == ("refused", nonce + 3)
+
+
+@pytest.mark.parametrize("past_the_hub", [False, True])
+def test_an_order_that_a_reorganisation_takes_away_comes_back(
+    hub: Hub, world: World, past_the_hub: bool
+) -> None:
+    file, nonce = world.signed(ADMIT), world.lane.next_nonce()
+    hub.submit(file)
+    with world.anvil.undone():
+        if past_the_hub:
+            world.payer.execute(file)
+        assert hub.until(file, "executed").error is None
+        assert world.lane.next_nonce() == nonce + (not past_the_hub)
+        height = world.reader.head().number
+    world.anvil.mine(height - world.reader.head().number + 1)
+    hub.worker.indexer.run_once()
+    assert hub.order(file).status != "executed"
+    hub.until(file, "executed")
+    assert (world.views.node(NODE).admitted, world.lane.next_nonce()) == (True, nonce + 1)
+
+
+def test_a_refused_pause_strikes_later_only_if_an_admin_asks(hub: Hub, world: World) -> None:
+    world.order(CreateTask(terms=DEFAULT_TERMS))
+    hub.turn()
+    file = world.signed(Pause(task=1))
+    hub.submit(file)
+    world.order(Pause(task=1))
+    assert hub.until(file, "refused").error == "TaskPaused"
+    world.order(Unpause(task=1))
+    hub.turn()
+    assert [hub.submit(file), hub.submit(file, "admin")] == ["refused", "sending"]
+    assert hub.ask("DELETE", f"/v1/orders/{file.order.digest}").status_code == 409
+
+
+def test_orders_are_bounded_and_a_member_leaves_room_for_the_admin(
+    hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(orders, "MOST_ORDERS", 4)
+    files = [world.signed(ADMIT, [A]) for _ in range(5)]
+    assert [hub.submit(file) for file in files[:3]] == ["waiting", "waiting", "conflict"]
+    assert [hub.submit(file, "admin") for file in files[2:]] == ["waiting", "waiting", "conflict"]
+    assert hub.submit(files[2].signed(B)) == "sending"
+    first = hub.ask("GET", "/v1/orders?status=waiting&limit=2").json()
+    rest = hub.ask("GET", f"/v1/orders?status=waiting&cursor={first['next_cursor']}").json()
+    assert [each["order"] for each in first["items"] + rest["items"]] == [
+        files[at].order.digest for at in (3, 1, 0)
+    ]

@@ -1,0 +1,132 @@
+"""One consortium on the EVM and the same one in Python: every call goes to both, and they must agree."""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+
+from eth_utils.crypto import keccak
+from pydantic.alias_generators import to_snake
+
+from contracts import views
+from contracts.abi import ContractName
+from contracts.digests import digest_text
+from contracts.events import Event, RelaySkipped
+from contracts.orders import Order, OrderFile
+from contracts.settlement import ascending
+from tests.chain.evm import FUNDERS, EvmChain, Refused, error_selectors
+from tests.chain.reference import Reference, Task
+
+# Most views are asked the same, and answer the same, again and again.
+_calldata = lru_cache(maxsize=1024)(views.calldata)
+_decoded = lru_cache(maxsize=1024)(views.decoded)
+
+
+class Twins:
+    """``reached`` counts the events and errors that came up. A call returns whether it was taken."""
+
+    def __init__(self, members: Sequence[str], threshold: int, collateral: int) -> None:
+        self.chain = EvmChain(members, threshold, collateral)
+        self.reference = Reference(self.chain, members, threshold, collateral)
+        self.reached: Counter[str] = Counter()
+        self._addresses = self.chain.deployment.addresses | {"TestToken": self.chain.token}
+
+    def send(
+        self, contract: ContractName, function: str, *arguments: object, sender: str = FUNDERS[0]
+    ) -> bool:
+        data, method = (
+            views.calldata(contract, function, *arguments),
+            getattr(self.reference, to_snake(function)),
+        )
+        return self._compare(contract, data, lambda: method(*arguments), sender)
+
+    def execute(self, order: Order, signers: tuple[str, ...], signatures: tuple[str, ...]) -> bool:
+        signed = (order.target, order.action.calldata, order.salt, order.expiry_unix_s)
+        data = views.calldata("Council", "execute", *signed, signers, signatures)
+        if signers == ascending(set(signers)):
+            assert (
+                OrderFile.model_construct(
+                    order=order, signatures=dict(zip(signers, signatures, strict=True))
+                ).calldata
+                == data
+            )
+        return self._compare("Council", data, lambda: self.reference.execute(order, signers, signatures))
+
+    def relay(self, calls: Sequence[tuple[object, ...]]) -> None:
+        """Each call is a function's name and its arguments."""
+        items = [views.calldata("Rounds", *call) for call in calls]
+
+        def one_by_one() -> None:
+            for index, (function, *arguments) in enumerate(calls):
+                try:
+                    getattr(self.reference, function)(*arguments)
+                except Refused as error:
+                    skipped = RelaySkipped(
+                        index, digest_text(keccak(items[index])), error_selectors()[str(error)]
+                    )
+                    self.reference.events.append(skipped)
+
+        self._compare("Rounds", views.calldata("Rounds", "relay", items), one_by_one)
+
+    def refused(self, contract: ContractName, data: bytes, error: str) -> None:
+        """A call that no state allows."""
+        assert _outcome(lambda: self.chain.send(self._addresses[contract], data, FUNDERS[0])) == error
+        self.reached[error] += 1
+
+    def _compare(
+        self, contract: ContractName, data: bytes, in_python: Callable[[], None], sender: str = FUNDERS[0]
+    ) -> bool:
+        self.reference.sender, self.reference.events = sender, []
+        expected = _outcome(in_python) or self.reference.events
+        actual = _outcome(lambda: self.chain.send(self._addresses[contract], data, sender))
+        assert actual == expected, f"{contract} gave {actual}, the reference {expected}"
+        self.reached.update([actual] if isinstance(actual, str) else [type(each).__name__ for each in actual])
+        return not isinstance(actual, str)
+
+    def compare_task(self, task: Task) -> None:
+        self._shows(task.view(), "Lens", "taskOf", task.number)
+        self._shows(task.latest.view(), "Lens", "roundOf", *task.place)
+        self._shows(self.reference.next_seats(task), "Lens", "seatsOf", task.number)
+        self._shows(self.reference.is_due(task.latest), "Rounds", "isDue", task.number)
+        self._shows(task.earned, "Rounds", "earnedOf", task.number)
+        self._shows(self.reference.total_owed(), "Treasury", "totalOwed")
+
+    def compare_everything(self) -> None:
+        reference, at = self.reference, self.chain.deployment
+        self._shows(reference.members, "Council", "members")
+        self._shows(reference.threshold, "Council", "threshold")
+        self._shows(reference.helper, "Registry", "helper")
+        self._shows(tuple(reference.nodes), "Registry", "nodes")
+        for node, view in reference.nodes.items():
+            self._shows(view, "Registry", "nodeOf", node)
+            self._shows(reference.owners[view.group], "Registry", "ownerOf", view.group)
+            self._shows(reference.nonces[at.registry_domain, node], "Registry", "nonces", node)
+            self._shows(reference.nonces[at.tasks_domain, node], "Tasks", "nonces", node)
+        for account, amount in reference.tokens.items():
+            self._shows(amount, "TestToken", "balanceOf", account)
+        for number, task in reference.tasks.items():
+            self.compare_task(task)
+            self._shows(task.funded.total(), "Treasury", "fundedOf", number)
+            self._shows(task.booked, "Treasury", "roundsBooked", number)
+            for round_number, state in enumerate(task.rounds, 1):
+                self._shows(state.view(), "Lens", "roundOf", number, round_number)
+            for node, view in reference.nodes.items():
+                self._shows(task.held[node], "Treasury", "collateralOf", number, node)
+                self._shows(task.points[view.group], "Rounds", "pointsOf", number, view.group)
+                self._shows(
+                    reference.claimable(task, view.group), "Treasury", "claimableOf", number, view.group
+                )
+            for funder in FUNDERS:
+                self._shows(reference.refundable(task, funder), "Treasury", "refundableOf", number, funder)
+
+    def _shows(self, expected: object, contract: ContractName, function: str, *arguments: object) -> None:
+        answer = self.chain.call(self._addresses[contract], _calldata(contract, function, *arguments))
+        kind = tuple[str, ...] if isinstance(expected, tuple) else type(expected)
+        actual = _decoded(kind, contract, function, answer)
+        assert actual == expected, f"{function}{arguments} shows {actual}, the reference {expected}"
+
+
+def _outcome(call: Callable[[], list[Event] | None]) -> list[Event] | str | None:
+    try:
+        return call()
+    except Refused as error:
+        return str(error)

@@ -1,0 +1,100 @@
+"""Networks that poison, are late or send a broken file, through the real tiers: NVFlare, Flower, hub, chain.
+
+Deadlines pass in real time here. So ``make test-faults`` runs this file with nothing beside it.
+"""
+
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from deploy.local.layout import Layout
+from deploy.local.main_job import MainJob, Options
+from deploy.local.networks import BREAKING_COMMAND, POISONING_COMMAND
+from deploy.local.profile import COLLATERAL, LEAST_PHASE_S, POOL, TINY, Inner
+from deploy.local.report import RunReport
+from tier_local.processes import ProcessTree
+
+pytestmark = [pytest.mark.fault, pytest.mark.timeout(1800)]
+
+PHASE_S = 120
+
+
+def late_in(*jobs: str) -> tuple[str, ...]:
+    """The honest inner tier, but for these jobs, which never end."""
+    code = (
+        "import os, signal, sys\n"
+        f"if sys.argv[1] in {jobs}: signal.pause()\n"
+        "os.execv(sys.executable, [sys.executable, '-m', 'tier_local', *sys.argv[1:]])"
+    )
+    return (sys.executable, "-c", code)
+
+
+def one_round(folder: Path, *, money: bool = False, **unruly: tuple[str, ...] | None) -> RunReport:
+    """All these networks propose and vote; None is one that behaves."""
+    seats = len(unruly)
+    profile = replace(TINY, networks=tuple(unruly)).with_terms(
+        **dict.fromkeys(("proposers", "voters", "min_seats"), seats),
+        training_s=PHASE_S,
+        committing_s=PHASE_S,
+        attesting_s=PHASE_S,
+        notice_s=LEAST_PHASE_S,
+    )
+    options = Options(
+        seed=1,
+        inner=Inner.SIMULATOR,
+        baselines=False,
+        model_cache=folder / "models",
+        money=money,
+        inner_commands={name: command for name, command in unruly.items() if command},
+    )
+    layout = Layout(folder / "run")
+    layout.make()
+    with ProcessTree.guard(grace_seconds=5) as tree:
+        tree.mark_children()
+        job = MainJob(profile, layout, options, Console())
+        try:
+            report = job.run()
+        finally:
+            job.stop()
+    assert report.verified, report.fault
+    assert [each.phase for each in report.rounds] == ["final"]
+    return report
+
+
+def standings(report: RunReport) -> dict[str, str | None]:
+    return {proposal.network: proposal.standing for proposal in report.rounds[0].proposals}
+
+
+def points(report: RunReport) -> dict[str, int]:
+    return {report.networks[node]: earned for node, earned in report.points.items()}
+
+
+def test_of_four_one_poisons_and_one_is_late(tmp_path: Path) -> None:
+    late = late_in("train", "evaluate")
+    report = one_round(tmp_path, north=None, south=None, late=late, poisoner=POISONING_COMMAND)
+    assert standings(report) == {"north": "accepted", "south": "accepted", "poisoner": "refused"}
+    assert report.rounds[0].faults == {"late": "silent"}
+    assert points(report)["poisoner"] < 0
+
+
+def test_of_three_one_poisons_and_one_is_late_with_its_adapter(tmp_path: Path) -> None:
+    """Without its vote too, one word would stand against one, and the round would be played again."""
+    # The one honest adapter must help by itself. That of the first toy network harms by 0.27 nats.
+    report = one_round(tmp_path, late=late_in("train"), north=None, poisoner=POISONING_COMMAND)
+    assert standings(report) == {"north": "accepted", "poisoner": "refused"}
+    assert report.rounds[0].faults == {"late": "silent"}
+    assert points(report)["poisoner"] < 0
+
+
+def test_a_broken_file_is_fined_and_points_are_paid(tmp_path: Path) -> None:
+    report = one_round(tmp_path, money=True, north=None, south=None, careless=BREAKING_COMMAND)
+    assert standings(report)["careless"] == "broken"
+    assert report.money is not None
+    fined = {report.networks[node]: amount for node, amount in report.money.fined.items()}
+    assert fined == {"careless": COLLATERAL // 5}
+    worth = {node: POOL * max(0, earned) // 1_000_000 for node, earned in report.points.items()}
+    assert report.money.paid == worth
+    assert 0 < sum(worth.values()) == POOL - report.money.refunded

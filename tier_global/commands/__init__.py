@@ -1,0 +1,1 @@
+"""``collegium node …``: the commands of a node's operator."""

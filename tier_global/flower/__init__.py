@@ -1,0 +1,1 @@
+"""What both sides of Flower share: the bundle, the wire format, a fork for each task."""

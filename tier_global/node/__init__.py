@@ -1,0 +1,1 @@
+"""A network's node: what it does with a request, and what it remembers."""

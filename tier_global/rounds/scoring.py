@@ -1,0 +1,278 @@
+"""What a voter's scores are made of: candidate aggregates, losses, and figures in micronats. Pure.
+
+A score says what a proposal adds: the loss of the aggregate without it less the loss of the aggregate of
+all, in nats per target token. Losses belong to adapters, so they are kept by the digest of the adapter
+that was evaluated.
+
+An ordinary vote is one inner job. A poison that ruins the aggregate is in both terms of every other score,
+and the difference of two ruined models has any sign. So it is set aside, and the rest is compared again.
+A hospital takes the parent and 16 adapters in a job; more are split into several jobs.
+"""
+
+import logging
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from fractions import Fraction
+
+import numpy as np
+
+from contracts.aggregation import Contribution, aggregate
+from contracts.aggregation.spec import MAX_CONTRIBUTIONS
+from contracts.errors import DigestMismatch, InvalidAdapter
+from contracts.manifest import Manifest, adapter_digest
+from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
+from contracts.parent import Parent, next_parent
+from contracts.settlement import aggregation_weights
+from contracts.task import TaskSpec
+from tier_global.errors import InnerJobFailed
+
+MICRONATS_PER_NAT = 1_000_000
+_ORDINARY = 1.0
+"""The largest number of an adapter that is taken for harmless unseen."""
+NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
+RUIN_NATS = 0.5
+"""A model whose loss is so much above the parent's is ruined: far more than the noise of a round."""
+
+PARENT = "parent"
+"""The parent's name in an evaluation."""
+
+LossByDigest = Mapping[str, float]
+"""Adapter digest → mean loss in nats per target token; NaN where the model gave none."""
+
+log = logging.getLogger("collegium.node")
+
+
+@dataclass(frozen=True)
+class Entry:
+    """One proposal as a voter sees it: its tensors, or the sentinel that says why there are none."""
+
+    node: str
+    digest: str
+    contribution: Contribution | None
+    sentinel_micronats: int | None
+
+
+@dataclass(frozen=True)
+class Candidate:
+    """An artifact whose adapter to evaluate: its name in the evaluation, its digest and its bytes."""
+
+    name: str
+    digest: str
+    data: bytes
+
+
+@dataclass(frozen=True)
+class Vote:
+    """One score per entry, and every loss that was measured for them."""
+
+    scores_micronats: tuple[int, ...]
+    losses_nats: LossByDigest
+
+
+Evaluate = Callable[[Sequence[Candidate]], LossByDigest]
+"""One inner job: the losses of these candidates and of the parent. Raises InnerJobFailed."""
+_Places = frozenset[int]
+"""Some proposals, by their places among the entries."""
+
+
+def read_entry(manifest: Manifest, node: str, digest: str, data: bytes | None) -> Entry:
+    """Check a proposal's bytes: usable, UNAVAILABLE (no such bytes) or BROKEN (against the manifest)."""
+    if data is None:
+        return Entry(node, digest, None, UNAVAILABLE_SCORE)
+    try:
+        tensors = manifest.decode(data, digest=digest)
+    except DigestMismatch:
+        return Entry(node, digest, None, UNAVAILABLE_SCORE)
+    except InvalidAdapter:
+        return Entry(node, digest, None, BROKEN_SCORE)
+    return Entry(node, digest, Contribution(node=node, digest=digest, tensors=tensors), None)
+
+
+def combine(name: str, spec: TaskSpec, contributions: Sequence[Contribution], parent: Parent) -> Candidate:
+    """The aggregate of ``contributions`` by the task's rule alone, as a canonical file.
+
+    Scores compare such aggregates; an outer optimiser would add the same momentum to each of them.
+
+    Raises:
+        InvalidAdapter: the aggregate is not finite.
+    """
+    data = spec.manifest.encode(aggregate(spec.aggregation, contributions, parent=parent.adapter))
+    return Candidate(name, adapter_digest(data), data)
+
+
+def accepted_parent(
+    spec: TaskSpec, parent: Parent, accepted: Sequence[Contribution], effects_micronats: Sequence[int]
+) -> Parent:
+    """The next parent: the accepted contributions with the weights that their effects give them.
+
+    Raises:
+        InvalidAdapter: the aggregate is not finite.
+    """
+    weights = aggregation_weights(effects_micronats, spec.aggregation)
+    weighted = [replace(each, weight=weight) for each, weight in zip(accepted, weights, strict=True)]
+    return next_parent(spec, parent, weighted)
+
+
+def vote(spec: TaskSpec, parent: Parent, entries: Sequence[Entry], voter: str, evaluate: Evaluate) -> Vote:
+    """Score ``entries`` in as few inner jobs as will do; the voter's own gets 0.
+
+    Raises:
+        InnerJobFailed: the aggregate of all, or one that leaves a proposal out, was not measured.
+    """
+    usable = {place: entry.contribution for place, entry in enumerate(entries) if entry.contribution}
+    comparison = _Comparison(spec, parent, usable, voter, evaluate)
+    measured = comparison.scores()
+    return Vote(
+        tuple(
+            0 if entry.node == voter else entry.sentinel_micronats or measured[place]
+            for place, entry in enumerate(entries)
+        ),
+        comparison.losses_nats,
+    )
+
+
+class _Comparison:
+    """Aggregates of the usable proposals and their losses; none is made or evaluated twice."""
+
+    def __init__(
+        self,
+        spec: TaskSpec,
+        parent: Parent,
+        usable: Mapping[int, Contribution],
+        voter: str,
+        evaluate: Evaluate,
+    ) -> None:
+        self._spec = spec
+        self._parent = parent
+        self._usable = usable
+        self._all = frozenset(usable)
+        self._scored = frozenset(place for place in usable if usable[place].node != voter)
+        self._evaluate = evaluate
+        self._digests: dict[_Places, str | None] = {frozenset(): parent.digest}
+        """None for an aggregate that is not finite."""
+        self.losses_nats: dict[str, float] = {}
+
+    def scores(self) -> dict[int, int]:
+        """A score by place, at least for each proposal of another node."""
+        suspects = [place for place in self._scored if _could_overflow(self._usable[place])]
+        try:
+            self._measure(self._all, alone=suspects)
+        except InnerJobFailed as error:
+            if any(digest and digest not in self.losses_nats for digest in self._digests.values()):
+                raise
+            # A proposer decides whether it is a suspect: a job for suspects alone must not cost the vote.
+            log.warning("the vote goes on without some adapters' own losses: %s", error.detail)
+        if not math.isfinite(self.losses_nats[self._parent.digest]):
+            # This voter measures nothing, for want of records say: no proposal is to blame.
+            return dict.fromkeys(self._all, UNAVAILABLE_SCORE)
+        found = self._added_to(self._all)
+        try:
+            poisons = self._poisons() | self._broken()
+            found |= poisons
+            rest = self._all.difference(poisons)
+            self._measure(rest, alone=poisons)
+            found |= self._added_to(rest)
+        except InnerJobFailed as error:
+            # Silence is a fault, and a poison must not be able to cause it by costing time.
+            log.warning("the vote keeps the scores that it has; a further job failed: %s", error.detail)
+        return found | self._broken()
+
+    def _poisons(self) -> dict[int, int]:
+        """What ruins the aggregate of all, with its score."""
+        if not self._is_ruined(self._loss(self._all)):
+            return {}
+        cures = [
+            place for place in sorted(self._scored) if not self._is_ruined(self._loss(self._all - {place}))
+        ]
+        if cures:
+            worst = min(cures, key=lambda place: self._loss(self._all - {place}))
+            return {worst: self._added_to(self._all)[worst]}
+        # Several shield each other: without any one, the others still ruin it.
+        self._measure(self._all, alone=self._all)
+        alone = {
+            place: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[each.digest])
+            for place, each in self._usable.items()
+            if self._is_ruined(self.losses_nats[each.digest])
+        }
+        # By itself an honest specialist's adapter can look harmful too, but far less so.
+        return {place: score for place, score in alone.items() if 2 * score <= min(alone.values())}
+
+    def _broken(self) -> dict[int, int]:
+        """Those whose own file was evaluated and gave no finite loss."""
+        return {
+            place: BROKEN_SCORE
+            for place, each in self._usable.items()
+            if not math.isfinite(self.losses_nats.get(each.digest, 0.0))
+        }
+
+    def _added_to(self, places: _Places) -> dict[int, int]:
+        return {
+            place: improvement_micronats(self._loss(places - {place}), self._loss(places))
+            for place in places & self._scored
+        }
+
+    def _is_ruined(self, loss_nats: float) -> bool:
+        return not math.isfinite(loss_nats) or loss_nats > self.losses_nats[self._parent.digest] + RUIN_NATS
+
+    def _loss(self, places: _Places) -> float:
+        digest = self._digests[places]
+        return math.nan if digest is None else self.losses_nats[digest]
+
+    def _measure(self, places: _Places, alone: Iterable[int]) -> None:
+        """Evaluate what is new of: the aggregate of ``places``, that without each, and some by themselves."""
+        wanted = {"all": places} | {
+            f"without-{place}": places - {place} for place in sorted(places & self._scored)
+        }
+        candidates = {self._parent.digest: Candidate(PARENT, self._parent.digest, bytes(self._parent.data))}
+        for name, some in wanted.items():
+            if some in self._digests:
+                continue
+            try:
+                made = combine(
+                    name, self._spec, [self._usable[place] for place in sorted(some)], self._parent
+                )
+            except InvalidAdapter:
+                self._digests[some] = None
+            else:
+                self._digests[some] = candidates.setdefault(made.digest, made).digest
+        for place in sorted(alone):
+            each = self._usable[place]
+            data = self._spec.manifest.encode(each.tensors)
+            candidates.setdefault(each.digest, Candidate(f"alone-{place}", each.digest, data))
+        self._run_jobs([each for each in candidates.values() if each.digest not in self.losses_nats])
+
+    def _run_jobs(self, candidates: Sequence[Candidate]) -> None:
+        """Evaluate in this order. The parent is in every job; where it is named, it comes first."""
+        while candidates:
+            size = MAX_CONTRIBUTIONS + (candidates[0].name == PARENT)
+            losses_nats = self._evaluate(candidates[:size])
+            can_measure = math.isfinite(losses_nats[self._parent.digest])
+            if self.losses_nats and not can_measure:
+                raise InnerJobFailed("the parent has no finite loss any more")
+            self.losses_nats.update(losses_nats)
+            candidates = candidates[size:] if can_measure else ()
+
+
+def _could_overflow(contribution: Contribution) -> bool:
+    """Whether a model with this adapter could go beyond float32; what is trained lies below that."""
+    return any(float(np.abs(tensor).max(initial=0.0)) > _ORDINARY for tensor in contribution.tensors.values())
+
+
+def improvement_micronats(before_nats: float, after_nats: float) -> int:
+    """``before − after``: positive is better; clipped to ±8 nats, rounded half-even to micronats.
+
+    A loss that is not finite counts as 8 nats worse than the other; two of them are equal.
+    """
+    match math.isfinite(before_nats), math.isfinite(after_nats):
+        case True, True:
+            improvement_nats = before_nats - after_nats
+        case True, False:
+            improvement_nats = -NAN_PENALTY_NATS
+        case False, True:
+            improvement_nats = NAN_PENALTY_NATS
+        case _:
+            improvement_nats = 0.0
+    clipped_nats = max(-NAN_PENALTY_NATS, min(NAN_PENALTY_NATS, improvement_nats))
+    # A Fraction is the double's exact value: scaling adds no rounding of its own. round() is half-even.
+    return round(Fraction(clipped_nats) * MICRONATS_PER_NAT)

@@ -1,0 +1,1 @@
+"""A node's signing key, and the process that keeps it from the work."""

@@ -1,0 +1,141 @@
+"""The hub's SuperLink with the conductors of its rounds: ``python -m tier_global.superlink OPTIONS``.
+
+The options are those of Flower's ``flower-superlink``, which by itself runs whatever app somebody submits, as
+its own user. Here it starts nothing (``--isolation process``): this process takes the runs, and conducts each
+in a confined fork (``flower.tasks``, ``conductor_process``).
+
+A conductor can read the conductor's token and the deployment file, write its journal and its list of
+connections, and connect to the SuperLink and the orchestrator. The SuperLink can read its certificate and
+key, and write its own files. Neither can read a key of the relayer or the council.
+"""
+
+import argparse
+import logging
+import os
+import secrets
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from flwr.supercore.constant import TaskType
+
+from contracts.confinement import Confinement, ConfinementError, require_possible
+from tier_global.flower.bundle import installed_bundle
+from tier_global.flower.tasks import FlowerApi, Work, do_tasks
+from tier_global.keys import write_private
+from tier_global.logs import show_logs
+from tier_global.superlink import server_app
+from tier_global.superlink.conductor_process import conduct_run
+
+_PORTS = {"https": 443, "http": 80}
+_OWN_VARIABLES = "COLLEGIUM_"
+
+log = logging.getLogger("collegium.conductor")
+
+
+@dataclass(frozen=True)
+class SuperLinkSettings:
+    """What this process has to know of ``flower-superlink``'s options, and the options."""
+
+    options: tuple[str, ...]
+    host: str
+    port: int
+    root_certificate: Path | None
+    """None: its links are not encrypted."""
+    reads: tuple[Path, ...]
+    writes: tuple[Path, ...]
+
+    @classmethod
+    def of(cls, options: list[str]) -> "SuperLinkSettings":
+        """From the command line; other options than these are the SuperLink's own matter."""
+        parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+        parser.add_argument("--insecure", action="store_true")
+        parser.add_argument("--host", default="127.0.0.1")
+        parser.add_argument("--port", type=int, default=8000)
+        parser.add_argument("--log-file", type=Path)
+        for name in ("--ssl-certfile", "--ssl-keyfile", "--ssl-ca-certfile"):
+            parser.add_argument(name, type=Path)
+        known, _ = parser.parse_known_args(options)
+        tls = (known.ssl_certfile, known.ssl_keyfile, known.ssl_ca_certfile)
+        return cls(
+            options=tuple(options),
+            host=known.host,
+            port=known.port,
+            root_certificate=None if known.insecure else known.ssl_ca_certfile,
+            reads=tuple(path for path in tls if path is not None),
+            writes=() if known.log_file is None else (known.log_file.absolute().parent,),
+        )
+
+
+def main() -> int:
+    """Be the SuperLink until a signal says stop or it ends; its exit code."""
+    settings = SuperLinkSettings.of(sys.argv[1:])
+    show_logs()
+    try:
+        require_possible()
+    except ConfinementError as error:
+        sys.exit(str(error))
+    home = server_app.flower_home()
+    conductors = home / "conductors"
+    conductors.mkdir(parents=True, exist_ok=True)
+    secret_file = home / "superexec.secret"
+    write_private(secret_file, secrets.token_hex(32))
+    kept = Confinement(read=settings.reads, write=(home, *settings.writes))
+    superlink = subprocess.Popen(
+        kept.command(
+            [
+                *(sys.executable, "-P", "-m", "tier_global.superlink.daemon", str(os.getpid())),
+                *(*settings.options, "--isolation", "process"),
+                *("--superexec-auth-secret-file", str(secret_file)),
+            ]
+        ),
+        env={name: value for name, value in os.environ.items() if not name.startswith(_OWN_VARIABLES)},
+        stdin=subprocess.DEVNULL,
+    )
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, lambda _number, _frame: superlink.terminate())
+    root = settings.root_certificate.read_bytes() if settings.root_certificate else None
+    address = f"[{settings.host}]" if ":" in settings.host else settings.host
+    api = FlowerApi(f"{address}:{settings.port}", root, secret_file.read_bytes())
+    # What conductors keep beside: so that nothing else of the SuperLink's folder is theirs.
+    os.environ["FLWR_HOME"] = str(conductors)
+    work = Work(
+        kinds=[TaskType.SERVER_APP],
+        do=partial(conduct_run, api, (installed_bundle(),)),
+        keeps=partial(conductor_keeps, settings, conductors, os.environ),
+    )
+    with api.for_tasks() as client:
+        while superlink.poll() is None:
+            # A conductor that is killed costs its own run only, which Flower notices within half a minute.
+            do_tasks(client, work, goes_on=lambda: superlink.poll() is None)
+    return superlink.returncode
+
+
+def conductor_keeps(
+    settings: SuperLinkSettings, conductors: Path, environment: Mapping[str, str]
+) -> Confinement:
+    """What a conductor keeps of the machine."""
+    named = [
+        Path(environment[name])
+        for name in (server_app.TOKEN_VARIABLE, server_app.DEPLOYMENT_VARIABLE)
+        if name in environment
+    ]
+    journal = environment.get(server_app.JOURNAL_VARIABLE)
+    if journal:
+        Path(journal).touch(mode=0o600)
+    hub = urlsplit(environment.get(server_app.URL_VARIABLE, ""))
+    hub_port = hub.port or _PORTS.get(hub.scheme)
+    return Confinement(
+        read=tuple(path for path in named if path.exists()),
+        write=(conductors, *([Path(journal)] if journal else [])),
+        connect_ports=(settings.port, *([hub_port] if hub_port else [])),
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

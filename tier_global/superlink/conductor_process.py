@@ -1,0 +1,58 @@
+"""Conducts the round of one Flower run, in a process of its own, by the installed ServerApp.
+
+It stands where Flower's ``flwr-serverapp`` would, which installs the app that somebody submitted and runs it.
+Here nothing of an app is ever written to disk or imported, and a run of another app than ours fails.
+"""
+
+import logging
+import signal
+from collections.abc import Collection
+from queue import Queue
+
+from flwr.common.config import get_fused_config_from_dir
+from flwr.common.constant import SubStatus
+from flwr.common.serde import context_from_proto, fab_from_proto, run_from_proto
+from flwr.proto.runtime_pb2 import PullTaskInputRequest
+from flwr.supercore.logger import mirror_output_to_queue, start_log_uploader, stop_log_uploader
+from flwr.supercore.task_identity import TaskIdentity
+from flwr.superlink.grid import HttpGrid
+from flwr.supernode.runtime.run_clientapp import push_task_output
+
+from tier_global.flower.bundle import APP_FOLDER, require_allowed
+from tier_global.flower.tasks import FlowerApi
+from tier_global.logs import show_logs
+from tier_global.superlink.server_app import app
+
+_SUPERLINK_NODE = 0
+
+log = logging.getLogger("collegium.conductor")
+
+
+def conduct_run(api: FlowerApi, allowed_bundles: Collection[str], token: str) -> None:
+    """Conduct the run that the token is for; what is printed meanwhile is what ``flwr log`` shows."""
+    # That is how flwr ends a process whose run was stopped.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    printed: Queue[str | None] = Queue()
+    mirror_output_to_queue(printed)
+    show_logs()
+    with api.for_task(token, "flwr-serverapp") as client:
+        given = client.PullTaskInput(PullTaskInputRequest())
+        context, run = context_from_proto(given.context), run_from_proto(given.run)
+        TaskIdentity.task_id, TaskIdentity.run_id = given.task_id, run.run_id
+        TaskIdentity.node_id = context.node_id
+        uploader = start_log_uploader(printed, _SUPERLINK_NODE, run.run_id, client)
+        grid = HttpGrid(api.address, api.root_certificates is None, api.root_certificates, token=token)
+        grid.set_run(run)
+        status, details = SubStatus.COMPLETED, ""
+        try:
+            require_allowed(fab_from_proto(given.fab).content, allowed_bundles)
+            context.run_config = get_fused_config_from_dir(APP_FOLDER, run.override_config)
+            app(grid=grid, context=context)
+        except Exception as error:
+            log.exception("the conductor failed")
+            status, details = SubStatus.FAILED, f"the conductor failed: {error}"
+        finally:
+            grid.close()
+        # First the log: with the task's end the token ends too.
+        stop_log_uploader(printed, uploader)
+        push_task_output(client=client, context=None, sub_status=status, details=details)

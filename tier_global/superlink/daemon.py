@@ -1,0 +1,195 @@
+"""Flower's SuperLink as a process that ends with the one that started it (``__main__``).
+
+Three things are different. It listens on the loopback interface only, because whoever reaches it starts
+programs; nodes come through the proxy. It answers registered nodes only, before it reads what they send. And
+what a node announces is checked before anything of it is kept: Flower would take a node's message to another
+node for one of the hub's (see also ``pieces`` and ``letters``).
+"""
+
+import argparse
+import asyncio
+import base64
+import binascii
+import ipaddress
+import logging
+import sys
+from collections import Counter
+from http import HTTPStatus
+
+from flwr.proto.fleet_pb2 import PushMessagesRequest
+from flwr.proto.message_pb2 import ConfirmMessageReceivedRequest
+from flwr.server.superlink.linkstate import LinkState, linkstate_factory
+from flwr.supercore.constant import FLEET_HTTP_PUBLIC_KEY_HEADER
+from flwr.supercore.object_store import object_store_factory
+from flwr.supercore.utils import get_flwr_home
+from flwr.superlink import extensions
+from flwr.superlink.cli import flower_superlink
+from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
+from starlette.concurrency import run_in_threadpool
+from starlette.middleware import Middleware
+from starlette.middleware.base import BaseHTTPMiddleware, RequestResponseEndpoint
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from contracts.hostile_text import printable, shortened
+from tier_global.flower.parent import die_with_parent
+from tier_global.superlink.letters import Letters
+from tier_global.superlink.pieces import Pieces
+from tier_global.superlink.registrations import RegisteredNodes
+
+_ANNOUNCES = "/v1/fleet/push-messages"
+_HUB_ANNOUNCES = "/v1/runtime/push-messages"
+_HAS_RECEIVED = "/v1/fleet/confirm-message-received"
+_REGISTERS = "/v1/fleet/register-node"
+_OF_NODES = "/v1/fleet/"
+_LOOPBACK = "127.0.0.1"
+_MOST_SECONDS = 1e12
+_MOST_LOGGED_CHARACTERS = 1_000
+MOST_LOGGED_ALIKE = 100
+"""A minute, of entries that come from the same line of Flower's code."""
+
+
+class State(Letters, RegisteredNodes):
+    """What the SuperLink knows: of messages while it runs, and of nodes for good."""
+
+
+class NodesOnly:
+    """Refuses requests without the key of a registered node, before anything is read of them.
+
+    Flower looks at the signature last, when a request has cost most of what it can.
+    """
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer strangers, and pass on the others."""
+        app = self._app
+        if scope["type"] == "http" and scope["path"].startswith(_OF_NODES) and scope["path"] != _REGISTERS:
+            key = Request(scope).headers.get(FLEET_HTTP_PUBLIC_KEY_HEADER, "")
+            if not _is_registered(key, scope["app"].state.linkstate_factory.state()):
+                app = JSONResponse({"detail": "Invalid SuperNode authentication"}, HTTPStatus.UNAUTHORIZED)
+        await app(scope, receive, send)
+
+
+def _is_registered(spelled_key: str, state: LinkState) -> bool:
+    try:
+        key = base64.b64decode(spelled_key, validate=True)
+    except (binascii.Error, ValueError):
+        return False
+    # The proxy counts requests by the header: a key has one spelling.
+    return base64.b64encode(key).decode() == spelled_key and state.get_node_id_by_public_key(key) is not None
+
+
+class AnswersOnly(BaseHTTPMiddleware):
+    """Lets a node announce one answer to a message that it got, and nothing else."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        super().__init__(app)
+        self._announcing = asyncio.Lock()
+
+    async def dispatch(self, request: Request, call_next: RequestResponseEndpoint) -> Response:
+        """Refuse what is none."""
+        if request.url.path in (_ANNOUNCES, _HUB_ANNOUNCES):
+            body = await request.body()
+            # One at a time: between a look at a node's pieces and their entry the hub may name the same.
+            async with self._announcing:
+                return await self._announce(request, body, call_next)
+        if request.url.path == _HAS_RECEIVED:
+            store = request.app.state.linkstate_factory.state().object_store
+            if not is_receipt(await request.body(), store):
+                return JSONResponse({"detail": "no node has received this"}, HTTPStatus.BAD_REQUEST)
+        return await self._passed(request, call_next)
+
+    async def _announce(self, request: Request, body: bytes, call_next: RequestResponseEndpoint) -> Response:
+        if request.url.path == _ANNOUNCES:
+            store = request.app.state.linkstate_factory.state().object_store
+            fault = await run_in_threadpool(fault_of, body, store)
+            if fault is not None:
+                return JSONResponse({"detail": fault}, HTTPStatus.BAD_REQUEST)
+            with store.announced_by_a_node():
+                return await self._passed(request, call_next)
+        return await self._passed(request, call_next)
+
+    async def _passed(self, request: Request, call_next: RequestResponseEndpoint) -> Response:
+        response = await call_next(request)
+        failed = response.status_code == HTTPStatus.INTERNAL_SERVER_ERROR
+        if failed and request.url.path.startswith(_OF_NODES):
+            # Flower says so of every request that makes no sense to it.
+            return JSONResponse({"detail": "Flower cannot do this"}, HTTPStatus.BAD_REQUEST)
+        return response
+
+
+def is_receipt(body: bytes, store: Pieces) -> bool:
+    """Whether a request, after which Flower removes a message, is about one that a node can have received."""
+    try:
+        name = ConfirmMessageReceivedRequest.FromString(body).message_object_id
+    except DecodeError:
+        return False
+    return store.is_sent(name)
+
+
+def fault_of(body: bytes, store: Pieces) -> str | None:
+    """Why a request does not announce one answer of the node that it is from; None when it does."""
+    try:
+        request = PushMessagesRequest.FromString(body)
+    except DecodeError:
+        return "not a request of Flower's"
+    if len(request.messages_list) != 1 or len(request.message_object_trees) != 1:
+        return "an answer is one message"
+    answer, tree = request.messages_list[0].metadata, request.message_object_trees[0]
+    if not answer.reply_to_message_id or answer.src_node_id != request.node.node_id:
+        return "a node sends answers, in its own name"
+    if tree.object_id != answer.message_id or store.is_of_the_hub(tree.object_id):
+        return "an answer has a name of its own, and stands above its pieces"
+    # Flower adds them up, and ``flwr list`` cannot show infinity. A clock that was set gives no such number.
+    if not all(abs(seconds) < _MOST_SECONDS for seconds in request.clientapp_runtime_list):
+        return "no answer takes so long"
+    return None
+
+
+class FewWords(logging.Filter):
+    """Keeps short, and few, what Flower's log repeats of nodes' and strangers' requests."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._minute = 0
+        self._alike = Counter[tuple[str, int]]()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Whether the entry is written; it is cut first."""
+        record.msg, record.args = printable(shortened(record.getMessage(), _MOST_LOGGED_CHARACTERS)), ()
+        minute = int(record.created // 60)
+        if minute != self._minute:
+            self._minute = minute
+            self._alike.clear()
+        place = (record.pathname, record.lineno)
+        self._alike[place] += 1
+        return self._alike[place] <= MOST_LOGGED_ALIKE
+
+
+def main() -> None:
+    """Run the SuperLink until it is stopped."""
+    parser = argparse.ArgumentParser(add_help=False)
+    parser.add_argument("--host", default=_LOOPBACK)
+    parser.add_argument("--database")
+    arguments, flowers_own = parser.parse_known_args()
+    if not ipaddress.ip_address(arguments.host).is_loopback:
+        sys.exit(f"the SuperLink listens on {_LOOPBACK}; nodes reach it through the proxy")
+    if arguments.database is not None:
+        sys.exit("the SuperLink needs no database: it knows its nodes again, and conductors ask again")
+    object_store_factory.InMemoryObjectStore = Pieces  # type: ignore[attr-defined]
+    linkstate_factory.InMemoryLinkState = State  # type: ignore[attr-defined]
+    State.folder = get_flwr_home() / "nodes"
+    sys.argv[1:] = [*flowers_own, "--host", arguments.host]
+    logging.getLogger("flwr").addFilter(FewWords())
+    # A line for each request, strangers' too. (uvicorn's own settings would enable the logger again.)
+    logging.getLogger("uvicorn.access").addFilter(lambda _: False)
+    extensions.get_middleware = lambda: (Middleware(NodesOnly), Middleware(AnswersOnly))
+    flower_superlink()
+
+
+if __name__ == "__main__":
+    die_with_parent(int(sys.argv.pop(1)))
+    main()

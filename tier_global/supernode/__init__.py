@@ -1,0 +1,1 @@
+"""A network's side of Flower: the SuperNode, and the processes that answer its messages."""

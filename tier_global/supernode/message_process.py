@@ -1,0 +1,96 @@
+"""Answers Flower's messages: looks at the bundle of a message's run, then asks the node.
+
+It stands where Flower's ``flower-superexec`` and ``flwr-clientapp`` would, which install the bundle that the
+hub sent and put its folder first on the import path. Here nothing of a bundle is ever written to disk or
+imported: the ClientApp is the installed one, and a message of a run with a bundle that the operator does not
+allow gets an error. Each message is answered in a process of its own (``flower.tasks``), which keeps of the
+machine what it needs (``message_confinement``).
+
+A message whose answer cannot be handed over is not lost: the node's record has the answer, and the conductor
+asks again.
+
+Not here: what keeps this process up (``supervisor``), what the answer is (``client_app``).
+"""
+
+import argparse
+import logging
+import os
+import signal
+import sys
+from functools import partial
+from pathlib import Path
+
+import httpx
+from flwr.app import Context, Error, Message
+from flwr.common.constant import ErrorCode, SubStatus
+from flwr.supercore.constant import TaskType
+from flwr.supercore.run import RunNotRunningException
+from flwr.supernode.runtime.run_clientapp import pull_task_input, push_message, push_task_output
+
+from contracts.confinement import Confinement
+from tier_global.errors import BundleRefused
+from tier_global.flower.bundle import require_allowed
+from tier_global.flower.parent import die_with_parent
+from tier_global.flower.tasks import FlowerApi, Work, do_tasks
+from tier_global.logs import show_logs
+from tier_global.node.assembly import open_record
+from tier_global.node.config import CONFIG_VARIABLE, NodeConfig
+from tier_global.supernode.client_app import app, failed
+from tier_global.supernode.message_confinement import confinement_of
+
+log = logging.getLogger("collegium.node")
+
+
+def reply_to(message: Message, context: Context, bundle: bytes) -> Message:
+    """The node's answer to a message of a run that came with ``bundle``."""
+    try:
+        config = NodeConfig.load(Path(os.environ[CONFIG_VARIABLE]))
+        try:
+            require_allowed(bundle, config.allowed_bundles)
+        except BundleRefused as refusal:
+            log.warning("refused: %s", refusal)
+            with open_record(config) as record:
+                record.note_refused_bundle(refusal.digest)
+            return Message(Error(ErrorCode.INVALID_FAB, str(refusal)), reply_to=message)
+        return app(message=message, context=context)
+    except Exception:
+        return failed(message)
+
+
+def answer(api: FlowerApi, token: str) -> None:
+    """Answer the message that the token is for."""
+    with api.for_task(token, "flwr-clientapp") as client:
+        try:
+            message, context, _, bundle = pull_task_input(client)
+            push_message(client, reply_to(message, context, bundle.content), context)
+        except (httpx.HTTPError, RunNotRunningException) as error:
+            log.warning("Flower does not wait for this answer any more; the hub may ask again: %s", error)
+            return
+        push_task_output(client=client, context=context, sub_status=SubStatus.COMPLETED, details="")
+
+
+def _keeps() -> Confinement:
+    config_file = Path(os.environ[CONFIG_VARIABLE])
+    return confinement_of(config_file, NodeConfig.load(config_file), Path(os.environ["TMPDIR"]))
+
+
+def main() -> int:
+    """Answer messages until the SuperNode has to start afresh."""
+    parser = argparse.ArgumentParser(description="answer Flower's messages")
+    parser.add_argument("--parent", type=int, required=True, help="the process that started this one")
+    parser.add_argument("--runtime-api", required=True, help="HOST:PORT of the SuperNode's own API")
+    parser.add_argument("--secret-file", type=Path, required=True, help="what the API knows this one by")
+    arguments = parser.parse_args()
+    die_with_parent(arguments.parent)
+    # flwr interrupts a process whose task was taken back. Its work goes on, into the node's record.
+    signal.signal(signal.SIGINT, lambda _number, _frame: None)
+    show_logs()
+    api = FlowerApi(arguments.runtime_api, None, arguments.secret_file.read_bytes())
+    with api.for_tasks() as client:
+        # Whatever the hub calls a run, its messages come here.
+        do_tasks(client, Work(list(TaskType), partial(answer, api), _keeps))
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
