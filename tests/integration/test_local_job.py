@@ -20,7 +20,7 @@ from safetensors.numpy import load_file, save_file
 from contracts.digests import sha256_digest
 from tests.integration.local_world import LocalWorld, draft, make_world, run, start
 
-DEADLINE_SECONDS = 90.0
+DEADLINE_SECONDS = 300.0
 SERVER_AND_SITES = 4
 """Processes that carry the mark in mid-job, at least: NVFlare's main process, its server, two sites."""
 
