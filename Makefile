@@ -158,7 +158,7 @@ format: setup ## format Python and Solidity, fix what ruff can fix
 
 .PHONY: openapi
 openapi: setup ## rewrite docs/openapi.json, the committed description of the REST API
-	$(BIN)/collegium openapi --out docs/openapi.json
+	$(BIN)/python -m tests.api_description
 
 .PHONY: tables
 tables: setup ## write docs/inner-messages.md (who may send what)

@@ -10,7 +10,6 @@ from orchestrator.commands import (
     dashboard,
     enrolment,
     node,
-    openapi,
     projection,
     rounds,
     server,
@@ -35,7 +34,6 @@ app = typer.Typer(
 app.command("serve")(server.serve)
 app.command("worker")(server.worker)
 app.command("migrate")(server.migrate)
-app.command("openapi")(openapi.openapi)
 app.command("deploy-contracts")(server.deploy_contracts)
 app.command("dashboard-link")(dashboard.dashboard_link)
 app.add_typer(tokens.tokens, name="tokens")

@@ -1,9 +1,14 @@
-"""The committed description of the API, which a test holds to what the application says."""
+"""The committed description of the API, which a test holds to the application's; run, this writes it."""
 
 import json
 from pathlib import Path
 from typing import Any
 
-DESCRIPTION: dict[str, Any] = json.loads(
-    (Path(__file__).parents[1] / "docs" / "openapi.json").read_text(encoding="utf-8")
-)
+FILE = Path(__file__).parents[1] / "docs" / "openapi.json"
+
+if __name__ == "__main__":
+    from orchestrator.app import describe_app
+
+    FILE.write_text(json.dumps(describe_app(), indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+
+DESCRIPTION: dict[str, Any] = json.loads(FILE.read_text(encoding="utf-8"))

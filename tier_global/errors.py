@@ -31,19 +31,6 @@ class ChainUnavailable(TierGlobalError):
     """The chain could not be asked, or gave an answer that cannot be read; trying again may help."""
 
 
-class HubUnavailable(TierGlobalError):
-    """The orchestrator could not be asked; trying again may help."""
-
-
-class HubRefused(TierGlobalError):
-    """The orchestrator refuses a request; asking again will not help."""
-
-    def __init__(self, status: int, code: str, detail: str) -> None:
-        super().__init__(f"the orchestrator refuses ({status} {code}): {detail}")
-        self.status = status
-        self.code = code
-
-
 class InnerJobFailed(TierGlobalError):
     """The network's inner job ended without a usable result.
 

@@ -1,20 +1,19 @@
 """The orchestrator's REST API as nodes and conductors use it: rounds, artifacts, signed messages."""
 
 from collections.abc import Mapping, Sequence
-from typing import Protocol, TypeVar
-from urllib.parse import quote
+from typing import Protocol
 
 import httpx
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict
 
 from contracts.absence import AbsenceReason
-from contracts.api.base import ListPage
+from contracts.api.client import artifacts
+from contracts.api.client.api import Client
+from contracts.api.client.session import parsed
 from contracts.api.enrolment import EnrolmentAnswer
-from contracts.api.nodes import NodeAnswer, SignatureCheckAnswer
+from contracts.api.nodes import SignatureCheckAnswer
 from contracts.api.rounds import RoundAnswer
-from contracts.api.tasks import TaskAnswer
 from contracts.digests import sha256_digest
-from contracts.hostile_text import first_fault, shown
 from contracts.messages import (
     Address,
     Approval,
@@ -29,13 +28,10 @@ from contracts.messages import (
     UnixSeconds,
 )
 from contracts.phase import Phase
-from tier_global.errors import HubRefused, HubUnavailable
 
 NodeMessage = Approval | Revocation | Rotation
 """What a node says outside rounds."""
 _TIMEOUT_S = 20.0
-_TRY_AGAIN = (408, 425, 429)
-"""What a busy hub, or a proxy before it, refuses now and not for ever: too slow, too early, too often."""
 MAX_ARTIFACT_BYTES = 1 << 30
 
 
@@ -47,9 +43,6 @@ class AbsenceNote(BaseModel):
     node: Address
     reason: AbsenceReason
     since_unix_s: UnixSeconds
-
-
-_Model = TypeVar("_Model", bound=BaseModel)
 
 
 class Hub(Protocol):
@@ -93,60 +86,30 @@ class Hub(Protocol):
 
 
 class HttpHub:
-    """The orchestrator over HTTP."""
+    """The orchestrator over HTTP. It asks once: the caller knows for how long to try again."""
 
     def __init__(self, url: str, token: str | None, transport: httpx.BaseTransport | None = None) -> None:
-        self._client = httpx.Client(
-            base_url=url,
-            timeout=_TIMEOUT_S,
-            headers={} if token is None else {"Authorization": f"Bearer {token}"},
-            follow_redirects=False,
-            transport=transport,
-        )
+        self._api = Client(url, token, timeout_s=_TIMEOUT_S, tries=1, transport=transport)
 
     def round(self, task: int, round_number: int) -> RoundAnswer:
-        return _parsed(RoundAnswer, self._request("GET", f"/v1/tasks/{task}/rounds/{round_number}"))
+        return parsed(RoundAnswer, self._api.get(f"/v1/tasks/{task}/rounds/{round_number}"))
 
     def spec_digest(self, task: int) -> str:
-        return _parsed(TaskAnswer, self._request("GET", f"/v1/tasks/{task}")).spec_digest
+        return self._api.task(task).spec_digest
 
     def signers(self) -> Mapping[str, str]:
-        signers: dict[str, str] = {}
-        path: str | None = "/v1/nodes"
-        while path is not None:
-            page = _parsed(ListPage[NodeAnswer], self._request("GET", path))
-            signers |= {node.node: node.signer for node in page.items}
-            path = None if page.next_cursor is None else f"/v1/nodes?cursor={quote(page.next_cursor)}"
-        return signers
+        return {node.node: node.signer for node in self._api.nodes()}
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         body = {"digest": digest, "signature": signature}
-        answer = self._request("POST", f"/v1/nodes/{node}/signature-checks", json=body)
-        return _parsed(SignatureCheckAnswer, answer).is_accepted
+        answer = self._api.post(f"/v1/nodes/{node}/signature-checks", body)
+        return parsed(SignatureCheckAnswer, answer).is_accepted
 
     def artifact(self, digest: str) -> bytes:
-        received = bytearray()
-        try:
-            with self._client.stream("GET", f"/v1/artifacts/{digest}") as response:
-                if response.is_error:
-                    response.read()
-                    _raise_for(response)
-                for chunk in response.iter_bytes():
-                    received += chunk
-                    if len(received) > MAX_ARTIFACT_BYTES:
-                        raise HubRefused(
-                            413, "artifact_too_large", f"{digest} is larger than an adapter can be"
-                        )
-        except httpx.HTTPError as error:
-            raise HubUnavailable(f"artifact {digest} cannot be fetched: {error}") from error
-        data = bytes(received)
-        if sha256_digest(data) != digest:
-            raise HubRefused(502, "digest_mismatch", f"it gave other bytes than those of {digest}")
-        return data
+        return artifacts.read(self._api, digest, MAX_ARTIFACT_BYTES)
 
     def store_artifact(self, data: bytes) -> str:
-        digest = sha256_digest(data)
-        self._request("PUT", f"/v1/artifacts/{digest}", content=data)
+        self._api.upload_bytes(digest := sha256_digest(data), data)
         return digest
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
@@ -172,7 +135,7 @@ class HttpHub:
 
     def note_absences(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
         path = f"/v1/tasks/{task}/rounds/{round_number}/absences/{phase.label}"
-        self._request("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
+        self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 
     def hand_in(self, message: NodeMessage, signature: str) -> None:
         """Hand in a signed message that belongs to no round."""
@@ -181,45 +144,15 @@ class HttpHub:
             path = f"/v1/tasks/{message.task}/{type(message).__name__.lower()}s"
         else:
             path = f"/v1/nodes/{message.node}/{type(message).__name__.lower()}s"
-        self._request("POST", path, json=body)
+        self._api.send("POST", path, json=body)
 
     def enrol(self, invite: str, statement: Enrolment, signature: str) -> int:
         """Hand in a network's statement about its keys; the enrolment's number at the hub."""
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
-        return _parsed(EnrolmentAnswer, self._request("POST", "/v1/enrolments", json=body)).id
+        return parsed(EnrolmentAnswer, self._api.post("/v1/enrolments", body)).id
 
     def _hand_in(
         self, kind: str, message: Proposal | Opening | Commit | Reveal | Attestation, **beside: str
     ) -> None:
         body = {"message": message.model_dump(mode="json"), **beside}
-        self._request("POST", f"/v1/tasks/{message.task}/rounds/{message.round}/{kind}", json=body)
-
-    def _request(
-        self, method: str, path: str, *, json: object | None = None, content: bytes | None = None
-    ) -> httpx.Response:
-        try:
-            response = self._client.request(method, path, json=json, content=content)
-        except httpx.HTTPError as error:
-            raise HubUnavailable(f"{method} {path} failed: {error}") from error
-        if not response.is_success:
-            _raise_for(response)
-        return response
-
-
-def _raise_for(response: httpx.Response) -> None:
-    try:
-        problem = response.json()
-        code, detail = str(problem.get("code", "")), str(problem.get("detail", ""))
-    except (ValueError, AttributeError):
-        code, detail = "", response.text
-    if response.status_code >= 500 or response.status_code in _TRY_AGAIN:
-        why = f": {detail[:500]}" if code else ""
-        raise HubUnavailable(f"the orchestrator answers {response.status_code}{why}")
-    raise HubRefused(response.status_code, shown(code), shown(detail))
-
-
-def _parsed(model: type[_Model], response: httpx.Response) -> _Model:
-    try:
-        return model.model_validate_json(response.content)
-    except ValidationError as error:
-        raise HubUnavailable(f"the orchestrator's answer cannot be read: {first_fault(error)}") from error
+        self._api.send("POST", f"/v1/tasks/{message.task}/rounds/{message.round}/{kind}", json=body)

@@ -12,6 +12,7 @@ from types import FrameType
 
 from rich.console import Console
 
+from contracts.api.client.errors import HubError
 from deploy.local.layout import Layout
 from deploy.local.main_job import MainJob, Options, OwnData
 from deploy.local.networks import BREAKING_COMMAND, POISONING_COMMAND
@@ -19,7 +20,6 @@ from deploy.local.own_data import DEMO_MODEL
 from deploy.local.profile import PROFILES, Inner
 from deploy.local.report import show
 from deploy.local.supervisor import LauncherError
-from orchestrator.client.errors import HubError
 from tier_local.processes import ProcessTree
 
 GRACE_S = 5.0

@@ -10,12 +10,12 @@ import logging
 import time
 from pathlib import Path
 
+from contracts.api.client.api import Client
+from contracts.api.client.errors import HubError
 from contracts.deployment import Deployment
 from contracts.key_file import read_key
 from contracts.orders import InvalidOrder, Order, OrderFile
 from contracts.signatures import address_of
-from orchestrator.client.api import Client
-from orchestrator.client.errors import HubError
 
 LOOK_EVERY_S = 1.0
 

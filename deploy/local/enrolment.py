@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+from contracts.api.client.api import Client
 from contracts.orders import Admit
 from deploy.local.commands import Commands
 from deploy.local.council import agreed
@@ -12,7 +13,6 @@ from deploy.local.layout import Layout, write_secret
 from deploy.local.networks import NetworkNode
 from deploy.local.supervisor import Supervisor
 from deploy.local.system import BIN, HubAddresses
-from orchestrator.client.api import Client
 
 INVITE_LASTS_S = 3_600
 TIMEOUT_S = 120.0

@@ -11,6 +11,7 @@ from typing import Any
 
 from rich.console import Console
 
+from contracts.api.client.api import Client
 from contracts.api.rounds import RoundAnswer
 from contracts.deployment import Deployment
 from contracts.messages import ZERO_ADDRESS
@@ -58,7 +59,6 @@ from deploy.local.system import (
 )
 from deploy.local.test_set import BASE, TRAINED, Measured, TestSet
 from deploy.local.watch import RoundWatcher
-from orchestrator.client.api import Client
 from tier_local.learning.model_cache import folder_of
 
 COMMAND_TIMEOUT_S = 120.0

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
+from contracts.api.client.api import Client
 from contracts.api.tasks import TreasuryAnswer
 from deploy.local.commands import Commands
 from deploy.local.layout import Layout
@@ -10,7 +11,6 @@ from deploy.local.profile import COLLATERAL, POOL
 from deploy.local.report import MoneyReport
 from deploy.local.supervisor import LauncherError, Supervisor
 from deploy.local.system import BIN, READY_TIMEOUT_S, HubAddresses, give_gas, make_account
-from orchestrator.client.api import Client
 
 
 def make_funder(layout: Layout, hub: HubAddresses) -> list[str]:

@@ -10,13 +10,13 @@ from pathlib import Path
 import httpx
 
 from contracts.accounts import Account
+from contracts.api.client.api import Client
+from contracts.api.client.errors import HubError
 from deploy.local.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
 from deploy.local.layout import Layout, write_secret
 from deploy.local.ports import free_ports
 from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.supervisor import LauncherError, Supervisor
-from orchestrator.client.api import Client
-from orchestrator.client.errors import HubError
 
 BIN = Path(sys.executable).parent
 EVM_BIN = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin"

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
+from contracts.api.client.api import Client
 from contracts.api.rounds import RoundAnswer
 from deploy.local.commands import Commands
 from deploy.local.layout import Layout
 from deploy.local.system import BIN
-from orchestrator.client.api import Client
 from tier_local.evaluating.intervals import Interval
 
 TIMEOUT_S = 1_800.0

@@ -10,11 +10,11 @@ from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
+from contracts.api.client.api import Client
 from contracts.api.rounds import RoundAnswer
 from contracts.phase import Phase
 from deploy.local.layout import Layout
 from deploy.local.supervisor import Supervisor
-from orchestrator.client.api import Client
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
 LOOK_EVERY_S = 0.5

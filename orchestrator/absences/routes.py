@@ -13,7 +13,7 @@ from contracts.messages import Address
 from contracts.phase import Phase
 from orchestrator.absences.answers import absences, notes_of_rounds
 from orchestrator.absences.tables import AbsenceNote
-from orchestrator.common.errors import NotDrawn
+from orchestrator.common.errors import NotAllowed
 from orchestrator.database import Unit
 from orchestrator.projection.lookups import round_of_unit
 from orchestrator.projection.state import RoundState
@@ -75,7 +75,9 @@ def note_absences(
         state = round_of_unit(unit, task, round_number)
         for note in notes:
             if note.node not in state.drawn:
-                raise NotDrawn(f"{note.node} is not drawn in round {round_number} of task {task}")
+                raise NotAllowed(
+                    f"{note.node} is not drawn in round {round_number} of task {task}", code="not_drawn"
+                )
         known = notes_of_rounds(unit, task, round_number, round_number)
         if {note.node: note for note in known if note.phase == number} != {note.node: note for note in notes}:
             unit.execute(delete(AbsenceNote).filter_by(task=task, round=round_number, phase=number))

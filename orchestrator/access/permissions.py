@@ -34,7 +34,6 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_task": _ALL,
     "list_absences": _ALL,
     "list_approvals": _ALL,
-    "list_evaluations": _ALL,
     "list_intents": _ALL,
     "list_models": _ALL,
     "list_nodes": _ALL,

@@ -4,7 +4,7 @@ from contracts.manifest import Manifest
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.terms import Terms
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.common.errors import ArtifactMissing, NotFound, WrongTerms
+from orchestrator.common.errors import NotFound, Unacceptable
 
 _SLACK_BYTES = 1 << 20
 
@@ -13,17 +13,20 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
     """Refuse terms with which no round could be played.
 
     Raises:
-        ArtifactMissing: the spec or the genesis adapter is not stored.
-        WrongTerms: the terms contradict the spec.
+        Unacceptable: the spec or the genesis adapter is not stored, or the terms contradict the spec.
         ContractViolation: the spec or the genesis adapter is not what it should be.
     """
     spec = stored_spec(artifacts, terms.spec_digest)
     if spec.genesis_digest != terms.genesis_digest:
-        raise WrongTerms(f"the spec's genesis adapter is {spec.genesis_digest}, not {terms.genesis_digest}")
+        raise Unacceptable(
+            f"the spec's genesis adapter is {spec.genesis_digest}, not {terms.genesis_digest}",
+            code="wrong_terms",
+        )
     if (fewest := min(terms.proposers, terms.min_seats)) < (least := spec.aggregation.least_contributions):
-        raise WrongTerms(
+        raise Unacceptable(
             f"the spec's rule {spec.aggregation.rule} needs {least} contributions, "
-            f"a round may have {fewest} proposers; raise proposers and min_seats"
+            f"a round may have {fewest} proposers; raise proposers and min_seats",
+            code="wrong_terms",
         )
     check_stored_adapter(artifacts, spec.manifest, terms.genesis_digest)
 
@@ -32,17 +35,21 @@ def stored_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
     """A spec from the store.
 
     Raises:
-        ArtifactMissing: it is not stored.
+        Unacceptable: it is not stored, or its bytes are not the canonical ones.
         InvalidTaskSpec: it is no spec.
-        WrongTerms: its bytes are not the canonical ones.
     """
     try:
         data = artifacts.read(spec_digest, MAX_SPEC_BYTES)
     except NotFound as error:
-        raise ArtifactMissing(f"the task's spec {spec_digest} is not stored; upload it first") from error
+        raise Unacceptable(
+            f"the task's spec {spec_digest} is not stored; upload it first", code="artifact_missing"
+        ) from error
     spec = TaskSpec.parse(data)
     if spec.digest != spec_digest:
-        raise WrongTerms("the stored spec is not in canonical form (RFC 8785), so its digest is not a spec's")
+        raise Unacceptable(
+            "the stored spec is not in canonical form (RFC 8785), so its digest is not a spec's",
+            code="wrong_terms",
+        )
     return spec
 
 
@@ -50,12 +57,14 @@ def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: s
     """Refuse a stored adapter that breaks the manifest.
 
     Raises:
-        ArtifactMissing: it is not stored.
+        Unacceptable: it is not stored.
         TooLarge, InvalidAdapter: it is not an adapter of this manifest.
     """
     try:
         # Room for a wrong adapter that is somewhat larger, so that the error can say what is wrong with it.
         data = artifacts.read(digest, 2 * manifest.file_bytes + _SLACK_BYTES)
     except NotFound as error:
-        raise ArtifactMissing(f"the adapter {digest} is not stored; upload it first") from error
+        raise Unacceptable(
+            f"the adapter {digest} is not stored; upload it first", code="artifact_missing"
+        ) from error
     manifest.decode(data, digest=digest)

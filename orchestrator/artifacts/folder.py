@@ -18,17 +18,13 @@ from pathlib import Path
 from contracts.digests import is_digest
 from orchestrator.artifacts.ports import (
     StorageFull,
-    StoredFile,
     StoreUsage,
-    TooManyUploads,
     UploadPiece,
     UploadProgress,
-    UploadUnderWay,
-    WrongOffset,
     WrongPieceLength,
 )
 from orchestrator.artifacts.space import Space, file_sizes
-from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, TooLarge, Unavailable
+from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound, TooLarge, Unavailable
 
 _CHUNK_BYTES = 1 << 20
 _SUB_FOLDERS = "[0-9a-f][0-9a-f]"
@@ -53,13 +49,7 @@ class FolderArtifactStore:
         self._space = Space(folder, quota_bytes, reserve_bytes)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """Store the bytes under their digest; True when they were not there before.
-
-        Raises:
-            ArtifactDigestMismatch: the bytes have another digest, or the name is none; nothing is stored.
-            TooLarge: more bytes than the limit; nothing is stored.
-            StorageFull: there is no room for them; nothing is stored.
-        """
+        """As ``ArtifactStore.put``."""
         path = self._path(digest)
         self._require_room(length_bytes or 0)
         with _disk_errors():
@@ -76,18 +66,7 @@ class FolderArtifactStore:
     def append(
         self, digest: str, uploader: str, piece: UploadPiece, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Add a piece to what an uploader has sent of an artifact; the last piece stores it.
-
-        What arrived of a piece is kept when its source fails, so that the upload can go on from there.
-
-        Raises:
-            WrongOffset: the piece does not begin where the upload stands; nothing is added.
-            WrongPieceLength: more bytes than the piece said; what was sent so far is forgotten.
-            UploadUnderWay: the uploader is sending another piece at this moment.
-            TooManyUploads: the uploader has begun too many others.
-            ArtifactDigestMismatch, TooLarge, StorageFull: as ``put``; what was sent so far is
-                forgotten.
-        """
+        """As ``ArtifactStore.append``."""
         path = self._path(digest)
         if piece.total_bytes > self._limit_bytes:
             raise TooLarge(f"an artifact has at most {self._limit_bytes} bytes")
@@ -96,7 +75,9 @@ class FolderArtifactStore:
         with self._part_of(digest, uploader) as (part, file):
             offset_bytes = file.seek(0, os.SEEK_END)
             if piece.begins_at is not None and piece.begins_at != offset_bytes:
-                raise WrongOffset(f"{offset_bytes} bytes were uploaded so far; go on from there")
+                raise Conflict(
+                    f"{offset_bytes} bytes were uploaded so far; go on from there", code="wrong_offset"
+                )
             try:
                 self._require_room(piece.total_bytes - offset_bytes)
                 self._write(file, chunks, piece.most_bytes, None)
@@ -135,14 +116,13 @@ class FolderArtifactStore:
             sizes = [size for folder in folders if folder.match(_SUB_FOLDERS) for size in file_sizes(folder)]
         return StoreUsage(len(sizes), sum(sizes))
 
-    def untouched_since(self, unix_s: int) -> Iterator[StoredFile]:
-        """The artifacts that nobody has put since a time, by digest."""
+    def untouched_since(self, unix_s: int) -> Iterator[str]:
+        """The digests of the artifacts that nobody has put since a time."""
         for folder in sorted(self._folder.glob(_SUB_FOLDERS)):
             for file in sorted(folder.iterdir()):
                 with suppress(FileNotFoundError):
-                    status = file.stat()
-                    if status.st_mtime < unix_s:
-                        yield StoredFile("0x" + file.name, status.st_size)
+                    if file.stat().st_mtime < unix_s:
+                        yield "0x" + file.name
 
     def remove_untouched(self, digest: str, unix_s: int) -> bool:
         """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
@@ -164,15 +144,12 @@ class FolderArtifactStore:
         for aside in self._parts_folder().glob(f"*{_SET_ASIDE}"):
             _give_back(aside, self._path("0x" + aside.name.removesuffix(_SET_ASIDE)))
 
-    def remove_parts(self, unix_s: int) -> int:
-        """Remove what unfinished uploads have left, if nothing came since a time; how many."""
-        removed = 0
+    def remove_parts(self, unix_s: int) -> None:
+        """Remove what unfinished uploads have left, if nothing came since a time."""
         for file in self._parts_folder().iterdir():
             with suppress(FileNotFoundError):
                 if file.stat().st_mtime < unix_s:
                     file.unlink()
-                    removed += 1
-        return removed
 
     def _require_room(self, more_bytes: int) -> None:
         with _disk_errors():
@@ -205,7 +182,10 @@ class FolderArtifactStore:
         owner = hashlib.sha256(uploader.encode()).hexdigest()[:16]
         part = self._parts_folder() / f"{digest[2:]}.{owner}.part"
         if not part.exists() and sum(1 for _ in part.parent.glob(f"*.{owner}.part")) >= MOST_PARTS:
-            raise TooManyUploads(f"{MOST_PARTS} uploads of yours are unfinished; go on with one of them")
+            raise Conflict(
+                f"{MOST_PARTS} uploads of yours are unfinished; go on with one of them",
+                code="too_many_uploads",
+            )
         with _disk_errors():
             file = open(part, "a+b", buffering=0)  # noqa: SIM115 (closed below)
         with file:
@@ -215,7 +195,10 @@ class FolderArtifactStore:
             except OSError:
                 is_current = False
             if not is_current:
-                raise UploadUnderWay("another piece of this upload is on its way; ask again when it is done")
+                raise Conflict(
+                    "another piece of this upload is on its way; ask again when it is done",
+                    code="upload_under_way",
+                )
             yield part, file
 
     def _read_chunks(self, digest: str, start: int, stop: int) -> Generator[bytes]:

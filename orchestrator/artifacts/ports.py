@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Protocol
 
-from orchestrator.common.errors import Conflict, OrchestratorError, Unacceptable
+from orchestrator.common.errors import OrchestratorError, Unacceptable
 
 
 class StorageFull(OrchestratorError):
@@ -13,24 +13,6 @@ class StorageFull(OrchestratorError):
 
     code = "storage_full"
     status = HTTPStatus.INSUFFICIENT_STORAGE
-
-
-class WrongOffset(Conflict):
-    """The piece does not begin where the upload stands."""
-
-    code = "wrong_offset"
-
-
-class UploadUnderWay(Conflict):
-    """Another piece of the same upload is being received."""
-
-    code = "upload_under_way"
-
-
-class TooManyUploads(Conflict):
-    """The uploader has begun as many uploads in pieces as it may."""
-
-    code = "too_many_uploads"
 
 
 class WrongPieceLength(Unacceptable):
@@ -63,14 +45,6 @@ class UploadProgress:
 
 
 @dataclass(frozen=True)
-class StoredFile:
-    """An artifact as the store lists it."""
-
-    digest: str
-    size_bytes: int
-
-
-@dataclass(frozen=True)
 class StoreUsage:
     """What the artifact store holds."""
 
@@ -100,10 +74,9 @@ class ArtifactStore(Protocol):
         What arrived of a piece is kept when its source fails, so that the upload can go on from there.
 
         Raises:
-            WrongOffset: the piece does not begin where the upload stands; nothing is added.
+            Conflict: the piece does not begin where the upload stands, another is on its way, or the
+                uploader has begun too many uploads; nothing is added.
             WrongPieceLength: more bytes than the piece said; what was sent so far is forgotten.
-            UploadUnderWay: the uploader is sending another piece at this moment.
-            TooManyUploads: the uploader has begun too many others.
             ArtifactDigestMismatch, TooLarge, StorageFull: as ``put``; what was sent so far is
                 forgotten.
         """
@@ -124,8 +97,8 @@ class ArtifactStore(Protocol):
     def usage(self) -> StoreUsage:
         """How much is stored; what is still coming in is not counted. Raises Unavailable."""
 
-    def untouched_since(self, unix_s: int) -> Iterator[StoredFile]:
-        """The artifacts that nobody has put since a time, by digest."""
+    def untouched_since(self, unix_s: int) -> Iterator[str]:
+        """The digests of the artifacts that nobody has put since a time."""
 
     def remove_untouched(self, digest: str, unix_s: int) -> bool:
         """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
@@ -133,5 +106,5 @@ class ArtifactStore(Protocol):
     def put_back(self) -> None:
         """Give back what a ``remove_untouched`` had in hand when its process died; none may be at work."""
 
-    def remove_parts(self, unix_s: int) -> int:
-        """Remove what unfinished uploads have left, if nothing came since a time; how many."""
+    def remove_parts(self, unix_s: int) -> None:
+        """Remove what unfinished uploads have left, if nothing came since a time."""

@@ -11,12 +11,6 @@ _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 _PIECE = re.compile(r"bytes (?:(\d{1,18})-(\d{1,18})|\*)/(\d{1,18})")
 
 
-class InvalidContentRange(Unacceptable):
-    """``Content-Range`` does not say which bytes of how many the body has."""
-
-    code = "invalid_content_range"
-
-
 def asked_span(request: Request, tag: str, size_bytes: int) -> range | None:
     """The one range that is asked for; None for the whole, also where several are asked for.
 
@@ -38,7 +32,7 @@ def sent_piece(request: Request) -> UploadPiece | None:
     """The piece that the body is, by ``Content-Range``; None when it is the whole.
 
     Raises:
-        InvalidContentRange: it cannot be read.
+        Unacceptable: it cannot be read.
         WrongPieceLength: ``Content-Length`` says otherwise.
     """
     header = request.headers.get("Content-Range")
@@ -46,8 +40,9 @@ def sent_piece(request: Request) -> UploadPiece | None:
         return None
     match = _PIECE.fullmatch(header.strip())
     if match is None:
-        raise InvalidContentRange(
-            "Content-Range is `bytes FIRST-LAST/TOTAL`, or `bytes */TOTAL` to ask how far"
+        raise Unacceptable(
+            "Content-Range is `bytes FIRST-LAST/TOTAL`, or `bytes */TOTAL` to ask how far",
+            code="invalid_content_range",
         )
     total_bytes = int(match[3])
     piece = (
@@ -56,7 +51,9 @@ def sent_piece(request: Request) -> UploadPiece | None:
         else UploadPiece(int(match[1]), int(match[2]) + 1, total_bytes)
     )
     if piece.begins_at is not None and not piece.begins_at < piece.ends_before <= total_bytes:
-        raise InvalidContentRange("Content-Range names no bytes of an artifact of that size")
+        raise Unacceptable(
+            "Content-Range names no bytes of an artifact of that size", code="invalid_content_range"
+        )
     length_bytes = content_length(request)
     if length_bytes is not None and length_bytes != piece.most_bytes:
         raise WrongPieceLength("Content-Length and Content-Range do not agree")

@@ -8,9 +8,9 @@ from orchestrator.access.principal import Principal
 from orchestrator.artifacts.ports import ArtifactStore, UploadPiece, UploadProgress
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import logged_digest
-from orchestrator.audit.usage import Usage, add_usage, check_usage, usage_of
-from orchestrator.common.clock import DAY_S, Clock
-from orchestrator.common.errors import NotPublicYet
+from orchestrator.audit.usage import UsageRepository, require_changes_within, require_within
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import NotAllowed
 from orchestrator.database import Records
 from orchestrator.projection.queries import ProjectionRepository
 
@@ -34,7 +34,7 @@ class ArtifactService:
         """Store bytes under their digest; True when they are new.
 
         Raises:
-            DailyLimit: the caller has stored as much as it may in a day. Others as ``ArtifactStore.put``.
+            TooManyRequests: the caller has stored all that it may today. Others as ``ArtifactStore.put``.
         """
         self._require_allowance(principal)
         is_new = self.store.put(digest, chunks, length_bytes)
@@ -55,9 +55,9 @@ class ArtifactService:
         """Before anything is stored. A day's last artifact may go beyond it: only the store judges sizes."""
         now_unix_s = self.clock.now_unix_s()
         with self.records.read() as unit:
-            usage = usage_of(unit, principal.account, now_unix_s // DAY_S)
-        after = Usage(usage.changes + 1, usage.stored_bytes + 1)
-        check_usage(after, principal.role, now_unix_s, most_bytes=self.daily_bytes)
+            usage = unit[UsageRepository].today(principal.account, now_unix_s)
+            require_changes_within(usage.changes + 1, principal.role, now_unix_s)
+            require_within(usage.stored_bytes + 1, self.daily_bytes, "store {} bytes", now_unix_s)
 
     def _note(self, digest: str, principal: Principal, *, is_new: bool) -> None:
         """Have the audit log say that an artifact is there now.
@@ -70,16 +70,14 @@ class ArtifactService:
                     return
         size_bytes = self.store.size_bytes(digest)
         with self.records.write() as unit:
-            add_usage(
-                unit, principal.account, self.clock.now_unix_s() // DAY_S, Usage(stored_bytes=size_bytes)
-            )
+            unit[UsageRepository].today(principal.account, self.clock.now_unix_s()).stored_bytes += size_bytes
             unit.note_change()
 
     def size_bytes(self, digest: str, principal: Principal) -> int:
         """An artifact's size, for whoever may read it.
 
         Raises:
-            NotPublicYet: the chain has not made it public, and the caller is no conductor.
+            NotAllowed: the chain has not made it public, and the caller is no conductor.
             NotFound: it is not stored.
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
@@ -87,5 +85,7 @@ class ArtifactService:
                 is_public = unit[ProjectionRepository].digest_is_named(digest)
             if not is_public:
                 # Said for unknown digests too: what is stored is nobody's business before it is public.
-                raise NotPublicYet("this artifact is not public: the chain does not name it")
+                raise NotAllowed(
+                    "this artifact is not public: the chain does not name it", code="not_public_yet"
+                )
         return self.store.size_bytes(digest)

@@ -30,7 +30,7 @@ class Space:
             if used_bytes + more_bytes > self._quota_bytes:
                 raise StorageFull(
                     f"the artifact store holds {used_bytes} of at most {self._quota_bytes} bytes; nothing "
-                    "was stored. `collegium artifacts sweep` removes what nothing names"
+                    "was stored. Raise the quota, or shorten the days of retention"
                 )
         if self._reserve_bytes and self._folder.exists():
             free_bytes = shutil.disk_usage(self._folder).free

@@ -12,8 +12,8 @@ from orchestrator.access.attempts import Attempt, current_attempt
 from orchestrator.access.permissions import NEVER_REFUSED
 from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.refusals import RefusalLog
-from orchestrator.audit.usage import MOST_CHANGES, Usage, add_usage, check_usage
-from orchestrator.common.clock import DAY_S, Clock
+from orchestrator.audit.usage import MOST_CHANGES, UsageRepository, require_changes_within
+from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
@@ -33,9 +33,10 @@ def record_change(unit: Unit, now_unix_s: int) -> None:
     if attempt is not None and unit.take_changes():
         entry = attempt.entry("done", now_unix_s)
         if attempt.role in MOST_CHANGES:
-            usage = add_usage(unit, attempt.account, now_unix_s // DAY_S, Usage(changes=1))
+            usage = unit[UsageRepository].today(attempt.account, now_unix_s)
+            usage.changes += 1
             if entry.operation not in NEVER_REFUSED:
-                check_usage(usage, attempt.role, now_unix_s)
+                require_changes_within(usage.changes, attempt.role, now_unix_s)
         unit[AuditRepository].append(entry)
 
 

@@ -5,14 +5,13 @@ more by making more tokens, and nobody uses up what is another's.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
-from sqlalchemy import delete, update
 from sqlalchemy.orm import Session
 
 from contracts.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
 from orchestrator.common.errors import TooManyRequests
+from orchestrator.database import Repository
 
 MOST_CHANGES: Mapping[str, int] = {
     "operator": 5_000,
@@ -23,51 +22,30 @@ MOST_CHANGES: Mapping[str, int] = {
 """By role; each change is a row of the audit log, and most are rows elsewhere."""
 
 
-class DailyLimit(TooManyRequests):
-    """The caller has changed or stored as much as it may in a day."""
+class UsageRepository(Repository):
+    """Callers' rows. A unit that many requests share reads and writes each once."""
 
-    code = "daily_limit"
+    def __init__(self, session: Session) -> None:
+        super().__init__(session)
+        self._rows: dict[str, UsageRow] = {}
 
-
-@dataclass(frozen=True)
-class Usage:
-    """What a caller did in a day."""
-
-    changes: int = 0
-    stored_bytes: int = 0
-
-
-def check_usage(usage: Usage, role: str, now_unix_s: int, *, most_bytes: int | None = None) -> None:
-    """Refuse what goes beyond a day's bound. Raises DailyLimit."""
-    most = MOST_CHANGES.get(role)
-    if most is not None and usage.changes > most:
-        raise DailyLimit(f"you may change {most:,} things in a day", DAY_S - now_unix_s % DAY_S)
-    if most_bytes is not None and usage.stored_bytes > most_bytes:
-        raise DailyLimit(f"you may store {most_bytes:,} bytes in a day", DAY_S - now_unix_s % DAY_S)
+    def today(self, account: str, now_unix_s: int) -> UsageRow:
+        """What a caller did today so far; a writing unit stores what is added to it."""
+        day = now_unix_s // DAY_S
+        row = self._rows.get(account) or self._session.get(UsageRow, account) or UsageRow(account=account)
+        if row.day != day:
+            row.day, row.changes, row.stored_bytes = day, 0, 0
+        self._session.add(self._rows.setdefault(account, row))
+        return row
 
 
-def add_usage(unit: Session, account: str, day: int, more: Usage) -> Usage:
-    """Count more; what it is then."""
-    statement = (
-        update(UsageRow)
-        .where(UsageRow.account == account, UsageRow.day == day)
-        .values(
-            changes=UsageRow.changes + more.changes,
-            stored_bytes=UsageRow.stored_bytes + more.stored_bytes,
-        )
-        .returning(UsageRow.changes, UsageRow.stored_bytes)
-        .execution_options(synchronize_session=False)
-    )
-    counted = unit.execute(statement).one_or_none()
-    if counted is not None:
-        return Usage(*counted)
-    unit.execute(delete(UsageRow).where(UsageRow.account == account))
-    unit.add(UsageRow(account=account, day=day, changes=more.changes, stored_bytes=more.stored_bytes))
-    unit.flush()
-    return more
+def require_within(used: int, most: int | None, what: str, now_unix_s: int) -> None:
+    """Refuse what goes beyond a day's bound; ``what`` has braces for it. Raises TooManyRequests."""
+    if most is not None and used > most:
+        message = f"you may {what.format(f'{most:,}')} in a day"
+        raise TooManyRequests(message, DAY_S - now_unix_s % DAY_S, code="daily_limit")
 
 
-def usage_of(unit: Session, account: str, day: int) -> Usage:
-    """What a caller did in a day so far."""
-    row = unit.get(UsageRow, account)
-    return Usage() if row is None or row.day != day else Usage(row.changes, row.stored_bytes)
+def require_changes_within(changes: int, role: str, now_unix_s: int) -> None:
+    """The same for a role's changes."""
+    require_within(changes, MOST_CHANGES.get(role), "change {} things", now_unix_s)

@@ -8,9 +8,22 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from pydantic import ConfigDict
+
 from contracts.abi import ContractName
+from contracts.digests import Digest
 from contracts.events import Event
-from contracts.messages import Approval, Attestation, Commit, Opening, Proposal, Reveal, Revocation, Rotation
+from contracts.messages import (
+    Approval,
+    Attestation,
+    Commit,
+    Opening,
+    Proposal,
+    Reveal,
+    Revocation,
+    Rotation,
+    Signature,
+)
 from contracts.orders import OrderFile
 
 
@@ -85,35 +98,38 @@ class Refund:
     funder: str
 
 
-# What nodes sign.
+class _Relay:
+    """What a node signs. Each is also the body of the request that hands it in."""
+
+    __pydantic_config__ = ConfigDict(extra="forbid")
 
 
 @dataclass(frozen=True)
-class RelayApproval:
+class RelayApproval(_Relay):
     message: Approval
-    signature: str
+    signature: Signature
 
 
 @dataclass(frozen=True)
-class RelayRevocation:
+class RelayRevocation(_Relay):
     message: Revocation
-    signature: str
+    signature: Signature
 
 
 @dataclass(frozen=True)
-class RelayRotation:
+class RelayRotation(_Relay):
     message: Rotation
-    signature: str
+    signature: Signature
 
 
 @dataclass(frozen=True)
-class RelayProposal:
-    """Only message and signature are sent. The digests stay in the outbox, secret, until Training is over."""
+class RelayProposal(_Relay):
+    """A signed seal. The digests behind it stay at the hub, secret, until Training is over."""
 
     message: Proposal
-    signature: str
-    adapter_digest: str = field(repr=False)
-    report_digest: str = field(repr=False)
+    signature: Signature
+    adapter_digest: Digest = field(repr=False)
+    report_digest: Digest = field(repr=False)
 
     @property
     def opening(self) -> Opening:
@@ -123,25 +139,25 @@ class RelayProposal:
 
 
 @dataclass(frozen=True)
-class RelayOpening:
+class RelayOpening(_Relay):
     message: Opening
 
 
 @dataclass(frozen=True)
-class RelayCommit:
+class RelayCommit(_Relay):
     message: Commit
-    signature: str
+    signature: Signature
 
 
 @dataclass(frozen=True)
-class RelayReveal:
+class RelayReveal(_Relay):
     message: Reveal
 
 
 @dataclass(frozen=True)
-class RelayAttestation:
+class RelayAttestation(_Relay):
     message: Attestation
-    signature: str
+    signature: Signature
 
 
 NodeMessageCall = RelayApproval | RelayRevocation | RelayRotation

@@ -8,7 +8,7 @@ import typer
 from orchestrator.commands.output import bad_input
 
 if TYPE_CHECKING:
-    from orchestrator.client.api import Client
+    from contracts.api.client.api import Client
 
 UrlOption = Annotated[
     str, typer.Option("--url", envvar="COLLEGIUM_URL", help="Where the orchestrator answers.")
@@ -20,7 +20,7 @@ TokenFileOption = Annotated[
 
 def open_hub(url: UrlOption, token_file: TokenFileOption) -> "Client":
     """A session with the hub, in the name of the token in a file. Raises CommandError."""
-    from orchestrator.client.api import Client
+    from contracts.api.client.api import Client
 
     try:
         token = token_file.read_text().strip()

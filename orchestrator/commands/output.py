@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, 
 
 import typer
 
+from contracts.api.client.errors import HubError, HubRefused
 from contracts.errors import ContractViolation
-from orchestrator.client.errors import HubError, HubRefused, WrongBytes
 
 if TYPE_CHECKING:
     from contracts.api.base import Answer as Answered
@@ -145,12 +145,7 @@ def _fail(error: CommandError | HubError, as_json: bool) -> NoReturn:
 
 def _of_hub(error: HubError) -> CommandError:
     """What the hub did not do, with the exit code that says why."""
-    if not isinstance(error, HubRefused):
-        code = "wrong_bytes" if isinstance(error, WrongBytes) else "unreachable"
-        return CommandError(str(error), code=code)
     exit_code = ExitCode.FAILED
-    if error.status in _REFUSED:
-        exit_code = ExitCode.REFUSED
-    elif 400 <= error.status < 500:
-        exit_code = ExitCode.BAD_INPUT
+    if isinstance(error, HubRefused) and 400 <= error.status < 500:
+        exit_code = ExitCode.REFUSED if error.status in _REFUSED else ExitCode.BAD_INPUT
     return CommandError(str(error), code=error.code, exit_code=exit_code)

@@ -17,9 +17,9 @@ from orchestrator.commands.output import (
 from orchestrator.commands.waiting import timed_out
 
 if TYPE_CHECKING:
+    from contracts.api.client.api import Client
     from contracts.api.ledger import FaultAnswer, PointsAnswer
     from contracts.api.rounds import RoundAnswer
-    from orchestrator.client.api import Client
 
 rounds = Commands(no_args_is_help=True, help="Rounds of a task.")
 

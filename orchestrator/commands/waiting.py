@@ -8,8 +8,8 @@ import typer
 from orchestrator.commands.output import Answer, CommandError, ExitCode, say
 
 if TYPE_CHECKING:
+    from contracts.api.client.api import Client
     from contracts.api.council import OrderAnswer
-    from orchestrator.client.api import Client
 
 _POLL_S = 0.25
 

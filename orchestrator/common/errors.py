@@ -4,10 +4,18 @@ from http import HTTPStatus
 
 
 class OrchestratorError(Exception):
-    """The control plane cannot do what was asked; the message is one sentence for a person."""
+    """The control plane cannot do what was asked; the message is one sentence for a person.
+
+    ``code`` tells programs the reason, where the class's own is too coarse. A reason has a class only where
+    the hub itself catches it.
+    """
 
     code = "internal"
     status = HTTPStatus.INTERNAL_SERVER_ERROR
+
+    def __init__(self, message: str, *, code: str | None = None) -> None:
+        super().__init__(message)
+        self.code = code or self.code
 
 
 class NotFound(OrchestratorError):
@@ -17,29 +25,11 @@ class NotFound(OrchestratorError):
     status = HTTPStatus.NOT_FOUND
 
 
-class UnknownNode(NotFound):
-    """The node was never admitted."""
-
-    code = "unknown_node"
-
-
 class NotAllowed(OrchestratorError):
     """Whoever asks may not do this."""
 
     code = "not_allowed"
     status = HTTPStatus.FORBIDDEN
-
-
-class NotDrawn(NotAllowed):
-    """The node has no role in this round that allows the message."""
-
-    code = "not_drawn"
-
-
-class NotPublicYet(NotAllowed):
-    """The artifact may be read only when the chain names it."""
-
-    code = "not_public_yet"
 
 
 class Unauthenticated(OrchestratorError):
@@ -56,78 +46,6 @@ class Conflict(OrchestratorError):
     status = HTTPStatus.CONFLICT
 
 
-class WrongPhase(Conflict):
-    """The round does not take this message in its present phase."""
-
-    code = "wrong_phase"
-
-
-class DeadlinePassed(Conflict):
-    """The phase's deadline is over."""
-
-    code = "deadline_passed"
-
-
-class WrongRound(Conflict):
-    """The message is for another task or round than the one it was sent to."""
-
-    code = "wrong_round"
-
-
-class WrongNode(Conflict):
-    """The message is of another node than the one it was sent for."""
-
-    code = "wrong_node"
-
-
-class WrongContext(Conflict):
-    """The message was signed for another state of the round."""
-
-    code = "wrong_context"
-
-
-class WrongNonce(Conflict):
-    """The message does not carry the node's next nonce."""
-
-    code = "wrong_nonce"
-
-
-class NodeDismissed(Conflict):
-    """The council has dismissed the node."""
-
-    code = "node_dismissed"
-
-
-class NotApproved(Conflict):
-    """The node does not approve the task, so there is nothing to take back."""
-
-    code = "not_approved"
-
-
-class NothingChanges(Conflict):
-    """The chain would be after the message as it is now: nobody pays for that."""
-
-    code = "nothing_changes"
-
-
-class TaskPaused(Conflict):
-    """The task is paused already."""
-
-    code = "task_paused"
-
-
-class TaskNotPaused(Conflict):
-    """The task is not paused."""
-
-    code = "task_not_paused"
-
-
-class TaskOver(Conflict):
-    """The task was cancelled, or its last round is closed."""
-
-    code = "task_over"
-
-
 class Unacceptable(OrchestratorError):
     """The request is well formed, and what it says is wrong."""
 
@@ -139,48 +57,6 @@ class BadSignature(Unacceptable):
     """The signature is not by the key that must sign such a message."""
 
     code = "bad_signature"
-
-
-class Expired(Unacceptable):
-    """The message may not be relayed any more."""
-
-    code = "expired"
-
-
-class WrongCommitment(Unacceptable):
-    """The revealed scores and salt are not those that the node committed to."""
-
-    code = "wrong_commitment"
-
-
-class WrongScoreCount(Unacceptable):
-    """A reveal has one score for each proposal of the round."""
-
-    code = "wrong_score_count"
-
-
-class WrongTerms(Unacceptable):
-    """A task's terms contradict its spec or the protocol's bounds."""
-
-    code = "wrong_terms"
-
-
-class RepeatsParent(Unacceptable):
-    """A proposal repeats the adapter that its round starts from."""
-
-    code = "repeats_parent"
-
-
-class WrongSeal(Unacceptable):
-    """The digests are not those that the node sealed, for this round's parent."""
-
-    code = "wrong_seal"
-
-
-class ArtifactMissing(Unacceptable):
-    """An artifact that the request names is not stored."""
-
-    code = "artifact_missing"
 
 
 class ArtifactDigestMismatch(Unacceptable):
@@ -208,8 +84,8 @@ class TooManyRequests(OrchestratorError):
     code = "too_many_requests"
     status = HTTPStatus.TOO_MANY_REQUESTS
 
-    def __init__(self, message: str, retry_after_s: int) -> None:
-        super().__init__(message)
+    def __init__(self, message: str, retry_after_s: int, *, code: str | None = None) -> None:
+        super().__init__(message, code=code)
         self.retry_after_s = retry_after_s
 
 

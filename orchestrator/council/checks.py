@@ -2,7 +2,7 @@
 
 from contracts.orders import Action, Admit, Cancel, CreateTask, Dismiss, Pause, Unpause, VoidRound, Waive
 from contracts.phase import Phase
-from orchestrator.common.errors import Conflict, NotFound, TaskNotPaused, TaskOver, TaskPaused
+from orchestrator.common.errors import Conflict, NotFound
 from orchestrator.database import Unit
 from orchestrator.projection.lookups import node_of_unit, round_of_unit, task_of_unit
 from orchestrator.projection.queries import ProjectionRepository
@@ -25,11 +25,13 @@ def check_action(unit: Unit, action: Action, now_unix_s: int) -> None:
         case Pause() | Unpause() | Cancel():
             task = task_of_unit(unit, action.task)
             if task.is_over or (task.is_cancelled and isinstance(action, Cancel)):
-                raise TaskOver(f"task {task.task} is {'over' if task.is_over else 'cancelled already'}")
+                raise Conflict(
+                    f"task {task.task} is {'over' if task.is_over else 'cancelled already'}", code="task_over"
+                )
             if task.is_paused and isinstance(action, Pause):
-                raise TaskPaused(f"task {task.task} is paused already")
+                raise Conflict(f"task {task.task} is paused already", code="task_paused")
             if not task.is_paused and isinstance(action, Unpause):
-                raise TaskNotPaused(f"task {task.task} is not paused")
+                raise Conflict(f"task {task.task} is not paused", code="task_not_paused")
         case VoidRound():
             state = round_of_unit(unit, action.task, action.round)
             until_unix_s = (state.closed_unix_s or 0) + task_of_unit(unit, action.task).terms.appeal_s

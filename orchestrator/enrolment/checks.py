@@ -12,50 +12,18 @@ from orchestrator.common.errors import Conflict, NotAllowed, Unacceptable, Unaut
 from orchestrator.enrolment.tables import InviteRecord
 
 
-class InviteUnknown(Unauthenticated):
-    """Nobody gave out such an invite."""
-
-    code = "invite_unknown"
-
-
-class InviteExpired(NotAllowed):
-    """The invite's time is over."""
-
-    code = "invite_expired"
-
-
-class InviteUsed(Conflict):
-    """The invite let another statement in already."""
-
-    code = "invite_used"
-
-
-class ForeignInvite(Unacceptable):
-    """The invite, or the statement, is another network's."""
-
-    code = "foreign_invite"
-
-
-class KeyTaken(Conflict):
-    """Another enrolment has one of the keys already."""
-
-    code = "key_taken"
-
-
-class EnrolmentDecided(Conflict):
-    """The enrolment was approved or refused before."""
-
-    code = "enrolment_decided"
-
-
 def check_invite(invite: InviteRecord | None, now_unix_s: int) -> InviteRecord:
-    """An invite that lets a statement in now. Raises InviteUnknown, InviteExpired, InviteUsed."""
+    """An invite that lets a statement in now. Raises Unauthenticated, NotAllowed, Conflict."""
     if invite is None:
-        raise InviteUnknown("nobody gave out this invite")
+        raise Unauthenticated("nobody gave out this invite", code="invite_unknown")
     if invite.enrolment is not None:
-        raise InviteUsed(f"the invite let enrolment {invite.enrolment} in already; ask for another one")
+        raise Conflict(
+            f"the invite let enrolment {invite.enrolment} in already; ask for another one", code="invite_used"
+        )
     if now_unix_s >= invite.expires_unix_s:
-        raise InviteExpired(f"the invite was good until {invite.expires_unix_s}; ask for another one")
+        raise NotAllowed(
+            f"the invite was good until {invite.expires_unix_s}; ask for another one", code="invite_expired"
+        )
     return invite
 
 
@@ -70,15 +38,17 @@ def check_statement(
     """Refuse a statement that is not this invite's, not by its account, or that takes another's key.
 
     Raises:
-        ForeignInvite: it names another network or invite.
+        Unacceptable: it names another network or invite.
         UnprovenSignature: the node's account did not sign it for this registry, nor has its contract
             ``accepted`` it.
-        KeyTaken: account, signing key, Flower key or certificate are in an enrolment that was not refused.
+        Conflict: account, signing key, Flower key or certificate are in an enrolment that was not refused.
     """
     if statement.invite != invite.digest:
-        raise ForeignInvite("the statement was signed for another invite")
+        raise Unacceptable("the statement was signed for another invite", code="foreign_invite")
     if statement.network != invite.network:
-        raise ForeignInvite(f"the invite is for {invite.network}, the statement of {statement.network}")
+        raise Unacceptable(
+            f"the invite is for {invite.network}, the statement of {statement.network}", code="foreign_invite"
+        )
     require_signed(
         statement,
         domain,
@@ -89,7 +59,7 @@ def check_statement(
     )
     for other in others:
         if other.status != "refused" and (taken := _shared_key(other.statement, statement)) is not None:
-            raise KeyTaken(f"enrolment {other.id} has the same {taken}")
+            raise Conflict(f"enrolment {other.id} has the same {taken}", code="key_taken")
 
 
 def _shared_key(one: Enrolment, other: Enrolment) -> str | None:

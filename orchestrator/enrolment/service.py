@@ -14,12 +14,12 @@ from orchestrator.access.attempts import identify
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import Conflict, NotFound
 from orchestrator.common.pages import Key, Page
 from orchestrator.council.checks import stands
 from orchestrator.council.service import OrderService
 from orchestrator.database import Records, Unit
-from orchestrator.enrolment.checks import EnrolmentDecided, check_invite, check_statement
+from orchestrator.enrolment.checks import check_invite, check_statement
 from orchestrator.enrolment.tables import EnrolmentRecord, InviteRecord
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -58,8 +58,8 @@ class EnrolmentService:
         """Keep a network's statement until an admin decides; the same again changes nothing.
 
         Raises:
-            InviteUnknown, InviteExpired, InviteUsed: as ``check_invite``.
-            ForeignInvite, BadSignature, KeyTaken: as ``check_statement``.
+            Unauthenticated, NotAllowed, Conflict: as ``check_invite``.
+            Unacceptable, BadSignature, Conflict: as ``check_statement``.
             TooManyRequests, Unavailable: as ``SignatureService.settle``.
         """
         return self.signatures.settle(lambda accepted: self._enrol(secret, statement, signature, accepted))
@@ -107,7 +107,7 @@ class EnrolmentService:
 
         Raises:
             NotFound: there is no such enrolment.
-            EnrolmentDecided: it was refused.
+            Conflict: it was refused.
             Conflict: the node was admitted otherwise, or another one has the name.
         """
         now_unix_s = self.clock.now_unix_s()
@@ -126,7 +126,7 @@ class EnrolmentService:
 
         Raises:
             NotFound: there is no such enrolment.
-            EnrolmentDecided: it was approved or refused before.
+            Conflict: it was approved or refused before.
         """
         now_unix_s = self.clock.now_unix_s()
         with self.records.write() as unit:
@@ -150,5 +150,5 @@ def _record(unit: Unit, enrolment: int) -> EnrolmentRecord:
 
 def _decide(record: EnrolmentRecord, status: EnrolmentStatus, now_unix_s: int) -> None:
     if record.status != "pending":
-        raise EnrolmentDecided(f"enrolment {record.id} is {record.status} already")
+        raise Conflict(f"enrolment {record.id} is {record.status} already", code="enrolment_decided")
     record.status, record.changed_unix_s = status, now_unix_s

@@ -20,36 +20,6 @@ RUNNING_S = 120
 """After this time a request that gave no answer is taken for dead, and its key may be used again."""
 
 
-class InvalidIdempotencyKey(Unacceptable):
-    """The key is empty, too long, or holds more than visible ASCII characters."""
-
-    code = "invalid_idempotency_key"
-
-
-class IdempotencyKeyReused(Unacceptable):
-    """The key was sent before with another request."""
-
-    code = "idempotency_key_reused"
-
-
-class RequestStillRunning(Conflict):
-    """The request with this key has no answer yet."""
-
-    code = "request_still_running"
-
-
-class TooManyKeys(TooManyRequests):
-    """The caller used more keys than are kept."""
-
-    code = "too_many_idempotency_keys"
-
-
-class AnswerNotKept(Conflict):
-    """The request with this key was answered, and the answer held a secret that is not kept."""
-
-    code = "answer_not_kept"
-
-
 @dataclass(frozen=True)
 class IdempotencyService:
     """Claims, keeps and gives back; the claim of a process that died before its answer ends after a while."""
@@ -61,10 +31,9 @@ class IdempotencyService:
         """The request with the answer that it got before, or without one: claimed, to be answered now.
 
         Raises:
-            IdempotencyKeyReused: the owner used the key of this operation for another request.
-            RequestStillRunning: the same request is being answered.
-            AnswerNotKept: the same request was answered with a secret.
-            TooManyKeys: so many of the caller's are kept already.
+            Unacceptable: the owner used the key of this operation for another request.
+            Conflict: the same request is being answered, or was answered with a secret.
+            TooManyRequests: so many of the caller's are kept already.
         """
         now_unix_s = self.clock.now_unix_s()
         scope = sha256(f"{owner}\n{operation}\n{key}".encode()).hexdigest()
@@ -74,17 +43,27 @@ class IdempotencyService:
             unit.execute(delete(KeptRequest).where(KeptRequest.claimed_unix_s <= now_unix_s - KEPT_S))
             known = unit.get(KeptRequest, scope)
             if known is None and unit.count(KeptRequest, KeptRequest.account == account) >= MOST_KEYS:
-                raise TooManyKeys("too many of your Idempotency-Keys are kept; send none", 3600)
+                raise TooManyRequests(
+                    "too many of your Idempotency-Keys are kept; send none",
+                    3600,
+                    code="too_many_idempotency_keys",
+                )
             if known is None or (known.status is None and now_unix_s >= known.claimed_unix_s + RUNNING_S):
                 return unit.merge(KeptRequest(scope, secrets.token_hex(16), account, fingerprint, now_unix_s))
         if known.fingerprint != fingerprint:
-            raise IdempotencyKeyReused("this Idempotency-Key was sent with another request before")
+            raise Unacceptable(
+                "this Idempotency-Key was sent with another request before", code="idempotency_key_reused"
+            )
         if known.status is None:
-            raise RequestStillRunning(
-                "the request with this Idempotency-Key is being answered; ask again soon"
+            raise Conflict(
+                "the request with this Idempotency-Key is being answered; ask again soon",
+                code="request_still_running",
             )
         if known.body is None:
-            raise AnswerNotKept("this request was answered; the answer held a secret and cannot be repeated")
+            raise Conflict(
+                "this request was answered; the answer held a secret and cannot be repeated",
+                code="answer_not_kept",
+            )
         return known
 
     def finish(self, claimed: KeptRequest, status: int, headers: dict[str, str], body: bytes | None) -> None:

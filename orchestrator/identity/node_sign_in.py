@@ -44,7 +44,7 @@ class NodeSignInService:
         """What the node's signing key is to sign within five minutes.
 
         Raises:
-            UnknownNode: the node was never admitted.
+            NotFound: the node was never admitted.
         """
         expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
         with self.records.read() as unit:

@@ -12,12 +12,16 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
+from sqlalchemy import select
+
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Records, Unit
 from orchestrator.lease.tables import ONLY_ROW, Lease
 
 logger = logging.getLogger(__name__)
+
+_FENCE = select(Lease.__table__.c.fence)
 
 Port = TypeVar("Port")
 
@@ -105,8 +109,9 @@ class WorkerLease:
 
     def require(self, unit: Unit) -> None:
         """Refuse to go on under a lease that another worker has taken. Raises LeaseLost."""
-        held, known = self._lease, unit.get(Lease, ONLY_ROW)
-        if held is None or known is None or known.fence != held.fence:
+        held = self._lease
+        # Not by the ORM, which takes several times as long: this is asked in every transaction.
+        if held is None or unit.connection().scalar(_FENCE) != held.fence:
             with self._memory:
                 if self._lease is held:
                     self._lease = Lease(self.holder, 0, 0)

@@ -38,18 +38,6 @@ NO_POLICY = "none"
 _VERSION_CHARACTERS = 32
 
 
-class NotTheOperator(NotAllowed):
-    """Only the operator of the network may declare this."""
-
-    code = "not_the_operator"
-
-
-class InvalidPolicy(Unacceptable):
-    """The document cannot be written as canonical JSON, is too long, or too deep."""
-
-    code = "invalid_policy"
-
-
 @dataclass(frozen=True)
 class DeclarationService:
     """Reads and replaces what networks declare; ``expected`` names the versions that a change may meet."""
@@ -58,7 +46,7 @@ class DeclarationService:
     clock: Clock
 
     def sites(self, caller: Principal, node: str) -> tuple[Site, ...]:
-        """A network's sites, by name. Raises NotAllowed, UnknownNode."""
+        """A network's sites, by name. Raises NotAllowed, NotFound."""
         permissions.require_node(caller, node)
         with self.records.read() as unit:
             node_of_unit(unit, node)
@@ -70,7 +58,7 @@ class DeclarationService:
         """Replace a network's sites.
 
         Raises:
-            NotTheOperator: somebody else asks. UnknownNode: it was never admitted.
+            NotAllowed: somebody else asks. NotFound: it was never admitted.
             Unacceptable: two sites have one name. PreconditionFailed: they were changed meanwhile.
         """
         require_operator(caller, node)
@@ -98,7 +86,7 @@ class DeclarationService:
         return newest
 
     def policies(self, caller: Principal, node: str, after: Key | None, limit: int) -> Page[PolicyVersion]:
-        """The versions of a network's policy, oldest first. Raises NotAllowed, UnknownNode."""
+        """The versions of a network's policy, oldest first. Raises NotAllowed, NotFound."""
         permissions.require_node(caller, node)
         with self.records.read() as unit:
             node_of_unit(unit, node)
@@ -110,8 +98,8 @@ class DeclarationService:
         """Keep a new version of a network's policy; the same document again changes nothing.
 
         Raises:
-            NotTheOperator: somebody else asks. UnknownNode: it was never admitted.
-            InvalidPolicy: the document has no canonical form, is too long, or too deep.
+            NotAllowed: somebody else asks. NotFound: it was never admitted.
+            Unacceptable: the document has no canonical form, is too long, or too deep.
             PreconditionFailed: the policy was changed meanwhile.
         """
         require_operator(caller, node)
@@ -145,9 +133,11 @@ def version_of_sites(sites: Sequence[Site]) -> str:
 
 
 def require_operator(principal: Principal, node: str) -> None:
-    """Raises NotTheOperator unless the principal operates the node."""
+    """Raises NotAllowed unless the principal operates the node."""
     if principal.role != "operator" or principal.node != node:
-        raise NotTheOperator(f"only the operator of {node} declares this, with an operator's token")
+        raise NotAllowed(
+            f"only the operator of {node} declares this, with an operator's token", code="not_the_operator"
+        )
 
 
 def _newest_policy(unit: Unit, node: str) -> PolicyVersion | None:
@@ -164,9 +154,11 @@ def _canonical(document: dict[str, Any]) -> bytes:
     try:
         canonical = rfc8785.dumps(document)
     except rfc8785.CanonicalizationError as error:
-        raise InvalidPolicy(f"the document cannot be written as canonical JSON: {error}") from error
+        raise Unacceptable(
+            f"the document cannot be written as canonical JSON: {error}", code="invalid_policy"
+        ) from error
     if len(canonical) > MOST_POLICY_BYTES:
-        raise InvalidPolicy(f"a policy has at most {MOST_POLICY_BYTES} bytes")
+        raise Unacceptable(f"a policy has at most {MOST_POLICY_BYTES} bytes", code="invalid_policy")
     return canonical
 
 
@@ -177,7 +169,7 @@ def _check_levels(document: dict[str, Any]) -> None:
         level = [part for value in level for part in _parts(value)]
         if not level:
             return
-    raise InvalidPolicy(f"a policy has at most {MOST_POLICY_LEVELS} levels")
+    raise Unacceptable(f"a policy has at most {MOST_POLICY_LEVELS} levels", code="invalid_policy")
 
 
 def _parts(value: Any) -> Iterable[Any]:

@@ -11,7 +11,7 @@ from contracts.api.council import OrderAnswer
 from contracts.api.ledger import IntentAnswer
 from contracts.api.nodes import NodeAnswer, SignatureCheckAnswer
 from contracts.digests import Digest
-from contracts.messages import Address, Rotation, Signature
+from contracts.messages import Address, Signature
 from contracts.orders import Admit
 from orchestrator.access import permissions
 from orchestrator.chain.ports import RelayRotation
@@ -41,13 +41,6 @@ class NodeRequest(Body):
     signer: Address
     group: Annotated[Integer, Field(ge=1, lt=1 << 64)]
     name: Name
-
-
-class RotationRequest(Body):
-    """A new signing key, signed by the node's own account."""
-
-    message: Rotation
-    signature: Signature
 
 
 class SignatureCheckRequest(Body):
@@ -86,11 +79,10 @@ def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeAnswer
 
 @router.post("/{node}/rotations", status_code=HTTPStatus.ACCEPTED)
 def rotate_signer(
-    node: NodeInPath, request: RotationRequest, services: ServicesOfApp, caller: Caller
+    node: NodeInPath, call: RelayRotation, services: ServicesOfApp, caller: Caller
 ) -> IntentAnswer:
     """Relay the replacement of a node's signing key."""
     permissions.require_node(caller, node)
-    call = RelayRotation(request.message, request.signature)
     return intent_view(services[MessageService].relay_of_node(node, call))
 
 

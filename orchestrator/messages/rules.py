@@ -50,23 +50,27 @@ def check_round_message(
     """Refuse a message for this round that the contract would refuse now.
 
     Raises:
-        WrongPhase, DeadlinePassed, WrongContext, NotDrawn: any kind of message.
-        UnprovenSignature: a message that is signed.
-        WrongSeal, RepeatsParent, Unacceptable: a proposal or an opening.
-        WrongCommitment, WrongScoreCount: a reveal.
-        Conflict: the chain has this node's message of this kind already.
+        Conflict: the round is in another phase or state, or has this message already.
+        NotAllowed: the node is not drawn for it.
+        Unacceptable: digests, scores or the signature are wrong.
     """
     message = call.message
     phase, kind = _PHASE_OF[type(message)], type(message).__name__.lower()
     if state.phase is not phase:
-        raise errors.WrongPhase(f"the round is {state.phase.label}, the message belongs to {phase.label}")
+        raise errors.Conflict(
+            f"the round is {state.phase.label}, the message belongs to {phase.label}", code="wrong_phase"
+        )
     if 0 < state.deadline_unix_s < now_unix_s:
-        raise errors.DeadlinePassed(f"the deadline of {phase.label} passed at {state.deadline_unix_s}")
+        raise errors.Conflict(
+            f"the deadline of {phase.label} passed at {state.deadline_unix_s}", code="deadline_passed"
+        )
     if message.context != state.context:
-        raise errors.WrongContext(f"the {kind} is for context {message.context}, not for {state.context}")
+        raise errors.Conflict(
+            f"the {kind} is for context {message.context}, not for {state.context}", code="wrong_context"
+        )
     role, drawn = ("proposer", state.proposers) if phase <= Phase.OPENING else ("voter", state.voters)
     if node is None or node.node not in drawn:
-        raise errors.NotDrawn(f"{message.node} was not drawn as a {role} of this round")
+        raise errors.NotAllowed(f"{message.node} was not drawn as a {role} of this round", code="not_drawn")
     match call:
         case RelayProposal():
             _check_opening(call.opening, call.message.seal, state)
@@ -83,9 +87,13 @@ def check_round_message(
 
 def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> None:
     if opening.seal(state.parent_digest) != seal:
-        raise errors.WrongSeal(f"{opening.node} has no seal over these digests and the round's parent")
+        raise errors.Unacceptable(
+            f"{opening.node} has no seal over these digests and the round's parent", code="wrong_seal"
+        )
     if opening.adapter_digest == state.parent_digest:
-        raise errors.RepeatsParent("the proposal repeats the adapter that the round starts from")
+        raise errors.Unacceptable(
+            "the proposal repeats the adapter that the round starts from", code="repeats_parent"
+        )
     if ZERO_DIGEST in (opening.adapter_digest, opening.report_digest):
         raise errors.Unacceptable("a proposal's digests are not zero")
 
@@ -93,10 +101,14 @@ def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> Non
 def _check_reveal(reveal: Reveal, state: RoundState) -> None:
     vote = state.vote_of(reveal.node)
     if vote is None or reveal.commitment != vote.commitment:
-        raise errors.WrongCommitment(f"{reveal.node} has not committed to these scores and this salt")
+        raise errors.Unacceptable(
+            f"{reveal.node} has not committed to these scores and this salt", code="wrong_commitment"
+        )
     scores, proposals = len(reveal.scores_micronats), len(state.proposals)
     if scores != proposals:
-        raise errors.WrongScoreCount(f"the reveal has {scores} scores, the round has {proposals} proposals")
+        raise errors.Unacceptable(
+            f"the reveal has {scores} scores, the round has {proposals} proposals", code="wrong_score_count"
+        )
 
 
 def check_node_message(
@@ -106,7 +118,7 @@ def check_node_message(
     now_unix_s: int,
     accepted: SignatureClaim | None,
 ) -> None:
-    """Refuse a message without a round, whatever it says. Raises Expired, WrongNonce, UnprovenSignature."""
+    """Refuse a message without a round, whatever it says. Raises Unacceptable, Conflict."""
     message, kind = call.message, type(call.message).__name__.lower()
     if isinstance(message, Rotation):
         domain, nonce = deployment.registry_domain, node.registry_nonce
@@ -115,22 +127,25 @@ def check_node_message(
         domain, nonce = deployment.tasks_domain, node.tasks_nonce
         signer, whose = node.signer, "signing key"
     if now_unix_s > message.expiry_unix_s:
-        raise errors.Expired(f"the {kind} expired at {message.expiry_unix_s}; sign it again")
+        raise errors.Unacceptable(
+            f"the {kind} expired at {message.expiry_unix_s}; sign it again", code="expired"
+        )
     if message.nonce != nonce:
-        raise errors.WrongNonce(
+        raise errors.Conflict(
             f"the message carries nonce {message.nonce}; the node's next one is {nonce}, as far as the hub "
-            "has read the chain; if it is behind, try again in a moment"
+            "has read the chain; if it is behind, try again in a moment",
+            code="wrong_nonce",
         )
     refusal = f"the {kind} must be signed by the node's {whose}, {signer}"
     require_signed(message, domain, call.signature, signer, accepted=accepted, refusal=refusal)
 
 
 def check_rotation(rotation: Rotation, node: NodeState) -> None:
-    """Refuse a key that is none, or is not new. Raises Unacceptable, NothingChanges."""
+    """Refuse a key that is none, or is not new. Raises Unacceptable, Conflict."""
     if rotation.signer == ZERO_ADDRESS:
         raise errors.Unacceptable("the zero address is nobody's signing key")
     if rotation.signer == node.signer:
-        raise errors.NothingChanges(f"{rotation.signer} is the node's signing key already")
+        raise errors.Conflict(f"{rotation.signer} is the node's signing key already", code="nothing_changes")
 
 
 def check_approval(
@@ -139,16 +154,21 @@ def check_approval(
     """Refuse an approval or its revocation; ``last_policy`` is that of the node's last approval of the task.
 
     Raises:
-        TaskOver: either. NotApproved: a revocation. NodeDismissed, WrongTerms, NothingChanges: an approval.
+        Conflict: the task is over, the node is dismissed, or nothing would change.
+        Unacceptable: it approves other terms.
     """
     if task.is_over:
-        raise errors.TaskOver(f"task {task.task} is over: nobody is drawn for it any more")
+        raise errors.Conflict(f"task {task.task} is over: nobody is drawn for it any more", code="task_over")
     if isinstance(message, Revocation):
         if node.node not in task.approved:
-            raise errors.NotApproved(f"{node.node} does not approve task {task.task}")
+            raise errors.Conflict(f"{node.node} does not approve task {task.task}", code="not_approved")
     elif not node.admitted:
-        raise errors.NodeDismissed(f"the council has dismissed {node.node}")
+        raise errors.Conflict(f"the council has dismissed {node.node}", code="node_dismissed")
     elif message.terms_digest != task.terms.digest:
-        raise errors.WrongTerms(f"the approval is for terms {message.terms_digest}, not {task.terms.digest}")
+        raise errors.Unacceptable(
+            f"the approval is for terms {message.terms_digest}, not {task.terms.digest}", code="wrong_terms"
+        )
     elif node.node in task.approved and message.policy_digest == last_policy:
-        raise errors.NothingChanges(f"{node.node} approves task {task.task} under that policy already")
+        raise errors.Conflict(
+            f"{node.node} approves task {task.task} under that policy already", code="nothing_changes"
+        )

@@ -71,13 +71,15 @@ class MessageService:
         """Record a round's message for relay; the same message again gives the same intent.
 
         Raises:
-            NotFound: the chain has no such round. WrongRound: the message is for another.
+            NotFound: the chain has no such round.
             OrchestratorError, ContractViolation: as ``check_round_message`` and ``SignatureService.settle``;
                 for a proposal also what is wrong with its artifacts. Nothing is recorded then.
-            Conflict: the node sent another message of the kind in this state of the round.
+            Conflict: it is for another round, or the node sent another of its kind in this state.
         """
         if (call.message.task, call.message.round) != (task, round_number):
-            raise errors.WrongRound(f"the message is not for round {round_number} of task {task}")
+            raise errors.Conflict(
+                f"the message is not for round {round_number} of task {task}", code="wrong_round"
+            )
         return self.signatures.settle(lambda accepted: self._relay(_Asked(call, accepted, copy_context())))
 
     def _relay(self, asked: _Asked) -> Intent:
@@ -147,24 +149,28 @@ class MessageService:
         Raises:
             NotFound: the chain has no such task.
             OrchestratorError: as ``check_node_message`` and ``SignatureService.settle``.
-            GasAllowanceUsed: the relayer pays nothing more for the node today.
+            TooManyRequests: the relayer pays nothing more for the node today.
             Conflict: another message with the same nonce was recorded.
         """
         if call.message.task != task:
-            raise errors.WrongRound(f"the message is for task {call.message.task}, not for task {task}")
+            raise errors.Conflict(
+                f"the message is for task {call.message.task}, not for task {task}", code="wrong_round"
+            )
         return self.signatures.settle(lambda accepted: self._relay_of_node(call, accepted))
 
     def relay_of_node(self, node: str, call: RelayRotation) -> Intent:
-        """Record a node's new signing key for relay. As ``relay_of_task``; raises WrongNode too."""
+        """Record a node's new signing key for relay. Errors as ``relay_of_task``."""
         if call.message.node != node:
-            raise errors.WrongNode(f"the message is of node {call.message.node}, not of {node}")
+            raise errors.Conflict(
+                f"the message is of node {call.message.node}, not of {node}", code="wrong_node"
+            )
         return self.signatures.settle(lambda accepted: self._relay_of_node(call, accepted))
 
     def has_signed(self, node: str, digest: str, signature: str) -> bool:
         """Whether the chain would take a signature over a digest as the node's signing key's, now.
 
         Raises:
-            UnknownNode: it was never admitted.
+            NotFound: it was never admitted.
             TooManyRequests, Unavailable: as ``SignatureService.accept``.
         """
         with self.records.read() as unit:
@@ -204,7 +210,9 @@ class MessageService:
         try:
             self.artifacts.size_bytes(call.report_digest)
         except errors.NotFound as error:
-            raise errors.ArtifactMissing("the proposal's report is not stored; upload it first") from error
+            raise errors.Unacceptable(
+                "the proposal's report is not stored; upload it first", code="artifact_missing"
+            ) from error
 
 
 def _stands_for(known: Intent, call: NodeMessageCall | RoundMessageCall) -> bool:

@@ -43,22 +43,6 @@ class EvaluationRequest(Body):
         return self
 
 
-@router.get("/{task}/rounds/{round_number}/evaluations")
-def list_evaluations(
-    task: TaskInPath,
-    round_number: RoundOrBaseInPath,
-    services: ServicesOfApp,
-    _: Caller,
-    paging: PagingOfRequest,
-) -> ListPage[EvaluationAnswer]:
-    """The evaluations of a round's aggregate; round 0 is the base model."""
-    listing = Listing(f"evaluations of {task}/{round_number}", (str,))
-    with services.records.read() as unit:
-        found = unit[EvaluationRepository].of_round(task, round_number)
-    page = Page.within(found, paging.after(listing), paging.limit, lambda record: (record.name,))
-    return listing.answer(page.shown_as(EvaluationAnswer.model_validate))
-
-
 @router.post("/{task}/rounds/{round_number}/evaluations", status_code=HTTPStatus.CREATED)
 def record_evaluation(
     task: TaskInPath,

@@ -49,7 +49,7 @@ class ModelService:
         return page.shown_as(lambda state: _model_view(state, *tasks[state.task]))
 
     def card(self, digest: str) -> ModelCardAnswer:
-        """A model's card. Raises NotFound, ArtifactMissing when the task's spec is not stored."""
+        """A model's card. Raises NotFound, Unacceptable when the task's spec is not stored."""
         with self.records.read() as unit:
             state = _final_round(unit, digest)
             task, task_name = _named_task(unit, state.task)

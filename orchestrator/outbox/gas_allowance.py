@@ -19,12 +19,6 @@ CallForNode = NodeMessageCall | RoundMessageCall
 """What the relayer sends because a node asked for it."""
 
 
-class GasAllowanceUsed(TooManyRequests):
-    """The relayer has paid as much for the node as it does in a day."""
-
-    code = "gas_allowance_used"
-
-
 @dataclass(frozen=True)
 class GasAllowance:
     """``daily_gas`` for each node, by days of UTC; what is under way may go beyond it."""
@@ -37,7 +31,7 @@ class GasAllowance:
         """As ``enqueue_after``, for a node and at its cost.
 
         Raises:
-            GasAllowanceUsed: nothing more is paid for the node today.
+            TooManyRequests: nothing more is paid for the node today.
             Conflict: another call has the key.
         """
         if (known is not None and not known.may_be_asked_again) or _is_free(unit, known, call):
@@ -53,11 +47,12 @@ class GasAllowance:
         if spent < self.daily_gas:
             return
         tomorrow_unix_s = today_unix_s + DAY_S
-        raise GasAllowanceUsed(
+        raise TooManyRequests(
             f"the hub has paid {spent} gas today for what {node} had sent, and pays {self.daily_gas} a day; "
             f"it pays again from {datetime.fromtimestamp(tomorrow_unix_s, UTC):%Y-%m-%d %H:%M} UTC. Any "
             "account with gas can send the same message and signature to the contract before that",
             tomorrow_unix_s - now_unix_s,
+            code="gas_allowance_used",
         )
 
 

@@ -1,7 +1,7 @@
 """What the chain must have for a request to make sense."""
 
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound, UnknownNode
+from orchestrator.common.errors import NotFound
 from orchestrator.database import Unit
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.projection.state import NodeState, RoundState, TaskState
@@ -24,10 +24,10 @@ def round_of_unit(unit: Unit, task: int, round_number: int) -> RoundState:
 
 
 def node_of_unit(unit: Unit, node: str) -> NodeState:
-    """A node as projected. Raises UnknownNode."""
+    """A node as projected. Raises NotFound."""
     state = unit[ProjectionRepository].node(node)
     if state is None:
-        raise UnknownNode(f"node {node} was never admitted")
+        raise NotFound(f"node {node} was never admitted", code="unknown_node")
     return state
 
 

@@ -7,7 +7,6 @@ from fastapi import APIRouter, Response
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentAnswer
 from contracts.api.tasks import ApprovalAnswer, TaskAnswer
-from contracts.messages import Approval, Revocation, Signature
 from orchestrator.access import permissions
 from orchestrator.chain.ports import RelayApproval, RelayRevocation
 from orchestrator.common.pages import Page
@@ -19,7 +18,6 @@ from orchestrator.projection.names import NameRepository
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.tasks.answers import task_view
 from orchestrator.web.access import Caller, TokenFirst
-from orchestrator.web.bodies import Body
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.preconditions import entity_tag
@@ -28,20 +26,6 @@ from orchestrator.web.services import ServicesOfApp
 router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=TokenFirst)
 
 _TASKS = Listing("tasks", (int,))
-
-
-class ApprovalRequest(Body):
-    """A signed approval."""
-
-    message: Approval
-    signature: Signature
-
-
-class RevocationRequest(Body):
-    """A signed revocation of an approval."""
-
-    message: Revocation
-    signature: Signature
 
 
 @router.get("", operation_id="list_tasks")
@@ -84,19 +68,17 @@ def list_approvals(
 
 @router.post("/{task}/approvals", operation_id="approve_task", status_code=HTTPStatus.ACCEPTED)
 def approve_task(
-    task: TaskInPath, request: ApprovalRequest, services: ServicesOfApp, caller: Caller
+    task: TaskInPath, call: RelayApproval, services: ServicesOfApp, caller: Caller
 ) -> IntentAnswer:
     """Relay a node's approval; what it signs is proof enough, whoever hands it in."""
-    permissions.require_node(caller, request.message.node)
-    intent = services[MessageService].relay_of_task(task, RelayApproval(request.message, request.signature))
-    return intent_view(intent)
+    permissions.require_node(caller, call.message.node)
+    return intent_view(services[MessageService].relay_of_task(task, call))
 
 
 @router.post("/{task}/revocations", operation_id="revoke_task", status_code=HTTPStatus.ACCEPTED)
 def revoke_task(
-    task: TaskInPath, request: RevocationRequest, services: ServicesOfApp, caller: Caller
+    task: TaskInPath, call: RelayRevocation, services: ServicesOfApp, caller: Caller
 ) -> IntentAnswer:
     """Relay a node's revocation of its approval, from the next round on."""
-    permissions.require_node(caller, request.message.node)
-    intent = services[MessageService].relay_of_task(task, RelayRevocation(request.message, request.signature))
-    return intent_view(intent)
+    permissions.require_node(caller, call.message.node)
+    return intent_view(services[MessageService].relay_of_task(task, call))

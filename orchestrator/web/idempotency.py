@@ -12,7 +12,8 @@ from collections.abc import Awaitable, Callable
 from fastapi import Request, Response
 from fastapi.concurrency import run_in_threadpool
 
-from orchestrator.idempotency.service import IdempotencyService, InvalidIdempotencyKey
+from orchestrator.common.errors import Unacceptable
+from orchestrator.idempotency.service import IdempotencyService
 from orchestrator.web.problems import as_problem
 
 KEY_HEADER = "Idempotency-Key"
@@ -35,7 +36,9 @@ async def answered_once(
     if request.method != "POST" or key is None:
         return await handle(request)
     if not re.fullmatch(KEY_PATTERN, key):
-        raise InvalidIdempotencyKey(f"{KEY_HEADER} has 1 to 200 visible ASCII characters")
+        raise Unacceptable(
+            f"{KEY_HEADER} has 1 to 200 visible ASCII characters", code="invalid_idempotency_key"
+        )
     asked = f"{request.url.path}?{request.url.query}\n".encode() + await request.body()
     found = await run_in_threadpool(service.begin, owner=owner, operation=operation, key=key, request=asked)
     if found.status is not None:

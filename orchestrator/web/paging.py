@@ -23,12 +23,6 @@ _MOST_CURSOR_CHARACTERS = 400
 _MOST_KEY_CHARACTERS = 100
 
 
-class InvalidCursor(Unacceptable):
-    """The cursor was not given by this list."""
-
-    code = "invalid_cursor"
-
-
 @dataclass(frozen=True)
 class Listing:
     """A list's name, with what it is narrowed down to, and the types of its keys' parts."""
@@ -48,14 +42,16 @@ class Listing:
         return base64.urlsafe_b64encode(text.encode()).rstrip(b"=").decode()
 
     def key(self, cursor: str) -> Key:
-        """The key in a cursor. Raises InvalidCursor."""
+        """The key in a cursor. Raises Unacceptable."""
         found = _decoded(cursor)
         if isinstance(found, list) and found[:1] == [self.name]:
             key = tuple(found[1:])
             # Only one text stands for a key, so that an altered cursor is noticed.
             if self._fits(key) and self.cursor(key) == cursor:
                 return key
-        raise InvalidCursor("the cursor is not one that this list has given; begin without a cursor")
+        raise Unacceptable(
+            "the cursor is not one that this list has given; begin without a cursor", code="invalid_cursor"
+        )
 
     def _fits(self, key: tuple[Any, ...]) -> bool:
         return len(key) == len(self.key_types) and all(
@@ -71,7 +67,7 @@ class Paging:
     cursor: str | None
 
     def after(self, listing: Listing) -> Key | None:
-        """The key that the page begins after; None for the first page. Raises InvalidCursor."""
+        """The key that the page begins after; None for the first page. Raises Unacceptable."""
         return None if self.cursor is None else listing.key(self.cursor)
 
     def number(self, listing: Listing, beginning: int = 0) -> int:

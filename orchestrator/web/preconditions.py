@@ -14,12 +14,6 @@ _TAG_CHARACTERS = 32
 _MOST_HEADER_CHARACTERS = 2_000
 
 
-class InvalidEntityTag(Unacceptable):
-    """A header holds something else than entity tags."""
-
-    code = "invalid_entity_tag"
-
-
 def entity_tag(version: str) -> str:
     """A version as the ``ETag`` header has it."""
     return f'"{version}"'
@@ -29,7 +23,7 @@ def conditional(request: Request, response: Response) -> Response:
     """The answer to a read, with an ``ETag``; 304 without a body where the caller has it already.
 
     Raises:
-        InvalidEntityTag: ``If-None-Match`` cannot be read.
+        Unacceptable: ``If-None-Match`` cannot be read.
     """
     if request.method != "GET" or response.status_code != HTTPStatus.OK:
         return response
@@ -44,7 +38,7 @@ def conditional(request: Request, response: Response) -> Response:
 
 
 def is_known(request: Request, tag: str) -> bool:
-    """Whether ``If-None-Match`` names the tag. Raises InvalidEntityTag."""
+    """Whether ``If-None-Match`` names the tag. Raises Unacceptable."""
     given = request.headers.get("If-None-Match")
     if given is None:
         return False
@@ -78,5 +72,7 @@ def _tags(header: str, value: str) -> list[tuple[bool, str]] | None:
     found = [_TAG.fullmatch(part.strip()) for part in value[:_MOST_HEADER_CHARACTERS].split(",")]
     tags = [(match[1] is not None, match[2]) for match in found if match is not None]
     if len(tags) < len(found):
-        raise InvalidEntityTag(f'{header} holds entity tags, "…", separated by commas, or *')
+        raise Unacceptable(
+            f'{header} holds entity tags, "…", separated by commas, or *', code="invalid_entity_tag"
+        )
     return tags

@@ -26,7 +26,6 @@ OPERATIONS = frozenset(
         "get_node",
         "get_round",
         "get_task",
-        "list_evaluations",
         "list_nodes",
         "list_rounds",
         "list_faults",

@@ -36,7 +36,7 @@ from orchestrator.witnesses.service import Witnesses
 from orchestrator.worker.housekeeping import forget_what_is_old
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
-from orchestrator.worker.retention import ChainNotCurrent, RetentionService, open_retention
+from orchestrator.worker.retention import RetentionService, open_retention
 from orchestrator.worker.wake_up import WakeUp
 
 logger = logging.getLogger(__name__)
@@ -76,12 +76,12 @@ class Worker:
 
     def run(self, stop: threading.Event) -> None:
         """Work until ``stop`` is set."""
-        failures = 0
+        failures, pause_s = 0, self.poll_s
         while not stop.is_set():
-            pause_s, wake_up = self.poll_s, None
+            pause_s, wake_up = min(2 * pause_s, self.poll_s), None
             try:
                 if self.run_once():
-                    # A call of the hub's own moves a round, and the round's nodes wait for that.
+                    # A call of the hub's own moves a round, and nodes wait for that: look soon for its block.
                     pause_s = min(_BUSY_PAUSE_S, self.poll_s)
                 elif not self._stands_by:
                     wake_up = self.wake_up
@@ -100,7 +100,9 @@ class Worker:
                 self.metrics.turn_failed()
                 logger.exception("trying again after an unexpected error")
             if wake_up is None:
-                stop.wait(min(pause_s * 2 ** min(failures, 10), _LONGEST_PAUSE_S))
+                stop.wait(
+                    min(self.poll_s * 2 ** min(failures, 10), _LONGEST_PAUSE_S) if failures else pause_s
+                )
             else:
                 wake_up.wait(stop, pause_s)
         if self.conductors is not None:
@@ -142,17 +144,8 @@ class Worker:
             self._sweep_again_s = time.monotonic() + _SWEEP_EVERY_S
             forget_what_is_old(self.outbox.records, self.outbox.clock)
             if self.retention is not None:
-                self._sweep(self.retention)
+                self.retention.sweep()
         return has_queued
-
-    def _sweep(self, retention: RetentionService) -> None:
-        try:
-            swept = retention.sweep()
-        except ChainNotCurrent as error:
-            logger.info("artifacts are not swept: %s", error)
-            return
-        if swept.artifacts:
-            logger.info("removed %d artifacts that nothing names", len(swept.artifacts))
 
     def _decide(self) -> bool:
         self.anchoring.run_once()

@@ -17,12 +17,6 @@ from orchestrator.worker.indexer import Indexer
 _MOST_LOOKS = 20
 
 
-class ProjectionMoves(Conflict):
-    """The worker reads blocks faster than they can be read here."""
-
-    code = "projection_moves"
-
-
 class Replica(Indexer):
     """The projection as a hub gets it that reads the chain from ``first_block`` on."""
 
@@ -55,7 +49,7 @@ class ProjectionRepair:
 
         Raises:
             ChainError: the chain does not answer, or moved while it was read.
-            ProjectionMoves: it never stood still for long enough.
+            Conflict: it never stood still for long enough.
         """
         for _ in range(_MOST_LOOKS):
             last = _last_block(self.records)
@@ -71,7 +65,10 @@ class ProjectionRepair:
                         return first_difference(
                             stored[ProjectionRepository].rows(), unit[ProjectionRepository].rows()
                         ), until
-        raise ProjectionMoves("the projection moves on faster than the chain can be read here; ask again")
+        raise Conflict(
+            "the projection moves on faster than the chain can be read here; ask again",
+            code="projection_moves",
+        )
 
     def rebuild(self, records: Records, lease: WorkerLease) -> Block:
         """Replace the projection by what the chain says; its last block.

@@ -5,15 +5,15 @@ was uploaded for a proposal that was never made, or for a task that was never or
 leaves a row in the audit log.
 """
 
+import logging
 from dataclasses import dataclass
 
 from orchestrator.access.attempts import Attempt, Deed
-from orchestrator.artifacts.ports import ArtifactStore, StoredFile
+from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import logged_digest
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
-from orchestrator.common.errors import Conflict
 from orchestrator.composition import open_artifacts
 from orchestrator.council.queries import OrderRepository
 from orchestrator.database import Records, Unit
@@ -22,30 +22,13 @@ from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.settings import Settings
 
+logger = logging.getLogger(__name__)
+
 UNFINISHED_KEPT_S = 24 * 3600
 """An upload that was begun can be gone on with for a day."""
 _NEWEST_BLOCK_S = 24 * 3600
 REMOVAL = "remove_artifact"
 """The operation that the audit log has for an artifact's end."""
-
-
-class ChainNotCurrent(Conflict):
-    """What the chain names is not known well enough to remove anything."""
-
-    code = "chain_not_current"
-
-
-@dataclass(frozen=True)
-class Swept:
-    """What was removed, or would be."""
-
-    artifacts: tuple[StoredFile, ...]
-    unfinished_uploads: int
-
-    @property
-    def freed_bytes(self) -> int:
-        """The artifacts' bytes."""
-        return sum(each.size_bytes for each in self.artifacts)
 
 
 @dataclass(frozen=True)
@@ -57,35 +40,23 @@ class RetentionService:
     clock: Clock
     kept_s: int
 
-    def sweep(self, *, only_look: bool = False) -> Swept:
-        """Remove them; with ``only_look``, say what would be removed.
-
-        Raises:
-            ChainNotCurrent: the worker has not read the chain of the last day.
-        """
+    def sweep(self) -> list[str]:
+        """Remove them, and what unfinished uploads left; the digests of those that are gone."""
         now_unix_s = self.clock.now_unix_s()
-        self._require_current_chain(now_unix_s)
-        before_unix_s = now_unix_s - self.kept_s
-        if not only_look:
-            # Inside a writing unit: no other sweep is at work.
-            with self.records.write():
-                self.artifacts.put_back()
-        unnamed = tuple(
-            each for each in self.artifacts.untouched_since(before_unix_s) if not self._is_named(each.digest)
-        )
-        if only_look:
-            return Swept(unnamed, 0)
-        removed = tuple(each for each in unnamed if self._remove(each.digest, before_unix_s))
-        return Swept(removed, self.artifacts.remove_parts(now_unix_s - UNFINISHED_KEPT_S))
-
-    def _require_current_chain(self, now_unix_s: int) -> None:
-        """While the projection is built anew, it names less than the chain does."""
-        with self.records.read() as unit:
+        # Inside a writing unit: no other sweep is at work.
+        with self.records.write() as unit:
             last = unit[ProjectionRepository].last_block()
+            self.artifacts.put_back()
         if last is None or last.timestamp_unix_s < now_unix_s - _NEWEST_BLOCK_S:
-            raise ChainNotCurrent(
-                "the worker has not read a block of the last 24 hours, so nothing is removed; is it running?"
-            )
+            # While the projection is built anew, it names less than the chain does.
+            logger.info("artifacts are not swept: no block of the last 24 hours was read")
+            return []
+        self.artifacts.remove_parts(now_unix_s - UNFINISHED_KEPT_S)
+        before_unix_s = now_unix_s - self.kept_s
+        old = [each for each in self.artifacts.untouched_since(before_unix_s) if not self._is_named(each)]
+        if removed := [digest for digest in old if self._remove(digest, before_unix_s)]:
+            logger.info("removed %d artifacts that nothing names", len(removed))
+        return removed
 
     def _is_named(self, digest: str) -> bool:
         with self.records.read() as unit:

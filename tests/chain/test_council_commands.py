@@ -10,6 +10,7 @@ import pytest
 from eth_account import Account
 from typer.testing import CliRunner, Result
 
+from contracts.api.client.api import Client
 from contracts.api.council import OrderAnswer
 from contracts.deployment import Deployment
 from contracts.orders import (
@@ -23,7 +24,6 @@ from contracts.orders import (
 from contracts.signatures import address_of
 from contracts.terms import DAY_S, Terms
 from orchestrator.cli import app
-from orchestrator.client.api import Client
 from orchestrator.worker.retention import is_named
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on

@@ -12,8 +12,9 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.ports import OutboxRules, RelayRotation
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import SystemClock
+from orchestrator.common.errors import TooManyRequests
 from orchestrator.messages.service import MessageService
-from orchestrator.outbox.gas_allowance import GasAllowance, GasAllowanceUsed
+from orchestrator.outbox.gas_allowance import GasAllowance
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.outbox.service import OutboxProcessor
 from orchestrator.worker.indexer import Indexer
@@ -63,7 +64,7 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
         before = world.web3.eth.get_transaction_count(world.lane.sender)
         try:
             rotate(node, str(Account.create().address))
-        except GasAllowanceUsed:
+        except TooManyRequests:
             assert world.web3.eth.get_transaction_count(world.lane.sender) == before
         else:
             block = world.web3.eth.get_block("latest")

@@ -304,9 +304,8 @@ def test_evaluations(rig: Rig) -> None:
     rig.start_task()
     assert rig.admin.post(path, json=EVALUATION).status_code == 201
     assert rig.admin.post(path, json=EVALUATION | {"correct": 22}).status_code == 201
-    (item,) = rig.get(path)["items"]
+    (item,) = rig.get("/v1/tasks/1/evaluations")["items"]
     assert (item["round"], item["correct"], item["loss_nats"]) == (0, 22, 3.2)
-    assert rig.get("/v1/tasks/1/evaluations")["items"] == [item]
     assert rig.admin.post("/v1/tasks/1/rounds/7/evaluations", json=EVALUATION).status_code == 404
     assert rig.admin.post(path, json=EVALUATION | {"correct": 301}).status_code == 422
     assert rig.admin.post(path, json=EVALUATION | {"interval_high": 0.01}).status_code == 422

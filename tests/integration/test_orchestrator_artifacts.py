@@ -17,14 +17,11 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import (
     ArtifactStore,
     StorageFull,
-    StoredFile,
     UploadPiece,
     UploadProgress,
-    UploadUnderWay,
-    WrongOffset,
     WrongPieceLength,
 )
-from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, TooLarge
+from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound, TooLarge
 
 LIMIT_BYTES = 1_000_000
 DATA = bytes(range(256)) * 2_000
@@ -68,7 +65,7 @@ class MemoryArtifactStore:
             return UploadProgress(piece.total_bytes, is_complete=True)
         part = self._parts.setdefault((digest, uploader), bytearray())
         if piece.begins_at not in (None, len(part)):
-            raise WrongOffset("elsewhere")
+            raise Conflict("go on from there", code="wrong_offset")
         limit_bytes = len(part) + piece.most_bytes
         for chunk in chunks:
             part += chunk
@@ -83,17 +80,15 @@ class MemoryArtifactStore:
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Iterator[bytes]:
         return iter([self._data(digest)[start:stop]])
 
-    def untouched_since(self, unix_s: int) -> Iterator[StoredFile]:
-        return (
-            StoredFile(digest, len(self._stored[digest])) for digest in sorted(self._stored) if unix_s > NOW
-        )
+    def untouched_since(self, unix_s: int) -> Iterator[str]:
+        return (digest for digest in sorted(self._stored) if unix_s > NOW)
 
     def remove_untouched(self, digest: str, unix_s: int) -> bool:
         return unix_s > NOW and self._stored.pop(digest, None) is not None
 
-    def remove_parts(self, unix_s: int) -> int:
-        removed, self._parts = (len(self._parts), {}) if unix_s > NOW else (0, self._parts)
-        return removed
+    def remove_parts(self, unix_s: int) -> None:
+        if unix_s > NOW:
+            self._parts = {}
 
     def read(self, digest: str, limit_bytes: int) -> bytes:
         data = self._data(digest)
@@ -278,9 +273,9 @@ def test_a_broken_piece_is_kept_and_gone_on_with(store: ArtifactStore) -> None:
     with pytest.raises(ConnectionError):
         store.append(sha256_digest(DATA), "a", UploadPiece(0, len(DATA), len(DATA)), broken())
     assert how_far(store) == UploadProgress(1_000, is_complete=False)
-    with pytest.raises(WrongOffset):
+    with pytest.raises(Conflict, match="go on from there"):
         send(store, 0, len(DATA))
-    with pytest.raises(WrongOffset):
+    with pytest.raises(Conflict, match="go on from there"):
         send(store, 1_001, len(DATA))
     assert send(store, 1_000, len(DATA)).is_complete
 
@@ -310,7 +305,7 @@ def test_what_was_not_put_for_long_can_be_listed_and_removed(store: ArtifactStor
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
     assert list(store.untouched_since(NOW - 1_000)) == []
-    assert list(store.untouched_since(LATER)) == [StoredFile(digest, len(DATA))]
+    assert list(store.untouched_since(LATER)) == [digest]
     assert not store.remove_untouched(digest, NOW - 1_000)
     assert store.size_bytes(digest) == len(DATA)
     assert store.remove_untouched(digest, LATER)
@@ -319,11 +314,11 @@ def test_what_was_not_put_for_long_can_be_listed_and_removed(store: ArtifactStor
         store.size_bytes(digest)
     other = UploadPiece(0, 1, 2)
     store.append(digest, "a", other, [b"x"])
-    assert (store.remove_parts(NOW - 1_000), store.remove_parts(LATER), store.remove_parts(LATER)) == (
-        0,
-        1,
-        0,
-    )
+    how_far = UploadPiece(None, 2, 2)
+    store.remove_parts(NOW - 1_000)
+    assert store.append(digest, "a", how_far, []).offset_bytes == 1
+    store.remove_parts(LATER)
+    assert store.append(digest, "a", how_far, []).offset_bytes == 0
 
 
 # --- the folder alone
@@ -345,7 +340,7 @@ def test_one_piece_of_an_upload_at_a_time(tmp_path: Path) -> None:
         piece = UploadPiece(0, 10, len(DATA))
         first = thread.submit(store.append, sha256_digest(DATA), "a", piece, slow())
         assert begun.wait(60)
-        with pytest.raises(UploadUnderWay):
+        with pytest.raises(Conflict, match="on its way"):
             how_far(store)
         assert how_far(store, "another").offset_bytes == 0
         go_on.set()
@@ -357,7 +352,7 @@ def test_a_quota_is_never_exceeded_and_nothing_is_left_half_stored(tmp_path: Pat
     store = FolderArtifactStore(tmp_path, LIMIT_BYTES, quota_bytes=len(DATA) + 100)
     store.put(sha256_digest(DATA), [DATA])
     more = b"y" * 101
-    with pytest.raises(StorageFull, match="sweep"):
+    with pytest.raises(StorageFull, match="quota"):
         store.put(sha256_digest(more), [more])
     with pytest.raises(StorageFull):
         store.put(sha256_digest(more), [more], length_bytes=101)
@@ -421,7 +416,7 @@ def test_an_artifact_that_is_put_while_it_is_removed_stays(tmp_path: Path) -> No
     store.put(digest, [DATA])
     (file,) = files_in(tmp_path)
     os.utime(file, (0, 0))
-    assert list(store.untouched_since(NOW)) == [StoredFile(digest, len(DATA))]
+    assert list(store.untouched_since(NOW)) == [digest]
     store.put(digest, [DATA])
     assert not store.remove_untouched(digest, NOW)
     assert store.read(digest, LIMIT_BYTES) == DATA

@@ -10,13 +10,13 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
+from contracts.api.client import artifacts
+from contracts.api.client.api import Client
+from contracts.api.client.errors import HubRefused, HubUnavailable
+from contracts.api.client.session import Session
 from contracts.digests import sha256_digest
 from contracts.phase import Phase
 from orchestrator.cli import app
-from orchestrator.client import artifacts
-from orchestrator.client.api import Client
-from orchestrator.client.errors import HubRefused, HubUnreachable, WrongBytes
-from orchestrator.client.session import Session
 from orchestrator.commands.output import ExitCode
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS, task_spec
@@ -116,7 +116,7 @@ def test_an_upload_that_gets_nowhere_ends(
     monkeypatch.setattr(artifacts, "PIECES_FROM_BYTES", 1_000)
     file = tmp_path / "file"
     file.write_bytes(DATA[1:])
-    with breaking(monkeypatch, [0] * 9), pytest.raises(HubUnreachable):
+    with breaking(monkeypatch, [0] * 9), pytest.raises(HubUnavailable):
         api.upload(sha256_digest(DATA[1:]), file)
 
 
@@ -140,7 +140,7 @@ def test_a_download_is_whole_or_not_there(
 
                 def some(_: int) -> Iterator[bytes]:
                     yield first
-                    raise HubUnreachable("gone")
+                    raise HubUnavailable("gone")
 
                 response.iter_bytes = some  # type: ignore[assignment, method-assign]
                 yield response
@@ -155,7 +155,7 @@ def test_a_download_is_whole_or_not_there(
 def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path: Path) -> None:
     digest = rig.put(DATA[3:])
     rig.artifacts._path(digest).write_bytes(b"altered on the disk")
-    with pytest.raises(WrongBytes):
+    with pytest.raises(HubRefused, match="other bytes"):
         api.download(digest, tmp_path / "file")
     assert list(tmp_path.iterdir()) == []
 

@@ -12,11 +12,11 @@ from pathlib import Path
 import httpx
 import pytest
 
+from contracts.api.client.api import Client
+from contracts.api.client.errors import HubRefused, HubUnavailable
+from contracts.api.client.events import Event, Follower
 from contracts.api.identity import Role
 from deploy.local.ports import free_ports
-from orchestrator.client.api import Client
-from orchestrator.client.errors import HubRefused, HubUnreachable
-from orchestrator.client.events import Event, Follower
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
 from orchestrator.events.queries import StreamRepository
@@ -114,7 +114,7 @@ class Following:
             for events in self._batches:
                 self.events += events
                 self.openings += not events
-        except (HubRefused, HubUnreachable, httpx.HTTPError) as error:
+        except (HubRefused, HubUnavailable, httpx.HTTPError) as error:
             self.error = error
 
 
@@ -158,7 +158,7 @@ def test_following_ends_in_time_and_gives_a_dead_hub_up(hub: Hub) -> None:
     with Client(hub.url, hub.token("auditor")) as api:
         assert list(api.events(for_s=0.5)) == []
         hub.kill()
-        with pytest.raises(HubUnreachable):
+        with pytest.raises(HubUnavailable):
             list(Follower(api, patience_s=0.5).batches())
         assert list(api.events(for_s=0.5)) == []
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from contracts.api.client.api import Client
 from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
 from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Revocation, Rotation
 from contracts.orders import Cancel, Dismiss, Pause, Unpause, VoidRound
 from orchestrator.cli import app
-from orchestrator.client.api import Client
 from orchestrator.commands.output import ExitCode
 from orchestrator.events.queries import StreamRepository
 from orchestrator.outbox.queries import OutboxRepository
@@ -211,7 +211,7 @@ def collegium(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> Callable[..., tuple[
 
     api = Client("http://hub.test", "none")
     api._http = rig.admin
-    monkeypatch.setattr("orchestrator.client.api.Client", lambda url, token: api)
+    monkeypatch.setattr("contracts.api.client.api.Client", lambda url, token: api)
 
     def run(*arguments: str) -> tuple[int, Any]:
         options = ["--url", "http://hub.test", "--token-file", os.devnull, "--json"]

@@ -12,7 +12,7 @@ from contracts.messages import Commit
 from orchestrator.access.attempts import Attempt, Deed, attempting
 from orchestrator.audit.service import AuditService
 from orchestrator.chain.ports import RelayCommit
-from orchestrator.common.errors import BadSignature, Conflict, NotDrawn
+from orchestrator.common.errors import BadSignature, Conflict, NotAllowed
 from orchestrator.messages.service import MessageService
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.outbox.rules import Intent
@@ -107,7 +107,7 @@ def test_what_is_wrong_with_one_is_told_to_its_sender_only(rig: Rig, crowd: Crow
     futures = crowd.send([first, forged, undrawn, fourth])
     with pytest.raises(BadSignature):
         futures[1].result()
-    with pytest.raises(NotDrawn):
+    with pytest.raises(NotAllowed, match="not drawn"):
         futures[2].result()
     assert [futures[place].result().call for place in (0, 3)] == [first, fourth]
     assert [principal for principal, _ in rows(rig)] == ["person 0", "person 3"]

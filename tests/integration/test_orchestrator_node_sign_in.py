@@ -10,6 +10,7 @@ import pytest
 from fastapi.testclient import TestClient
 
 from contracts.accounts import Account
+from contracts.api.client.errors import HubRefused
 from contracts.messages import Rotation
 from contracts.sign_in import SignIn
 from orchestrator.identity.challenges import Challenge, new_nonce
@@ -19,7 +20,7 @@ from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
 from tests.integration.orchestrator_rig import NETWORKS
 from tests.integration.test_orchestrator_membership import NEW_KEY, header, signed
 from tier_global.commands import sign_in as node_side
-from tier_global.errors import HubRefused, NodeRefusal
+from tier_global.errors import NodeRefusal
 from tier_global.keys import SigningKey
 
 URL = "http://127.0.0.1:8080"
@@ -194,7 +195,7 @@ def test_a_replaced_key_is_refused_at_once(rig: Rig) -> None:
 
 def test_strangers_get_no_challenge(rig: Rig) -> None:
     key = bytes(Account.create().key)
-    with pytest.raises(HubRefused, match="unknown_node"):
+    with pytest.raises(HubRefused, match="never admitted"):
         sign_in(rig, key=key, node=Account.from_key(key).address)
 
 

@@ -137,7 +137,6 @@ LISTS: dict[str, Callable[[Any], Any]] = {
     "/v1/tasks": lambda item: item["task"],
     "/v1/tasks/1/rounds": lambda item: item["round"],
     "/v1/tasks/1/evaluations": lambda item: (item["round"], item["name"]),
-    "/v1/tasks/2/rounds/0/evaluations": lambda item: item["name"],
     "/v1/tasks/9/rounds/1/reports": lambda item: int(item["node"], 16),
     "/v1/audit": lambda item: item["number"],
     "/v1/audit?operation=test": lambda item: item["number"],

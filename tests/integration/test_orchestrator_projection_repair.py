@@ -9,13 +9,14 @@ from sqlalchemy import text
 
 from contracts.events import TaskCreated
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
+from orchestrator.common.errors import Conflict
 from orchestrator.database import DatabaseRecords
 from orchestrator.database.engine import open_engine
 from orchestrator.events.queries import StreamRepository
 from orchestrator.lease.service import LeaseLost, WorkerLease
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.projection.tables import PROJECTION_TABLES
-from orchestrator.worker.projection_repair import ProjectionMoves, ProjectionRepair, Replica
+from orchestrator.worker.projection_repair import ProjectionRepair, Replica
 from tests.integration.databases import Databases, new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import LEASE_S, RULES, Rig
 from tests.integration.orchestrator_rig import NETWORKS
@@ -378,5 +379,5 @@ def test_a_projection_that_never_stands_still_is_no_verdict(
         rig.turn()
 
     monkeypatch.setattr(Replica, "follow", while_the_worker_works)
-    with pytest.raises(ProjectionMoves):
+    with pytest.raises(Conflict, match="moves on"):
         repairs.new().first_difference()

@@ -1,28 +1,20 @@
 """What is removed after a while, and what never is."""
 
-import json
 import os
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
-from typer.testing import CliRunner
 
 from contracts.digests import sha256_digest
 from orchestrator.artifacts import folder as folder_module
-from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.service import logged_digest
 from orchestrator.chain.ports import Block
-from orchestrator.cli import app
-from orchestrator.commands.output import ExitCode
-from orchestrator.database import open_records
 from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.worker.retention import UNFINISHED_KEPT_S, ChainNotCurrent, RetentionService
+from orchestrator.worker.retention import UNFINISHED_KEPT_S, RetentionService
 from tests.integration.databases import Databases
-from tests.integration.orchestrator_double_rig import Rig, new_database
+from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS, REPORT, adapter, task_spec
 
 DAY_S = 24 * 3600
@@ -55,13 +47,11 @@ def test_what_nothing_names_is_removed_after_its_time(rig: Rig) -> None:
     rig.turn()
     digest = rig.put(b"nobody names this")
     age(rig, 29)
-    assert retention(rig).sweep().artifacts == ()
+    assert retention(rig).sweep() == []
     age(rig, 31)
-    assert [each.digest for each in retention(rig).sweep(only_look=True).artifacts] == [digest]
     assert is_stored(rig, digest)
-    swept = retention(rig).sweep()
-    assert (swept.freed_bytes, is_stored(rig, digest)) == (len(b"nobody names this"), False)
-    assert retention(rig).sweep().artifacts == ()
+    assert (retention(rig).sweep(), is_stored(rig, digest)) == ([digest], False)
+    assert retention(rig).sweep() == []
 
 
 def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
@@ -93,7 +83,7 @@ def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: py
     last = Block(9, "0x" + "01" * 32, "0x" + "02" * 32, rig.clock.unix_s)
     with rig.records.write() as unit:
         unit[ProjectionRepository].set_last_block(last, 0)
-    assert retention(rig).sweep().artifacts == ()
+    assert retention(rig).sweep() == []
     assert is_stored(rig, digest)
     assert list((rig.artifacts._folder / "incoming").iterdir()) == []
 
@@ -103,7 +93,7 @@ def test_everything_that_a_round_leaves_is_kept(rig: Rig) -> None:
     first = rig.play_round(1)
     unnamed = rig.put(b"nobody names this")
     age(rig, 400)
-    assert [each.digest for each in retention(rig).sweep().artifacts] == [unnamed]
+    assert retention(rig).sweep() == [unnamed]
     for digest in (
         task_spec().digest,
         sha256_digest(GENESIS),
@@ -118,7 +108,7 @@ def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
     rig.turn()
     rig.order_task()
     age(rig, 400)
-    assert retention(rig).sweep().artifacts == ()
+    assert retention(rig).sweep() == []
     assert is_stored(rig, sha256_digest(GENESIS))
 
 
@@ -128,7 +118,7 @@ def test_what_is_behind_a_seal_is_kept(rig: Rig) -> None:
     rig.turn()
     assert rig.get("/v1/tasks/1/rounds/1")["proposals"] == []
     age(rig, 400)
-    assert retention(rig).sweep().artifacts == ()
+    assert retention(rig).sweep() == []
 
 
 def test_an_evaluated_adapter_is_kept(rig: Rig) -> None:
@@ -138,23 +128,23 @@ def test_an_evaluated_adapter_is_kept(rig: Rig) -> None:
     body |= {"accuracy": 1.0, "interval_low": 0.5, "interval_high": 1.0}
     rig.post("/v1/tasks/1/rounds/0/evaluations", body)
     age(rig, 400)
-    assert [each.digest for each in retention(rig).sweep().artifacts] == [sha256_digest(REPORT)]
+    assert retention(rig).sweep() == [sha256_digest(REPORT)]
     assert is_stored(rig, digest)
 
 
 def test_nothing_is_removed_while_the_chain_is_not_known(rig: Rig) -> None:
-    rig.put(b"nobody names this")
-    with pytest.raises(ChainNotCurrent):
-        retention(rig).sweep()
+    digest = rig.put(b"nobody names this")
+    age(rig, 400)
+    assert retention(rig).sweep() == []
     rig.turn()
     rig.clock.unix_s += 2 * DAY_S
-    age(rig, 400)
-    with pytest.raises(ChainNotCurrent):
-        retention(rig).sweep()
+    assert retention(rig).sweep() == []
     with rig.records.write() as unit:
         unit[ProjectionRepository].clear()
-    with pytest.raises(ChainNotCurrent):
-        retention(rig).sweep()
+    assert retention(rig).sweep() == []
+    rig.clock.unix_s -= 2 * DAY_S
+    rig.turn()
+    assert retention(rig).sweep() == [digest]
 
 
 def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
@@ -165,9 +155,10 @@ def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
     incoming = rig.artifacts._folder / "incoming"
     (part,) = incoming.iterdir()
     os.utime(part, (0, rig.clock.unix_s - UNFINISHED_KEPT_S))
-    assert retention(rig).sweep().unfinished_uploads == 0
+    retention(rig).sweep()
+    assert part.exists()
     os.utime(part, (0, rig.clock.unix_s - UNFINISHED_KEPT_S - 1))
-    assert retention(rig).sweep().unfinished_uploads == 1
+    retention(rig).sweep()
     assert list(incoming.iterdir()) == []
 
 
@@ -184,31 +175,3 @@ def test_the_worker_sweeps(rig: Rig) -> None:
         ("conductor", "conductor", "put_artifact", logged_digest(digest)),
         ("retention", "host", "remove_artifact", logged_digest(digest)),
     ]
-
-
-def test_the_sweep_at_the_command_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    database_url = new_database(tmp_path)
-    folder = tmp_path / "artifacts"
-    monkeypatch.setenv("COLLEGIUM_DATABASE_URL", database_url)
-    monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", str(folder))
-    store = FolderArtifactStore(folder, 1_000)
-    store.put(sha256_digest(b"x"), [b"x"])
-    os.utime(store._path(sha256_digest(b"x")), (0, 0))
-
-    def sweep(*options: str) -> tuple[int, Any]:
-        done = CliRunner().invoke(app, ["artifacts", "sweep", "--json", *options])
-        envelope = json.loads(done.stdout)
-        return done.exit_code, envelope.get("data") or envelope["error"]["code"]
-
-    assert sweep() == (ExitCode.REFUSED, "chain_not_current")
-    records = open_records(database_url)
-    with records.write() as unit:
-        last = Block(5, sha256_digest(b"5"), sha256_digest(b"4"), int(time.time()))
-        unit[ProjectionRepository].set_last_block(last, last.number)
-    records.close()
-    removed = {"removed": [sha256_digest(b"x")], "freed_bytes": 1}
-    assert sweep("--dry-run") == (ExitCode.DONE, removed | {"only_looked": True})
-    assert sweep() == (ExitCode.DONE, removed | {"only_looked": False})
-    assert sweep()[1]["removed"] == []
-    monkeypatch.setenv("COLLEGIUM_ARTIFACT_RETENTION_DAYS", "0")
-    assert sweep()[0] == ExitCode.DONE

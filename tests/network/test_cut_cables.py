@@ -18,6 +18,8 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from contracts.api.client.api import Client
+from contracts.api.client.errors import HubError
 from contracts.settlement import ROUND_POINTS
 from deploy.local.hospitals import HOSPITALS
 from deploy.local.hosts import Host, Hosts
@@ -26,8 +28,6 @@ from deploy.local.main_job import MainJob, Options
 from deploy.local.profile import NETWORK_NAMES, TINY, Inner
 from deploy.local.report import RunReport
 from deploy.local.system import BIN, common_environment, orchestrator_environment
-from orchestrator.client.api import Client
-from orchestrator.client.errors import HubError
 from tests.integration import network_hosts
 from tests.integration.flower_rig import until
 from tests.integration.network_hosts import NetworkHosts

@@ -22,6 +22,7 @@ from safetensors.numpy import load
 
 from contracts import settlement
 from contracts.absence import AbsenceReason
+from contracts.api.client.errors import HubRefused
 from contracts.api.rounds import RoundAnswer
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
@@ -39,7 +40,6 @@ from tests.unit.api_examples import (
 from tier_global.conductor.conductor import Conductor
 from tier_global.conductor.journal import JournalEntry
 from tier_global.conductor.mailbox import Arrival
-from tier_global.errors import HubRefused
 from tier_global.hub_client import AbsenceNote
 from tier_global.keys import SigningKey
 from tier_global.node.inner import InnerJob, Trained
@@ -301,7 +301,7 @@ class SimHub:
 
     def artifact(self, digest: str) -> bytes:
         if digest not in self.chain.artifacts:
-            raise HubRefused(404, "not_found", digest)
+            raise HubRefused(digest, 404, "not_found")
         return self.chain.artifacts[digest]
 
     def store_artifact(self, data: bytes) -> str:
@@ -324,7 +324,7 @@ class SimHub:
     def reveal(self, reveal: Reveal) -> None:
         self._take(Phase.REVEALING, reveal)
         if self.chain.commits[reveal.node].commitment != reveal.commitment:
-            raise HubRefused(422, "wrong_commitment", reveal.node)
+            raise HubRefused(reveal.node, 422, "wrong_commitment")
         self.chain.reveals[reveal.node] = reveal
 
     def attest(self, attestation: Attestation, signature: str) -> None:
@@ -336,9 +336,9 @@ class SimHub:
 
     def _take(self, phase: Phase, message: Proposal | Opening | Commit | Reveal | Attestation) -> None:
         if self.chain.phase is not phase:
-            raise HubRefused(409, "wrong_phase", self.chain.phase.label)
+            raise HubRefused(self.chain.phase.label, 409, "wrong_phase")
         if message.context != self.chain.context:
-            raise HubRefused(409, "wrong_context", message.context)
+            raise HubRefused(message.context, 409, "wrong_context")
         self.handed_in.append(message)
 
 

@@ -12,6 +12,8 @@ import jsonschema_rs
 import pytest
 
 from contracts.api.base import Answer
+from contracts.api.client.api import Client
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.digests import sha256_digest
 from contracts.messages import (
     Approval,
@@ -22,8 +24,6 @@ from contracts.messages import (
     Revocation,
     Rotation,
 )
-from orchestrator.client.api import Client
-from orchestrator.client.errors import HubRefused, HubUnreachable
 from tests.unit.api_examples import (
     AN_INTENT,
     DESCRIPTION,
@@ -193,7 +193,7 @@ def client(*told: httpx.Response | Exception, seen: list[httpx.Request] | None =
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.client.session.time.sleep", lambda _: None)
+    monkeypatch.setattr("contracts.api.client.session.time.sleep", lambda _: None)
 
 
 def test_a_post_is_sent_again_with_the_same_key() -> None:
@@ -208,9 +208,9 @@ def test_a_post_is_sent_again_with_the_same_key() -> None:
 
 
 def test_it_does_not_ask_for_ever() -> None:
-    with pytest.raises(HubUnreachable):
+    with pytest.raises(HubUnavailable):
         client(*(httpx.ConnectError("no") for _ in range(3))).pause_task(1)
-    with pytest.raises(HubUnreachable):
+    with pytest.raises(HubUnavailable):
         client(httpx.ConnectError("no")).task(1)
 
 
@@ -226,21 +226,24 @@ def test_a_refusal_keeps_its_code() -> None:
         "abc",
     )
     for body in (b"", b"<html>", b"[]", b'{"code": 1}'):
-        with pytest.raises(HubRefused) as refused:
+        with pytest.raises(HubUnavailable) as outage:
             client(httpx.Response(502, content=body)).task(1)
-        assert refused.value.code == "unexpected_answer"
+        assert outage.value.code == "unexpected_answer"
 
 
 def test_an_answer_that_is_none() -> None:
-    with pytest.raises(HubUnreachable):
+    with pytest.raises(HubUnavailable):
         client(httpx.Response(200, json={"task": "one"})).task(1)
+    for body in (b"<html>", b"[" * 100_000, b"[]", b'{"items": 1}'):
+        with pytest.raises(HubUnavailable):
+            list(client(httpx.Response(200, content=body)).nodes())
     assert client(httpx.Response(404, json={"code": "x", "detail": "y"})).round(1, 2) is None
 
 
 def test_it_imports_nothing_of_the_hub() -> None:
     code = (
-        "import sys, orchestrator.client.api\n"
-        "heavy = {'fastapi', 'sqlalchemy', 'web3', 'numpy', 'eth_account', 'orchestrator.api'}\n"
+        "import sys, contracts.api.client.api\n"
+        "heavy = {'fastapi', 'sqlalchemy', 'web3', 'numpy', 'eth_account', 'orchestrator'}\n"
         "print(sorted(heavy & set(sys.modules)))"
     )
     done = subprocess.run(

@@ -11,6 +11,7 @@ from flwr.app import Array, ArrayRecord, ConfigRecord, RecordDict
 
 from contracts.absence import AbsenceReason
 from contracts.aggregation import Contribution
+from contracts.api.client.errors import HubUnavailable
 from contracts.digests import sha256_digest
 from contracts.manifest import adapter_digest
 from contracts.messages import Opening, Proposal, Reveal
@@ -20,7 +21,7 @@ from contracts.views import TaskView
 from tests.task_specs import changed
 from tests.unit.global_sim import DOMAIN, GENESIS, MANIFEST, PHASE_S, SPEC, Sim, make_adapter
 from tier_global.conductor.mailbox import Arrival
-from tier_global.errors import HubUnavailable, InnerJobFailed, InnerJobRefused, RoundOverdue
+from tier_global.errors import InnerJobFailed, InnerJobRefused, RoundOverdue
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (
     CommitReply,

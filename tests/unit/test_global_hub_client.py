@@ -5,6 +5,7 @@ import json
 import httpx
 import pytest
 
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.digests import sha256_digest
 from contracts.messages import Reveal, Revocation, Rotation
 from contracts.phase import Phase
@@ -13,7 +14,6 @@ from tests.unit.api_examples import (
     A_PROPOSAL,
     A_ROUND,
 )
-from tier_global.errors import HubRefused, HubUnavailable
 from tier_global.hub_client import HttpHub, NodeMessage
 
 NODE = "0x" + "11" * 20

@@ -8,13 +8,14 @@ from typing import Any
 import httpx
 import pytest
 
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.messages import Attestation, Opening, Proposal
 from contracts.phase import Phase
 from tests.unit.global_sim import ROUND, START_UNIX_S, TASK, Sim, SimClock, SimRound, TickingClock
 from tier_global.conductor.absences import PAUSE_S, Absences
 from tier_global.conductor.journal import JournalFile
 from tier_global.conductor.round_files import RoundFiles
-from tier_global.errors import HubRefused, HubUnavailable, InnerJobFailed, NodeRefusal
+from tier_global.errors import InnerJobFailed, NodeRefusal
 from tier_global.hub_client import AbsenceNote, HttpHub
 from tier_global.node.record import NodeRecord
 from tier_global.node.round_folder import RoundFolder
@@ -82,7 +83,7 @@ def test_a_round_that_a_reorganisation_took_away_for_a_moment(
     def away_once(proposal: Proposal, signature: str, opening: Opening) -> None:
         times.append(1)
         if len(times) == 1:
-            raise HubRefused(404, "not_found", "task 1 has no round 1")
+            raise HubRefused("task 1 has no round 1", 404, "not_found")
         propose(proposal, signature, opening)
 
     monkeypatch.setattr(sim.hub, "propose", away_once)
@@ -198,7 +199,7 @@ def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
     assert files.parent(rounds[3]) == {digest: data}
     files.store_aggregates(rounds[3])
     assert sim.chain.artifacts[digest] == data
-    with pytest.raises(HubRefused, match="not_found"):
+    with pytest.raises(HubRefused, match="0x7777"):
         files.parent(rounds[3].model_copy(update={"parent_digest": "0x" + "77" * 32}))
 
 

@@ -27,6 +27,7 @@ def enrol(
 
     The council sees it and decides; `collegium node status` shows when the node is admitted.
     """
+    from contracts.api.client.errors import HubRefused, HubUnavailable
     from contracts.digests import ZERO_DIGEST
     from contracts.errors import ContractViolation
     from tier_global.commands.enrolment import (
@@ -36,7 +37,7 @@ def enrol(
         read_invite,
     )
     from tier_global.commands.membership import owner_key, signing_key
-    from tier_global.errors import HubRefused, NodeRefusal, SetupError, TierGlobalError
+    from tier_global.errors import NodeRefusal, SetupError, TierGlobalError
     from tier_global.hub_client import HttpHub
     from tier_global.node.assembly import read_deployment
     from tier_global.node.config import NodeConfig
@@ -59,7 +60,7 @@ def enrol(
         fail(ExitCode.REFUSED, str(error), as_json)
     except SetupError as error:
         fail(ExitCode.BAD_INPUT, str(error), as_json)
-    except TierGlobalError as error:
+    except (TierGlobalError, HubUnavailable) as error:
         fail(ExitCode.FAILED, str(error), as_json)
     finish(
         {"enrolment": enrolment, **statement.model_dump(mode="json")},

@@ -210,8 +210,9 @@ def _member(
 @contextmanager
 def _errors_as_sentences(as_json: bool) -> "Iterator[None]":
     """What goes wrong becomes a sentence and an exit code."""
+    from contracts.api.client.errors import HubRefused, HubUnavailable
     from contracts.errors import ContractViolation
-    from tier_global.errors import HubRefused, NodeRefusal, SetupError, TierGlobalError
+    from tier_global.errors import NodeRefusal, SetupError, TierGlobalError
 
     try:
         yield
@@ -219,7 +220,7 @@ def _errors_as_sentences(as_json: bool) -> "Iterator[None]":
         fail(ExitCode.REFUSED, str(error), as_json)
     except SetupError as error:
         fail(ExitCode.BAD_INPUT, str(error), as_json)
-    except TierGlobalError as error:
+    except (TierGlobalError, HubUnavailable) as error:
         fail(ExitCode.FAILED, str(error), as_json)
     except OSError as error:
         fail(ExitCode.BAD_INPUT, f"{error.filename}: {error.strerror}", as_json)

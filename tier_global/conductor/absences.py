@@ -7,10 +7,10 @@ import logging
 from collections.abc import Callable
 
 from contracts.absence import AbsenceReason
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.rounds import RoundAnswer
 from contracts.phase import Phase
 from tier_global.clock import Clock
-from tier_global.errors import HubRefused, HubUnavailable
 from tier_global.hub_client import AbsenceNote, Hub
 
 PAUSE_S = 15.0

@@ -19,6 +19,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from contracts.absence import AbsenceReason
+from contracts.api.client.errors import HubUnavailable
 from contracts.api.rounds import RoundAnswer
 from contracts.messages import Domain
 from contracts.phase import Phase
@@ -32,7 +33,7 @@ from tier_global.conductor.relay import Answer, Relay
 from tier_global.conductor.roster import Roster
 from tier_global.conductor.round_files import RoundFiles
 from tier_global.conductor.signers import Signers
-from tier_global.errors import HubUnavailable, RoundOverdue
+from tier_global.errors import RoundOverdue
 from tier_global.hub_client import Hub
 from tier_global.rounds.checks import DELIVERY_MARGIN_S
 from tier_global.rounds.exchange import (

@@ -8,6 +8,7 @@ import logging
 from dataclasses import dataclass
 
 from contracts.absence import AbsenceReason
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.rounds import RoundAnswer
 from contracts.errors import ContractViolation, InvalidMessage
 from contracts.messages import Domain
@@ -17,7 +18,6 @@ from tier_global.clock import Clock
 from tier_global.conductor.absences import Absences
 from tier_global.conductor.reply_checks import check_reply
 from tier_global.conductor.signers import Signers
-from tier_global.errors import HubRefused, HubUnavailable
 from tier_global.hub_client import Hub
 from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
 from tier_global.rounds.stages import PHASE_OF, Stage
@@ -145,7 +145,7 @@ class Relay:
 
     def _check(self, answer: Answer, view: RoundAnswer, spec: TaskSpec) -> None:
         if not self._signers.knows(answer.node):
-            raise HubRefused(404, "unknown_node", f"{answer.node} is not a node")
+            raise HubRefused(f"{answer.node} is not a node", 404, "unknown_node")
         signed = check_reply(answer.reply, answer.node, view, spec, self._domain)
         if signed is not None and not self._signers.have_signed(answer.node, *signed):
             raise InvalidMessage(f"the signature is not by the signing key of {answer.node}")

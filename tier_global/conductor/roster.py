@@ -5,6 +5,7 @@ import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.messages import Domain
 from contracts.signatures import personal_digest
 from tier_global.backoff import Backoff
@@ -12,7 +13,6 @@ from tier_global.clock import Clock
 from tier_global.conductor.connection_book import ConnectionBook
 from tier_global.conductor.mailbox import Arrival, Mailbox
 from tier_global.conductor.signers import Signers
-from tier_global.errors import HubRefused, HubUnavailable
 from tier_global.rounds.exchange import IdentifyReply, IdentifyRequest, identity_text
 
 log = logging.getLogger("collegium.conductor")

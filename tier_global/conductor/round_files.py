@@ -3,13 +3,13 @@
 import logging
 
 from contracts.aggregation import Contribution
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.rounds import ProposalAnswer, RoundAnswer
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation
 from contracts.parent import read_parent
 from contracts.phase import Phase
 from contracts.task import TaskSpec
-from tier_global.errors import HubRefused, HubUnavailable
 from tier_global.hub_client import Hub
 from tier_global.rounds.scoring import accepted_parent
 

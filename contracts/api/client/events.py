@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import httpx
 
+from contracts.api.client.errors import HubUnavailable
+from contracts.api.client.session import Session
 from contracts.api.events import EventAnswer
-from orchestrator.client.errors import HubRefused, HubUnreachable
-from orchestrator.client.session import Session
 
 SILENCE_S = 45.0
 """The hub says every 15 s that it is there; a connection that is silent for longer is dead."""
@@ -16,7 +16,6 @@ PATIENCE_S = 120.0
 _FIRST_PAUSE_S = 0.2
 _LONGEST_PAUSE_S = 5.0
 _MOST_LINE_BYTES = 1 << 20
-_COMES_BACK = (429, 502, 503, 504)
 
 
 class Event(EventAnswer):
@@ -49,20 +48,16 @@ class Follower:
         Ends after ``for_s``.
 
         Raises:
-            HubUnreachable: the hub did not answer for ``patience_s``.
+            HubUnavailable: the hub did not answer for ``patience_s``.
             HubRefused: it does not let this token follow.
         """
         while not self._is_over():
             try:
                 yield from self._stream()
-            except HubUnreachable as error:
-                self._wait(error)
-            except HubRefused as error:
-                if error.status not in _COMES_BACK:
-                    raise
+            except HubUnavailable as error:
                 self._wait(error)
             else:
-                self._wait(HubUnreachable("the orchestrator ended the stream of events"))
+                self._wait(HubUnavailable("the orchestrator ended the stream of events"))
 
     def _stream(self) -> Iterator[tuple[Event, ...]]:
         headers = {} if self.last_id is None else {"Last-Event-ID": str(self.last_id)}
@@ -92,11 +87,11 @@ class Follower:
                 return ()
             event = Event.model_validate_json(fields["data"]).model_copy(update={"id": number})
         except ValueError as error:
-            raise HubUnreachable("the orchestrator's stream of events cannot be read") from error
+            raise HubUnavailable("the orchestrator's stream of events cannot be read") from error
         self.last_id = number
         return (event,)
 
-    def _wait(self, error: HubUnreachable | HubRefused) -> None:
+    def _wait(self, error: HubUnavailable) -> None:
         """Let some time pass before the next attempt. Raises the error when the hub was away for too long."""
         now_s = time.monotonic()
         if self._is_over():
@@ -121,6 +116,6 @@ def _lines(response: httpx.Response) -> Iterator[str]:
     for chunk in response.iter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > _MOST_LINE_BYTES:
-            raise HubUnreachable("the orchestrator's stream of events has a line without an end")
+            raise HubUnavailable("the orchestrator's stream of events has a line without an end")
         for line in lines:
             yield line.decode(errors="replace").removesuffix("\r")

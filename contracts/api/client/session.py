@@ -8,31 +8,42 @@ from typing import Any, Self, TypeVar
 
 import httpx
 from pydantic import BaseModel, ValidationError
+from pydantic_core import from_json
 
-from orchestrator.client.errors import HubRefused, HubUnreachable
+from contracts.api.client.errors import HubRefused, HubUnavailable
+from contracts.hostile_text import first_fault, shown
 
 TIMEOUT_S = 60.0
 TRIES = 3
 _FIRST_PAUSE_S = 0.2
 _KEY_HEADER = "Idempotency-Key"
+_TRY_AGAIN = (408, 425, 429)
+"""What a busy hub, or a proxy before it, refuses now and not for ever: too slow, too early, too often."""
 
 Model = TypeVar("Model", bound=BaseModel)
 
 
+class _Page(BaseModel):
+    items: list[Any]
+    next_cursor: str | None = None
+
+
 class Session:
-    """Requests in the name of one token."""
+    """Requests in the name of one token; without one, those that anybody may make."""
 
     def __init__(
         self,
         url: str,
-        token: str,
+        token: str | None,
         *,
         timeout_s: float = TIMEOUT_S,
+        tries: int = TRIES,
         transport: httpx.BaseTransport | None = None,
     ) -> None:
+        self._tries = tries
         self._http = httpx.Client(
             base_url=url,
-            headers={"Authorization": f"Bearer {token}"},
+            headers={} if token is None else {"Authorization": f"Bearer {token}"},
             timeout=timeout_s,
             follow_redirects=False,
             transport=transport,
@@ -50,27 +61,28 @@ class Session:
 
     def get(self, path: str, **query: str | int | None) -> Any:
         """The JSON under a path. Raises HubError."""
-        return self.send("GET", path, params=_given(query)).json()
+        return _json(self.send("GET", path, params=_given(query)))
 
     def items(self, path: str, **query: str | int | None) -> Iterator[Any]:
         """The items of a list, page after page. Raises HubError."""
         cursor: str | None = None
         while True:
-            page = self.get(path, **query, cursor=cursor)
-            yield from page["items"]
-            cursor = page.get("next_cursor")
-            if cursor is None:
+            page = parsed(_Page, self.get(path, **query, cursor=cursor))
+            yield from page.items
+            if (cursor := page.next_cursor) is None:
                 return
 
     def post(self, path: str, body: Mapping[str, Any] | None = None, *, if_match: str | None = None) -> Any:
         """The answer to a post, which is done once however often it is sent. Raises HubError."""
-        headers = {_KEY_HEADER: str(uuid.uuid4())} | _condition(if_match)
-        return self.send("POST", path, json=body, headers=headers, tries=TRIES).json()
+        key = {_KEY_HEADER: str(uuid.uuid4())} if self._tries > 1 else {}
+        return _json(
+            self.send("POST", path, json=body, headers=key | _condition(if_match), tries=self._tries)
+        )
 
     def delete(self, path: str, *, if_match: str | None = None) -> Any:
         """The answer to a removal; None where there is none. Raises HubError."""
         answer = self.send("DELETE", path, headers=_condition(if_match))
-        return answer.json() if answer.content else None
+        return _json(answer) if answer.content else None
 
     def send(self, method: str, path: str, *, tries: int = 1, **arguments: Any) -> httpx.Response:
         """An answer that is no refusal; where the hub does not answer, it is asked again. Raises HubError."""
@@ -80,7 +92,7 @@ class Session:
             except httpx.HTTPError as error:
                 if attempt == tries:
                     raise self._unreachable(error) from error
-            except HubRefused as error:
+            except HubUnavailable as error:
                 if error.status != httpx.codes.SERVICE_UNAVAILABLE or attempt == tries:
                     raise
             time.sleep(_FIRST_PAUSE_S * 2**attempt)
@@ -91,37 +103,44 @@ class Session:
         """An answer that is no refusal, before its body is read. Raises HubError."""
         try:
             with self._http.stream(method, path, **arguments) as response:
-                if response.is_error:
+                if not response.is_success:
                     response.read()
                 yield accepted(response)
         except httpx.HTTPError as error:
             raise self._unreachable(error) from error
 
-    def _unreachable(self, error: Exception) -> HubUnreachable:
-        return HubUnreachable(f"the orchestrator at {self._http.base_url} cannot be reached: {error}")
+    def _unreachable(self, error: Exception) -> HubUnavailable:
+        return HubUnavailable(f"the orchestrator at {self._http.base_url} cannot be reached: {error}")
 
 
 def parsed(model: type[Model], data: Any) -> Model:
-    """An answer as its type. Raises HubUnreachable when it is none."""
+    """An answer as its type. Raises HubUnavailable when it is none."""
     try:
         return model.model_validate(data)
     except ValidationError as error:
-        first = error.errors(include_input=False)[0]
-        where = ".".join(str(part) for part in first["loc"])
-        raise HubUnreachable(f"the orchestrator's answer cannot be read: {where}: {first['msg']}") from error
+        raise HubUnavailable(f"the orchestrator's answer cannot be read: {first_fault(error)}") from error
+
+
+def _json(response: httpx.Response) -> Any:
+    try:
+        # Not Python's own parser: what is nested deeply enough ends the process there.
+        return from_json(response.content)
+    except ValueError as error:
+        raise HubUnavailable(f"the orchestrator's answer is no JSON: {shown(str(error))}") from error
 
 
 def accepted(response: httpx.Response) -> httpx.Response:
-    """The answer, unless it is a refusal. Raises HubRefused."""
+    """The answer, unless it is a refusal. Raises HubError."""
     if response.is_success:
         return response
     try:
-        body = response.json()
+        body = from_json(response.content)
         code, detail, correlation_id = body["code"], body["detail"], body.get("correlation_id")
     except (ValueError, KeyError, TypeError):
         code, detail = "unexpected_answer", f"the orchestrator answered {response.status_code}"
         correlation_id = None
-    raise HubRefused(response.status_code, str(code), str(detail), correlation_id)
+    kind = HubUnavailable if response.is_server_error or response.status_code in _TRY_AGAIN else HubRefused
+    raise kind(shown(str(detail)), response.status_code, shown(str(code)), correlation_id)
 
 
 def _given(query: Mapping[str, str | int | None]) -> dict[str, str | int]:

@@ -6,8 +6,9 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from orchestrator.client.errors import HubRefused, HubUnreachable, WrongBytes
-from orchestrator.client.session import TRIES, Session
+from contracts.api.client.errors import HubRefused, HubUnavailable
+from contracts.api.client.session import TRIES, Session
+from contracts.digests import sha256_digest
 
 PIECES_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
@@ -31,7 +32,7 @@ def upload(session: Session, digest: str, file: Path) -> None:
         try:
             session.send("PUT", _path(digest), content=_chunks(file, offset_bytes), headers=headers)
             return
-        except HubUnreachable:
+        except HubUnavailable:
             # Again, as long as attempts get further than those before.
             failures = 0 if offset_bytes > reached else failures + 1
             reached = max(reached, offset_bytes)
@@ -43,8 +44,7 @@ def download(session: Session, digest: str, file: Path) -> None:
     """Write an artifact to a file, which appears when it is whole and right.
 
     Raises:
-        HubError: it is not there for this token, or the hub does not answer.
-        WrongBytes: the hub gave other bytes.
+        HubError: it is not there for this token, the hub does not answer, or it gave other bytes.
         OSError: the file cannot be written.
     """
     part = file.with_name(f"{file.name}.part")
@@ -61,7 +61,7 @@ def download(session: Session, digest: str, file: Path) -> None:
                     for chunk in response.iter_bytes(_CHUNK_BYTES):
                         written.write(chunk)
                 break
-            except HubUnreachable:
+            except HubUnavailable:
                 failures = 0 if written.tell() > begun_at else failures + 1
                 if failures >= TRIES:
                     raise
@@ -69,8 +69,25 @@ def download(session: Session, digest: str, file: Path) -> None:
         found = "0x" + hashlib.file_digest(whole, "sha256").hexdigest()
     if found != digest:
         part.unlink()
-        raise WrongBytes(f"the orchestrator gave bytes with the digest {found}, not {digest}")
+        raise _wrong_bytes(digest)
     os.replace(part, file)
+
+
+def read(session: Session, digest: str, most_bytes: int) -> bytes:
+    """An artifact's bytes, in one try. Raises HubError, also where they are too many or others."""
+    received = bytearray()
+    with session.stream("GET", _path(digest)) as response:
+        for chunk in response.iter_bytes():
+            received += chunk
+            if len(received) > most_bytes:
+                raise HubRefused(f"{digest} has more than {most_bytes} bytes", code="artifact_too_large")
+    if sha256_digest(data := bytes(received)) != digest:
+        raise _wrong_bytes(digest)
+    return data
+
+
+def _wrong_bytes(digest: str) -> HubRefused:
+    return HubRefused(f"the orchestrator gave other bytes than those of {digest}", code="wrong_bytes")
 
 
 def _offset(session: Session, digest: str, total_bytes: int) -> int:

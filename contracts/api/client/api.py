@@ -6,6 +6,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from contracts.api.base import Answer
+from contracts.api.client import artifacts
+from contracts.api.client.errors import HubRefused
+from contracts.api.client.events import Event, Follower
+from contracts.api.client.session import Session, parsed
 from contracts.api.council import CouncilAnswer, OrderAnswer
 from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
 from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
@@ -17,10 +21,6 @@ from contracts.api.rounds import RoundAnswer
 from contracts.api.tasks import TaskAnswer
 from contracts.orders import OrderFile
 from contracts.terms import Terms
-from orchestrator.client import artifacts
-from orchestrator.client.errors import HubRefused
-from orchestrator.client.events import Event, Follower
-from orchestrator.client.session import Session, parsed
 
 Found = TypeVar("Found", bound=Answer)
 
