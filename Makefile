@@ -47,6 +47,10 @@ $(VENV)/.ready: pyproject.toml constraints.txt
 setup: $(VENV)/.ready $(EVM)/node_modules/.ready $(DASHBOARD)/node_modules/.ready \
   $(OIDC_PROVIDER)/node_modules/.ready ## install everything: .venv and three node_modules
 
+.PHONY: s3-server
+s3-server: ## install MinIO into var/s3 for the tests of S3, with micromamba; without it they are skipped
+	test -x var/s3/bin/minio || micromamba create --quiet --yes --prefix $(CURDIR)/var/s3 --channel conda-forge minio-server
+
 .PHONY: demo
 demo: setup ## run the main job on real parts; DATA=file, MODEL=folder-or-name, INNER=deployed, POISON=1, MONEY=1, BASELINES=1, KEEP=1, SEED=n, FOLDER=dir
 	$(BIN)/python -m deploy.local --folder $(FOLDER) --seed $(SEED) \

@@ -8,6 +8,7 @@ from orchestrator.access.turns import Places
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.service import ArtifactService
+from orchestrator.artifacts.space import Space
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.service import AuditedRecords, AuditService
 from orchestrator.chain.rules import ContractSigners
@@ -28,7 +29,7 @@ from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions
 from orchestrator.outbox.gas_allowance import GasAllowance
-from orchestrator.settings import Settings
+from orchestrator.settings import Settings, SettingsError
 from orchestrator.web.services import Services
 from orchestrator.webhooks.deliveries import WebhookDeliveries
 from orchestrator.webhooks.http import HttpReceivers
@@ -96,7 +97,17 @@ def open_signers(settings: Settings, deployment: Deployment) -> ContractSigners 
 
 
 def open_artifacts(settings: Settings) -> ArtifactStore:
-    """The artifact store that the settings name."""
+    """The artifact store that the settings name. Raises SettingsError."""
+    if (url := settings.artifact_bucket_url) is not None:
+        # botocore is loaded where it is used: it would be a tenth of every start.
+        from orchestrator.artifacts.bucket import BucketArtifactStore
+
+        if settings.artifact_quota_bytes:
+            raise SettingsError("artifact_quota_bytes is for a folder; set the bucket's own quota instead")
+        space = Space(
+            settings.artifact_folder, settings.artifact_limit_bytes, None, settings.artifact_reserve_bytes
+        )
+        return BucketArtifactStore(url, space, credentials_file=settings.artifact_credentials_file)
     return FolderArtifactStore(
         settings.artifact_folder,
         settings.artifact_limit_bytes,

@@ -40,6 +40,10 @@ class Settings(BaseSettings):
     database_url: str = "sqlite:///collegium.sqlite3"
     """Where the records are, as SQLAlchemy writes it."""
     artifact_folder: Path = Path("artifacts")
+    artifact_bucket_url: Annotated[str, Field(pattern=r"^https?://[^/@]+/[a-z0-9.\-]{3,63}$")] | None = None
+    """An S3 bucket, ``https://SERVER/BUCKET``. With it, artifacts only pass through the folder."""
+    artifact_credentials_file: Path | None = None
+    """The key for that bucket, as AWS's tools write it; without it, where they look for one."""
     artifact_limit_bytes: Annotated[int, Field(ge=1)] = 1 << 30
     """The largest artifact that is taken."""
     artifact_quota_bytes: Annotated[int, Field(ge=0)] = 0

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from tests.integration.databases import Databases
     from tests.integration.postgresql import PostgresqlServer
     from tests.integration.postgresql_pool import DatabasePool
+    from tests.integration.s3 import S3Server
 
 KINDS = ("sqlite", "postgresql")
 ON_BOTH_KINDS = (
@@ -113,6 +114,17 @@ def postgresql() -> Iterator["PostgresqlServer"]:
         pytest.skip(str(error))
     yield server
     running.__exit__(None, None, None)
+
+
+@pytest.fixture(scope="session")
+def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator["S3Server"]:
+    """An S3 server for the session. Without one the test is skipped, or fails where nothing may be."""
+    from tests.integration.s3 import PROGRAM, running_s3
+
+    if PROGRAM is None and not os.environ.get("COLLEGIUM_NO_SKIPS"):
+        pytest.skip("there is no S3 server: `make s3-server` installs one")
+    with running_s3(tmp_path_factory.mktemp("s3")) as server:
+        yield server
 
 
 @pytest.fixture(scope="session")

@@ -5,7 +5,6 @@ name, synced and renamed, so that a crash leaves a stray temporary file at worst
 sent so far lies beside the temporary files, one file for each uploader and digest.
 """
 
-import errno
 import fcntl
 import hashlib
 import os
@@ -15,27 +14,25 @@ from contextlib import contextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from contracts.digests import is_digest
+from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
+    ArtifactStore,
     StorageFull,
     StoreUsage,
     UploadPiece,
     UploadProgress,
     WrongPieceLength,
 )
+from orchestrator.artifacts.receiving import disk_errors
 from orchestrator.artifacts.space import Space, file_sizes
-from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound, TooLarge, Unavailable
+from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound
 
-_CHUNK_BYTES = 1 << 20
 _SUB_FOLDERS = "[0-9a-f][0-9a-f]"
 _PARTS = "incoming"
 _SET_ASIDE = ".removed"
-MOST_PARTS = 32
-"""Uploads in pieces that one uploader may have begun."""
-_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
-class FolderArtifactStore:
+class FolderArtifactStore(ArtifactStore):
     """``ArtifactStore`` in one folder.
 
     ``quota_bytes`` bounds all files together; ``reserve_bytes`` of the disk stay free.
@@ -45,20 +42,19 @@ class FolderArtifactStore:
         self, folder: Path, limit_bytes: int, *, quota_bytes: int | None = None, reserve_bytes: int = 0
     ) -> None:
         self._folder = folder
-        self._limit_bytes = limit_bytes
-        self._space = Space(folder, quota_bytes, reserve_bytes)
+        self._space = Space(folder, limit_bytes, quota_bytes, reserve_bytes)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
         """As ``ArtifactStore.put``."""
         path = self._path(digest)
-        self._require_room(length_bytes or 0)
-        with _disk_errors():
+        receiving.require_room(length_bytes or 0, self._space)
+        with disk_errors():
             descriptor, temporary = tempfile.mkstemp(dir=self._parts_folder())
         try:
             with os.fdopen(descriptor, "wb", buffering=0) as file:
                 sha256 = hashlib.sha256()
-                self._write(file, chunks, self._limit_bytes, sha256)
-                _check_digest(sha256, digest)
+                receiving.receive(file, chunks, self._space, sha256=sha256)
+                receiving.require_digest(sha256, digest)
             return self._publish(Path(temporary), path)
         finally:
             Path(temporary).unlink(missing_ok=True)
@@ -68,23 +64,19 @@ class FolderArtifactStore:
     ) -> UploadProgress:
         """As ``ArtifactStore.append``."""
         path = self._path(digest)
-        if piece.total_bytes > self._limit_bytes:
-            raise TooLarge(f"an artifact has at most {self._limit_bytes} bytes")
+        receiving.require_size(piece.total_bytes, self._space)
         if _touch(path):
             return UploadProgress(piece.total_bytes, is_complete=True)
         with self._part_of(digest, uploader) as (part, file):
             offset_bytes = file.seek(0, os.SEEK_END)
-            if piece.begins_at is not None and piece.begins_at != offset_bytes:
-                raise Conflict(
-                    f"{offset_bytes} bytes were uploaded so far; go on from there", code="wrong_offset"
-                )
+            receiving.require_offset(piece.begins_at, offset_bytes)
             try:
-                self._require_room(piece.total_bytes - offset_bytes)
-                self._write(file, chunks, piece.most_bytes, None)
+                receiving.require_room(piece.total_bytes - offset_bytes, self._space)
+                receiving.receive(file, chunks, self._space, piece.most_bytes)
                 if file.tell() < piece.total_bytes:
                     return UploadProgress(file.tell(), is_complete=False)
                 file.seek(0)
-                _check_digest(hashlib.file_digest(file, "sha256"), digest)
+                receiving.require_digest(hashlib.file_digest(file, "sha256"), digest)
                 is_new = self._publish(part, path)
             except (WrongPieceLength, ArtifactDigestMismatch, StorageFull):
                 part.unlink(missing_ok=True)
@@ -102,16 +94,9 @@ class FolderArtifactStore:
         size_bytes = self.size_bytes(digest)
         return self._read_chunks(digest, start, size_bytes if stop is None else min(stop, size_bytes))
 
-    def read(self, digest: str, limit_bytes: int) -> bytes:
-        """The whole artifact. Raises NotFound, or TooLarge when it is larger than the limit."""
-        size_bytes = self.size_bytes(digest)
-        if size_bytes > limit_bytes:
-            raise TooLarge(f"artifact {digest} has {size_bytes} bytes, at most {limit_bytes} are expected")
-        return b"".join(self._read_chunks(digest, 0, size_bytes))
-
     def usage(self) -> StoreUsage:
         """How much is stored; what is still coming in is not counted. Raises Unavailable."""
-        with _disk_errors():
+        with disk_errors():
             folders = self._folder.iterdir() if self._folder.exists() else ()
             sizes = [size for folder in folders if folder.match(_SUB_FOLDERS) for size in file_sizes(folder)]
         return StoreUsage(len(sizes), sum(sizes))
@@ -151,42 +136,14 @@ class FolderArtifactStore:
                 if file.stat().st_mtime < unix_s:
                     file.unlink()
 
-    def _require_room(self, more_bytes: int) -> None:
-        with _disk_errors():
-            self._space.require(more_bytes)
-
-    def _write(
-        self, file: FileIO, chunks: Iterable[bytes], most_bytes: int, sha256: "hashlib._Hash | None"
-    ) -> None:
-        """Write the chunks and bring them to the disk; also those that came before their source failed."""
-        written_bytes = checked_bytes = 0
-        try:
-            # Errors of the chunks' source are not the disk's.
-            for chunk in chunks:
-                written_bytes += len(chunk)
-                if written_bytes > most_bytes:
-                    raise _too_many(most_bytes, self._limit_bytes)
-                if sha256 is not None:
-                    sha256.update(chunk)
-                _write_whole(file, chunk)
-                if written_bytes - checked_bytes >= Space.CHECK_EVERY_BYTES:
-                    checked_bytes = written_bytes
-                    self._require_room(0)
-        finally:
-            with _disk_errors():
-                os.fsync(file.fileno())
-
     @contextmanager
     def _part_of(self, digest: str, uploader: str) -> Iterator[tuple[Path, FileIO]]:
         """The uploader's file for a digest, for one caller alone; the lock ends with its process."""
         owner = hashlib.sha256(uploader.encode()).hexdigest()[:16]
         part = self._parts_folder() / f"{digest[2:]}.{owner}.part"
-        if not part.exists() and sum(1 for _ in part.parent.glob(f"*.{owner}.part")) >= MOST_PARTS:
-            raise Conflict(
-                f"{MOST_PARTS} uploads of yours are unfinished; go on with one of them",
-                code="too_many_uploads",
-            )
-        with _disk_errors():
+        if not part.exists():
+            receiving.require_few_uploads(len([*part.parent.glob(f"*.{owner}.part")]))
+        with disk_errors():
             file = open(part, "a+b", buffering=0)  # noqa: SIM115 (closed below)
         with file:
             try:
@@ -205,7 +162,7 @@ class FolderArtifactStore:
         with self._path(digest).open("rb") as file:
             file.seek(start)
             left_bytes = stop - start
-            while left_bytes > 0 and (chunk := file.read(min(_CHUNK_BYTES, left_bytes))):
+            while left_bytes > 0 and (chunk := file.read(min(receiving.CHUNK_BYTES, left_bytes))):
                 left_bytes -= len(chunk)
                 yield chunk
 
@@ -214,43 +171,23 @@ class FolderArtifactStore:
         if _touch(path):
             temporary.unlink(missing_ok=True)
             return False
-        self._require_room(0)
+        receiving.require_room(0, self._space)
         _give_name(temporary, path)
         return True
 
     def _parts_folder(self) -> Path:
         folder = self._folder / _PARTS
-        with _disk_errors():
+        with disk_errors():
             folder.mkdir(parents=True, exist_ok=True)
         return folder
 
     def _path(self, digest: str) -> Path:
-        if not is_digest(digest):
-            raise ArtifactDigestMismatch(f"{digest[:80]!r} is not a digest: 0x and 64 lower-case hex digits")
+        receiving.require_name(digest)
         return self._folder / digest[2:4] / digest[2:]
 
 
-def _too_many(most_bytes: int, limit_bytes: int) -> TooLarge | WrongPieceLength:
-    if most_bytes == limit_bytes:
-        return TooLarge(f"an artifact has at most {limit_bytes} bytes")
-    return WrongPieceLength(f"the piece has more than the {most_bytes} bytes that it said")
-
-
-def _write_whole(file: FileIO, chunk: bytes) -> None:
-    # Not buffered: what a full disk refuses is known at once, and not when the file is closed.
-    left = memoryview(chunk)
-    while left:
-        with _disk_errors():
-            left = left[file.write(left) :]
-
-
-def _check_digest(sha256: "hashlib._Hash", digest: str) -> None:
-    if "0x" + sha256.hexdigest() != digest:
-        raise ArtifactDigestMismatch(f"the bytes have the SHA-256 0x{sha256.hexdigest()}, not {digest}")
-
-
 def _give_name(file: Path, path: Path) -> None:
-    with _disk_errors():
+    with disk_errors():
         path.parent.mkdir(parents=True, exist_ok=True)
         os.replace(file, path)
         _sync_folder(path.parent)
@@ -271,16 +208,6 @@ def _touch(path: Path) -> bool:
     except FileNotFoundError:
         return False
     return True
-
-
-@contextmanager
-def _disk_errors() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        if error.errno in _FULL:
-            raise StorageFull("the artifact store's disk is full; nothing was stored") from error
-        raise Unavailable(f"the artifact store does not work: {error.strerror}") from error
 
 
 def _sync_folder(folder: Path) -> None:

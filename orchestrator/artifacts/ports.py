@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Protocol
 
-from orchestrator.common.errors import OrchestratorError, Unacceptable
+from orchestrator.common.errors import OrchestratorError, TooLarge, Unacceptable
 
 
 class StorageFull(OrchestratorError):
@@ -92,7 +92,10 @@ class ArtifactStore(Protocol):
         """The artifact's bytes in order, from ``start`` to ``stop``; NotFound before the first chunk."""
 
     def read(self, digest: str, limit_bytes: int) -> bytes:
-        """The whole artifact; NotFound as above, TooLarge when it is larger than the limit."""
+        """The whole artifact. Raises NotFound, or TooLarge when it is larger than the limit."""
+        if (size_bytes := self.size_bytes(digest)) > limit_bytes:
+            raise TooLarge(f"artifact {digest} has {size_bytes} bytes, at most {limit_bytes} are expected")
+        return b"".join(self.chunks(digest))
 
     def usage(self) -> StoreUsage:
         """How much is stored; what is still coming in is not counted. Raises Unavailable."""

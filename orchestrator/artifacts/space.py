@@ -3,21 +3,24 @@
 import os
 import shutil
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 from orchestrator.artifacts.ports import StorageFull
 
 
+@dataclass(frozen=True)
 class Space:
     """Refuses what would exceed a quota, or use up what must stay free of the disk."""
 
     CHECK_EVERY_BYTES = 8 << 20
     """An upload asks again after so many bytes: others write at the same time."""
 
-    def __init__(self, folder: Path, quota_bytes: int | None, reserve_bytes: int) -> None:
-        self._folder = folder
-        self._quota_bytes = quota_bytes
-        self._reserve_bytes = reserve_bytes
+    folder: Path
+    limit_bytes: int
+    """Of one artifact."""
+    quota_bytes: int | None = None
+    reserve_bytes: int = 0
 
     def require(self, more_bytes: int) -> None:
         """Refuse ``more_bytes`` beside what is in the folder, unfinished uploads included.
@@ -25,18 +28,18 @@ class Space:
         Raises:
             StorageFull: there is no room for them.
         """
-        if self._quota_bytes is not None:
-            used_bytes = sum(file_sizes(self._folder))
-            if used_bytes + more_bytes > self._quota_bytes:
+        if self.quota_bytes is not None:
+            used_bytes = sum(file_sizes(self.folder))
+            if used_bytes + more_bytes > self.quota_bytes:
                 raise StorageFull(
-                    f"the artifact store holds {used_bytes} of at most {self._quota_bytes} bytes; nothing "
+                    f"the artifact store holds {used_bytes} of at most {self.quota_bytes} bytes; nothing "
                     "was stored. Raise the quota, or shorten the days of retention"
                 )
-        if self._reserve_bytes and self._folder.exists():
-            free_bytes = shutil.disk_usage(self._folder).free
-            if free_bytes - more_bytes < self._reserve_bytes:
+        if self.reserve_bytes and self.folder.exists():
+            free_bytes = shutil.disk_usage(self.folder).free
+            if free_bytes - more_bytes < self.reserve_bytes:
                 raise StorageFull(
-                    f"{free_bytes} bytes are free on the artifact store's disk, and {self._reserve_bytes} "
+                    f"{free_bytes} bytes are free on the artifact store's disk, and {self.reserve_bytes} "
                     "must stay free; nothing was stored"
                 )
 

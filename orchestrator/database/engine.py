@@ -29,9 +29,13 @@ _POSTGRESQL_CONNECTION = {
     "keepalives_interval": 10,
     "keepalives_count": 3,
     "tcp_user_timeout": 30_000,
-    # A process that stopped in the middle of a transaction does not hold the others up for ever.
-    "options": f"-c lock_timeout={_LONGEST_WAIT_MS} -c idle_in_transaction_session_timeout=60000",
 }
+# A process that stopped in the middle of a transaction does not hold the others up for ever. Set in each
+# transaction, and nothing is prepared: behind a pooler such as PgBouncer the next one has another connection.
+_BEGIN_TO_WRITE = (
+    "SELECT set_config('lock_timeout', %s, true),"
+    f" set_config('idle_in_transaction_session_timeout', '60s', true), pg_advisory_xact_lock({_WRITE_LOCK})"
+)
 
 
 def open_engine(database_url: str, *, is_patient: bool = False) -> Engine:
@@ -68,7 +72,7 @@ def _open_postgresql(url: URL, is_patient: bool) -> Engine:
         url,
         pool_pre_ping=True,
         isolation_level="REPEATABLE READ",
-        connect_args=settings,
+        connect_args=settings | {"prepare_threshold": None},
         hide_parameters=True,
     )
     event.listen(engine, "begin", _begin_postgresql)
@@ -133,7 +137,7 @@ def _take_write_lock(connection: Connection) -> None:
 
 def _begin_postgresql(connection: Connection) -> None:
     if _writes(connection):
-        connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({_WRITE_LOCK})")
+        connection.exec_driver_sql(_BEGIN_TO_WRITE, (str(_LONGEST_WAIT_MS),))
 
 
 def _writes(connection: Connection) -> bool:

@@ -1,10 +1,9 @@
-"""One behaviour for every artifact store: the folder, and the double that tests of services use."""
+"""One behaviour for every artifact store: the folder, and a bucket of a real S3 server."""
 
-import hashlib
 import os
 import resource
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -12,16 +11,21 @@ from threading import Event
 
 import pytest
 
-from contracts.digests import is_digest, sha256_digest
+from contracts.digests import sha256_digest
+from deploy.local.ports import free_ports
+from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import (
     ArtifactStore,
     StorageFull,
+    StoreUsage,
     UploadPiece,
     UploadProgress,
     WrongPieceLength,
 )
-from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound, TooLarge
+from orchestrator.artifacts.space import Space
+from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound, TooLarge, Unavailable
+from tests.integration.s3 import SECRET, S3Server
 
 LIMIT_BYTES = 1_000_000
 DATA = bytes(range(256)) * 2_000
@@ -29,84 +33,12 @@ NOW = int(time.time())
 LATER = NOW + 1_000_000
 
 
-class MemoryArtifactStore:
-    """``ArtifactStore`` in memory, where everything was put just now."""
-
-    def __init__(self, limit_bytes: int) -> None:
-        self._limit_bytes = limit_bytes
-        self._stored: dict[str, bytes] = {}
-        self._parts: dict[tuple[str, str], bytearray] = {}
-
-    def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        if not is_digest(digest):
-            raise ArtifactDigestMismatch("not a digest")
-        data = b""
-        for chunk in chunks:
-            data += chunk
-            if len(data) > self._limit_bytes:
-                raise TooLarge("too large")
-        if "0x" + hashlib.sha256(data).hexdigest() != digest:
-            raise ArtifactDigestMismatch("another digest")
-        is_new = digest not in self._stored
-        self._stored[digest] = data
-        return is_new
-
-    def size_bytes(self, digest: str) -> int:
-        return len(self._data(digest))
-
-    def append(
-        self, digest: str, uploader: str, piece: UploadPiece, chunks: Iterable[bytes]
-    ) -> UploadProgress:
-        if not is_digest(digest):
-            raise ArtifactDigestMismatch("not a digest")
-        if piece.total_bytes > self._limit_bytes:
-            raise TooLarge("too large")
-        if digest in self._stored:
-            return UploadProgress(piece.total_bytes, is_complete=True)
-        part = self._parts.setdefault((digest, uploader), bytearray())
-        if piece.begins_at not in (None, len(part)):
-            raise Conflict("go on from there", code="wrong_offset")
-        limit_bytes = len(part) + piece.most_bytes
-        for chunk in chunks:
-            part += chunk
-            if len(part) > limit_bytes:
-                del self._parts[digest, uploader]
-                raise WrongPieceLength("longer")
-        if len(part) < piece.total_bytes:
-            return UploadProgress(len(part), is_complete=False)
-        is_new = self.put(digest, [bytes(self._parts.pop((digest, uploader)))])
-        return UploadProgress(piece.total_bytes, is_complete=True, is_new=is_new)
-
-    def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Iterator[bytes]:
-        return iter([self._data(digest)[start:stop]])
-
-    def untouched_since(self, unix_s: int) -> Iterator[str]:
-        return (digest for digest in sorted(self._stored) if unix_s > NOW)
-
-    def remove_untouched(self, digest: str, unix_s: int) -> bool:
-        return unix_s > NOW and self._stored.pop(digest, None) is not None
-
-    def remove_parts(self, unix_s: int) -> None:
-        if unix_s > NOW:
-            self._parts = {}
-
-    def read(self, digest: str, limit_bytes: int) -> bytes:
-        data = self._data(digest)
-        if len(data) > limit_bytes:
-            raise TooLarge("too large")
-        return data
-
-    def _data(self, digest: str) -> bytes:
-        if digest not in self._stored:
-            raise NotFound("not stored")
-        return self._stored[digest]
-
-
-@pytest.fixture(params=["folder", "memory"])
+@pytest.fixture(params=["folder", "bucket"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> ArtifactStore:
     if request.param == "folder":
         return FolderArtifactStore(tmp_path / "artifacts", LIMIT_BYTES)
-    return MemoryArtifactStore(LIMIT_BYTES)
+    server: S3Server = request.getfixturevalue("s3")
+    return server.store(server.new_bucket(), Space(tmp_path / "artifacts", LIMIT_BYTES))
 
 
 def in_pieces(data: bytes, piece_bytes: int) -> Iterator[bytes]:
@@ -421,3 +353,56 @@ def test_an_artifact_that_is_put_while_it_is_removed_stays(tmp_path: Path) -> No
     assert not store.remove_untouched(digest, NOW)
     assert store.read(digest, LIMIT_BYTES) == DATA
     assert files_in(tmp_path) == [file]
+
+
+# --- the bucket alone
+
+
+def test_another_machine_goes_on_with_an_upload(s3: S3Server, tmp_path: Path) -> None:
+    url = s3.new_bucket()
+    one, other = (s3.store(url, Space(tmp_path / name, LIMIT_BYTES)) for name in ("one", "other"))
+    send(one, 0, 1_000)
+    send(other, 1_000, 300_000)
+    assert send(one, 300_000, len(DATA)).is_new
+    assert other.read(sha256_digest(DATA), LIMIT_BYTES) == DATA
+    assert (other.usage(), files_in(tmp_path)) == (StoreUsage(1, len(DATA)), [])
+    assert [key.partition("/")[0] for key in s3.keys(url)] == ["stored", "wanted"]
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["put meanwhile", "killed meanwhile"])
+def test_what_is_set_aside_comes_back(
+    s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_killed: bool
+) -> None:
+    store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
+    store.put(digest, [DATA])
+
+    def no_old_mark(*_: object) -> list[str]:
+        with pytest.raises(NotFound):
+            store.size_bytes(digest)
+        if is_killed:
+            raise SystemExit
+        return []
+
+    monkeypatch.setattr(store, "_older", no_old_mark)
+    with suppress(SystemExit):
+        assert not store.remove_untouched(digest, LATER)
+    if is_killed:
+        store.put_back()
+    assert store.read(digest, LIMIT_BYTES) == DATA
+
+
+@pytest.mark.parametrize(
+    ("fault", "remedy"), [("bucket", "make the bucket"), ("key", "give the hub a key"), ("server", "look at")]
+)
+def test_a_bucket_that_does_not_work_is_no_missing_artifact(
+    s3: S3Server, tmp_path: Path, fault: str, remedy: str
+) -> None:
+    urls = {"bucket": f"{s3.url}/no-such", "server": f"http://127.0.0.1:{free_ports(1)[0]}/any"}
+    key_file = s3.credentials_file
+    if fault == "key":
+        (key_file := tmp_path / "key").write_text(s3.credentials_file.read_text().replace(SECRET, "another"))
+    store = BucketArtifactStore(
+        urls.get(fault) or s3.new_bucket(), Space(tmp_path, LIMIT_BYTES), credentials_file=key_file
+    )
+    with pytest.raises(Unavailable, match=f"at 127.0.0.1 does not work.*{remedy}"):
+        store.size_bytes(sha256_digest(DATA))

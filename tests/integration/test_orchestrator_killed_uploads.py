@@ -17,6 +17,7 @@ from contracts.digests import sha256_digest
 from orchestrator.access.attempts import Attempt, Deed, attempting
 from orchestrator.access.principal import Principal
 from orchestrator.artifacts import folder as folder_module
+from orchestrator.artifacts import receiving
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import UploadPiece
 from orchestrator.artifacts.service import UPLOAD, ArtifactService
@@ -122,8 +123,8 @@ class Hub:
                     module = getattr(folder_module, name.split(".")[0])
                     function = getattr(module, name.split(".")[1])
                     mock.patch(name, steps.around(function)).start()
-                write = steps.around(folder_module._write_whole)
-                mock.patch.object(folder_module, "_write_whole", write).start()
+                write = steps.around(receiving._write_whole)
+                mock.patch.object(receiving, "_write_whole", write).start()
                 self.upload(MortalRecords(open_quick_records(self.database_url), steps), is_in_pieces)
                 os.write(writing, str(steps.count).encode())
             finally:

@@ -86,9 +86,11 @@ def test_a_connection_that_ends_within_a_unit_undoes_it(
     assert lines(records) == 1
 
 
-def test_nobody_waits_for_the_write_lock_without_an_end(database_url: str) -> None:
-    holder = open_records(database_url)
-    hasty = open_records(database_url + "&options=-c%20lock_timeout%3D50")
+def test_nobody_waits_for_the_write_lock_without_an_end(
+    database_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orchestrator.database.engine._LONGEST_WAIT_MS", 50)
+    holder, hasty = open_records(database_url), open_records(database_url)
     with holder.write() as held:
         assert held[StreamRepository].last_id() == 0
         with pytest.raises(RecordsUnavailable), hasty.write() as unit:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from contracts.digests import sha256_digest
-from orchestrator.artifacts.folder import MOST_PARTS
+from orchestrator.artifacts.receiving import MOST_PARTS
 from orchestrator.audit import usage
 from orchestrator.common.errors import Unacceptable
 from orchestrator.events.queries import StreamRepository

@@ -1,0 +1,243 @@
+"""Artifacts in a bucket of an S3 server, for hubs on several machines.
+
+    stored/DIGEST                      an artifact; it gets there in one request, after its digest was checked
+    wanted/DIGEST                      empty; its time is that of the last put
+    incoming/UPLOADER/DIGEST/OFFSET    a piece of an unfinished upload: any process can go on with it
+    removed/DIGEST                     what ``remove_untouched`` has in hand
+
+Bytes wait in a file without a name until they are checked, so a process that is killed leaves nothing.
+The server must show each write to the next read, as Amazon S3, MinIO and Ceph do.
+"""
+
+import hashlib
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
+from io import FileIO
+from itertools import chain
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Any
+from urllib.parse import urlsplit
+
+import botocore.session
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
+
+from orchestrator.artifacts import receiving
+from orchestrator.artifacts.ports import (
+    ArtifactStore,
+    StorageFull,
+    StoreUsage,
+    UploadPiece,
+    UploadProgress,
+    WrongPieceLength,
+)
+from orchestrator.artifacts.space import Space
+from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, Unavailable
+
+MOST_BYTES = 5 << 30
+"""What S3 takes in one request."""
+_CONFIG = Config(
+    connect_timeout=5,
+    read_timeout=30,
+    retries={"mode": "standard", "total_max_attempts": 3},
+    max_pool_connections=64,
+    s3={"addressing_style": "path"},
+    # Many servers do not know Amazon's newer checksums, and an artifact's name is one.
+    request_checksum_calculation="when_required",
+    response_checksum_validation="when_required",
+)
+_REMEDIES = {
+    "NoSuchBucket": "make the bucket",
+    "RequestTimeTooSkewed": "its clock and this machine's differ: set them right",
+    **dict.fromkeys(
+        ("403", "AccessDenied", "InvalidAccessKeyId", "SignatureDoesNotMatch", "NoCredentialsError"),
+        "give the hub a key that may list, read, write and delete there",
+    ),
+}
+
+
+class BucketArtifactStore(ArtifactStore):
+    """``ArtifactStore`` at ``https://SERVER/BUCKET``. Every method raises Unavailable if the server fails.
+
+    Without a ``credentials_file`` the key is found as AWS's own tools find it. Bytes wait in ``space``.
+    """
+
+    def __init__(
+        self, url: str, space: Space, *, credentials_file: Path | None = None, ca_file: Path | None = None
+    ) -> None:
+        server, self._bucket = url.rstrip("/").rsplit("/", 1)
+        self._name = f"the bucket {self._bucket} at {urlsplit(server).hostname}"
+        self._space = replace(space, limit_bytes=min(space.limit_bytes, MOST_BYTES))
+        session = botocore.session.Session()
+        if credentials_file is not None:
+            session.set_config_variable("credentials_file", str(credentials_file))
+        with self._errors():
+            verify = None if ca_file is None else str(ca_file)
+            self._s3 = session.create_client("s3", endpoint_url=server, verify=verify, config=_CONFIG)
+
+    def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
+        """As ``ArtifactStore.put``."""
+        receiving.require_name(digest)
+        with self._file(length_bytes or 0) as file:
+            receiving.receive(file, chunks, self._space)
+            return self._publish(digest, file)
+
+    def append(
+        self, digest: str, uploader: str, piece: UploadPiece, chunks: Iterable[bytes]
+    ) -> UploadProgress:
+        """As ``ArtifactStore.append``. Of two pieces at a time one counts; the digest decides."""
+        receiving.require_name(digest)
+        receiving.require_size(piece.total_bytes, self._space)
+        if self._has(digest) and self._want(digest):
+            return UploadProgress(piece.total_bytes, is_complete=True)
+        owner = f"incoming/{hashlib.sha256(uploader.encode()).hexdigest()[:16]}/"
+        prefix, sizes = f"{owner}{digest}/", {each["Key"]: each["Size"] for each in self._list(owner)}
+        receiving.require_few_uploads(len({key.split("/")[2] for key in sizes} - {digest}))
+        before, offset_bytes = [], 0
+        while sizes.get(key := f"{prefix}{offset_bytes}"):
+            before.append(key)
+            offset_bytes += sizes[key]
+        receiving.require_offset(piece.begins_at, offset_bytes)
+        try:
+            progress = self._add(digest, piece, chunks, before, key, offset_bytes)
+        except (WrongPieceLength, ArtifactDigestMismatch, StorageFull):
+            self._delete(prefix)
+            raise
+        if progress.is_complete:
+            self._delete(prefix)
+        return progress
+
+    def _add(
+        self, digest: str, piece: UploadPiece, chunks: Iterable[bytes], before: list[str], key: str, at: int
+    ) -> UploadProgress:
+        """Keep a piece under ``key``, or store the artifact if it is the last."""
+        with self._file(piece.total_bytes) as file:
+            file.seek(at)
+            try:
+                receiving.receive(file, chunks, self._space, piece.most_bytes)
+            finally:
+                # Also what came before its source failed.
+                if at < (reached := file.tell()) < piece.total_bytes:
+                    file.seek(at)
+                    self._ask("put_object", Key=key, Body=file)
+            if reached < piece.total_bytes:
+                return UploadProgress(reached, is_complete=False)
+            file.seek(0)
+            earlier = chain.from_iterable(map(self._read, before))
+            receiving.receive(file, earlier, self._space, at)
+            return UploadProgress(reached, is_complete=True, is_new=self._publish(digest, file))
+
+    def size_bytes(self, digest: str) -> int:
+        """The artifact's size. Raises NotFound."""
+        with suppress(NotFound, ArtifactDigestMismatch):
+            return int(
+                self._ask("head_object", Key=f"stored/{receiving.require_name(digest)}")["ContentLength"]
+            )
+        # An answer without a body does not tell a missing bucket from a missing artifact.
+        self._ask("list_objects_v2", MaxKeys=1)
+        raise NotFound(f"artifact {digest[:80]} is not stored")
+
+    def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
+        """The bytes in order, from ``start`` to ``stop``. Raises NotFound, before the first chunk."""
+        size_bytes = self.size_bytes(digest)
+        return self._read(f"stored/{digest}", range(size_bytes)[start:stop])
+
+    def usage(self) -> StoreUsage:
+        """How much is stored; what is still coming in is not counted."""
+        sizes = [each["Size"] for each in self._list("stored/")]
+        return StoreUsage(len(sizes), sum(sizes))
+
+    def untouched_since(self, unix_s: int) -> Iterator[str]:
+        """The digests of the artifacts that nobody has put since a time."""
+        return (key.removeprefix("wanted/") for key in self._older("wanted/", unix_s))
+
+    def remove_untouched(self, digest: str, unix_s: int) -> bool:
+        """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
+        with suppress(NotFound):
+            # Set aside first: who puts it from now on stores it anew, who did before is seen by the time.
+            self._move(f"stored/{digest}", f"removed/{digest}")
+            if not self._older(f"wanted/{digest}", unix_s):
+                self.put_back()
+                return False
+            self._delete(f"removed/{digest}")
+            self._delete(f"wanted/{digest}")
+            return True
+        return False
+
+    def put_back(self) -> None:
+        """Give back what a ``remove_untouched`` had in hand when its process died; none may be at work."""
+        for each in self._list("removed/"):
+            self._move(each["Key"], each["Key"].replace("removed/", "stored/", 1))
+
+    def remove_parts(self, unix_s: int) -> None:
+        """Remove the pieces of unfinished uploads that came before a time."""
+        for key in self._older("incoming/", unix_s):
+            self._ask("delete_object", Key=key)
+
+    @contextmanager
+    def _file(self, expected_bytes: int) -> Iterator[FileIO]:
+        with receiving.disk_errors():
+            self._space.folder.mkdir(parents=True, exist_ok=True)
+            self._space.require(expected_bytes)
+            file = TemporaryFile(dir=self._space.folder, buffering=0)  # noqa: SIM115 (closed below)
+        with file:
+            yield file
+
+    def _publish(self, digest: str, file: FileIO) -> bool:
+        file.seek(0)
+        receiving.require_digest(hashlib.file_digest(file, "sha256"), digest)
+        if self._want(digest):
+            return False
+        file.seek(0)
+        self._ask("put_object", Key=f"stored/{digest}", Body=file)
+        return True
+
+    def _want(self, digest: str) -> bool:
+        """Mark an artifact as wanted today; then look whether it is stored (see ``remove_untouched``)."""
+        self._ask("put_object", Key=f"wanted/{digest}", Body=b"")
+        return self._has(digest)
+
+    def _has(self, digest: str) -> bool:
+        return bool(self._list(f"stored/{digest}"))
+
+    def _read(self, key: str, span: range | None = None) -> Generator[bytes]:
+        if span is None or span:
+            part = {} if span is None else {"Range": f"bytes={span.start}-{span.stop - 1}"}
+            with closing(self._ask("get_object", Key=key, **part)["Body"]) as body, self._errors():
+                yield from body.iter_chunks(receiving.CHUNK_BYTES)
+
+    def _move(self, key: str, new_key: str) -> None:
+        self._ask("copy_object", Key=new_key, CopySource={"Bucket": self._bucket, "Key": key})
+        self._ask("delete_object", Key=key)
+
+    def _delete(self, prefix: str) -> None:
+        for each in self._list(prefix):
+            self._ask("delete_object", Key=each["Key"])
+
+    def _older(self, prefix: str, unix_s: int) -> list[str]:
+        return [each["Key"] for each in self._list(prefix) if each["LastModified"].timestamp() < unix_s]
+
+    def _list(self, prefix: str) -> list[dict[str, Any]]:
+        with self._errors():
+            pages = self._s3.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=prefix)
+            return [each for page in pages for each in page.get("Contents", ())]
+
+    def _ask(self, operation: str, **arguments: object) -> Any:
+        with self._errors():
+            return getattr(self._s3, operation)(Bucket=self._bucket, **arguments)
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (ClientError, BotoCoreError) as error:
+            # By its code alone: the server's words may repeat the key's name.
+            code = error.response["Error"]["Code"] if isinstance(error, ClientError) else type(error).__name__
+            if code in ("404", "NoSuchKey"):
+                raise NotFound(f"{self._name} does not hold it") from None
+            if "Quota" in code or "Full" in code:
+                raise StorageFull(f"{self._name} is full; nothing was stored") from None
+            remedy = _REMEDIES.get(code, "look at the server, its address and its certificate")
+            raise Unavailable(f"{self._name} does not work ({code}); {remedy}") from None
