@@ -78,7 +78,7 @@ def verify(
 ) -> None:
     """Say ok, or name the first fact that is wrong.
 
-    Exit code: 0 ok, 1 wrong fact, 2 no verdict, 4 timed out.
+    Exit code: 0 ok, 1 wrong fact, 2 no verdict, 3 ok only if no attestation is hidden, 4 timed out.
     """
     with NoVerdictOnError(as_json):
         with time_limit(timeout_s):
@@ -90,7 +90,9 @@ def verify(
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
             print_verdict(verdict, as_json)
-            raise typer.Exit(ExitCode.OK if verdict.ok else ExitCode.WRONG_FACT)
+            if verdict.wrong is not None:
+                raise typer.Exit(ExitCode.WRONG_FACT)
+            raise typer.Exit(ExitCode.OK if verdict.ok else ExitCode.UNCONFIRMED)
         # Without known signers an endpoint could have the validator sign a model of its own making.
         if folder is None or key_file is None or known is None or as_json or facts:
             raise BadInput("--watch needs --folder, --key-file and --signers, and takes no --json or --facts")

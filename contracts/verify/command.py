@@ -39,6 +39,7 @@ class ExitCode(IntEnum):
     OK = 0
     WRONG_FACT = 1
     NO_VERDICT = 2
+    UNCONFIRMED = 3
     TIMED_OUT = 4
 
 

@@ -30,6 +30,8 @@ def _envelope(verdict: Verdict) -> dict[str, object]:
     envelope: dict[str, object] = {"ok": verdict.ok, "data": verdict.model_dump(mode="json")}
     if verdict.wrong is not None:
         envelope["error"] = {"code": "wrong_fact", "message": verdict.wrong.sentence}
+    elif verdict.unconfirmed_rounds:
+        envelope["error"] = {"code": "unconfirmed", "message": f"ok only if {verdict.condition}"}
     return envelope
 
 
@@ -81,11 +83,11 @@ def _say_result(verdict: Verdict, console: Console) -> None:
     pinned = " and ".join(verdict.pinned) or "nothing, so all keys are the endpoint's word (see --signers)"
     say(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
     unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
+    agree = f"{verdict.facts_compared} facts agree{unchecked}"
     if verdict.wrong is None and verdict.unconfirmed_rounds:
-        doubt = f"no attestation of round {', '.join(map(str, verdict.unconfirmed_rounds))} is hidden"
-        say(console, f"ok ONLY IF {doubt}: {verdict.facts_compared} facts agree{unchecked}", "yellow")
+        say(console, f"ok ONLY IF {verdict.condition}: {agree}", "yellow")
     elif verdict.wrong is None:
-        say(console, f"ok: {verdict.facts_compared} facts agree{unchecked}", "green")
+        say(console, f"ok: {agree}", "green")
     else:
         say(console, f"WRONG: {verdict.wrong.sentence}", "bold red")
         say(console, f"suspect {verdict.wrong.suspect.advice}", "default")

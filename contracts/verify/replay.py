@@ -149,9 +149,9 @@ class Replay:
             artifacts = ArtifactChecks(self._source, self._compare, terms.spec_digest, self._cache)
             artifacts.genesis(terms.genesis_digest)
         except Disagreement as found:
-            if found.wrong.suspect is not Suspect.NODE or self._require_task().view.approved:
+            if found.wrong.suspect is not Suspect.NODE or self._require_task().has_proven_approval:
                 raise
-            # No node answers for a task that none has approved.
+            # No node answers for a task that none is proven to have approved.
             raise Disagreement(found.wrong.model_copy(update={"suspect": Suspect.ENDPOINT})) from found
         return artifacts
 

@@ -46,6 +46,8 @@ class SignatureChecks:
         self.pinned = pinned
         self._facts = facts
         self._compare = compare
+        # A wallet can remove its code, even in the block in which it signed: then no endpoint shows it.
+        self._wallets = facts.wallets.union(pinned.wallets)
         self._nonces: Counter[tuple[ContractName, str]] = Counter()
         self._unproven_keys: set[str] = set()
         """Nodes whose last rotation is not proven: their key may be the endpoint's."""
@@ -58,7 +60,7 @@ class SignatureChecks:
             for member, signature in zip(event.signers, event.signatures, strict=False)
             if member in council.members and _recovered(digest, signature) in self._keys_of(member)
         }
-        wallets = self._facts.wallets.intersection(event.signers, council.members) - signed
+        wallets = self._wallets.intersection(event.signers, council.members) - signed
         needs_wallets = len(signed) < council.threshold <= len(signed | wallets)
         fact = f"the valid signatures of {name}"
         if needs_wallets and self.pinned.council is None:
@@ -101,8 +103,9 @@ class SignatureChecks:
         fact = f"the signature of the {name}"
         keys = self.pinned.nodes.get(node, set()) if self.pinned.nodes and kind is not Rotation else {signer}
         expected = f"by {' or '.join(sorted(keys)) or 'a key in the signers file'}"
-        if not is_signed and signer not in self._facts.wallets:
-            same(fact, expected=expected, found="missing or of another message")
+        if not is_signed and signer not in self._wallets:
+            remedy = f"if every endpoint says so, add 'wallet {signer}' to the signers file"
+            same(fact, expected=expected, found=f"missing or of another message; {remedy}")
         if signer not in keys:
             same(fact, expected=expected, found=f"by {signer}", suspect=Suspect.SIGNERS)
         if not is_signed or node in self._unproven_keys:

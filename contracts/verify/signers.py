@@ -18,7 +18,7 @@ class Signers:
     nodes: dict[str, set[str]] = field(default_factory=dict)
     """Node → the signing keys that it has or had."""
     wallets: dict[str, set[str]] = field(default_factory=dict)
-    """Contract wallet → the keys that may each sign for it."""
+    """What is or was a contract wallet → the keys that may each sign for it, if any are known."""
 
     @property
     def pins(self) -> tuple[str, ...]:
@@ -27,7 +27,7 @@ class Signers:
 
 
 def parse_signers(text: str) -> Signers:
-    """Lines of ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET KEY``; comments after ``#``.
+    """Lines of ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET [KEY]``; comments after ``#``.
 
     Raises:
         BadInput: a line has anything else, or neither a council nor a node is named.
@@ -42,12 +42,12 @@ def parse_signers(text: str) -> Signers:
                     if signers.council is not None:
                         raise ValueError("a second council; name only the founding one")
                     signers.council = _council(threshold, members)
-                case ["wallet", wallet, key]:
-                    signers.wallets.setdefault(_account(wallet), set()).add(_account(key))
+                case ["wallet", wallet, *key] if len(key) <= 1:
+                    signers.wallets.setdefault(_account(wallet), set()).update(map(_account, key))
                 case [node, key]:
                     signers.nodes.setdefault(_account(node), set()).add(_account(key))
                 case _:
-                    raise ValueError("not 'council THRESHOLD MEMBER…', 'NODE KEY' or 'wallet WALLET KEY'")
+                    raise ValueError("not 'council THRESHOLD MEMBER…', 'NODE KEY' or 'wallet WALLET [KEY]'")
         except ValueError as error:
             raise BadInput(f"line {number} of the signers' file: {error}") from error
     if signers.council is None and not signers.nodes:

@@ -47,6 +47,7 @@ class TaskChecks:
         """Those that agree, from the first on."""
         self.open_round: RoundChecks | None = None
         self.unconfirmed_rounds: list[int] = []
+        self.has_proven_approval = False
         self.points: Counter[int] = Counter()
         """By group."""
         self._number = facts.task
@@ -71,11 +72,12 @@ class TaskChecks:
         """Take an approval of all the terms, or its revocation."""
         node, view = self._registry.node(event.node), self.view
         self._log.take()
-        self._signatures.message(event, node.signer, terms_digest=view.terms.digest)
+        is_proven = self._signatures.message(event, node.signer, terms_digest=view.terms.digest)
         approved = {*view.approved} - {node.node}
         if isinstance(event, Approved):
             self._compare.require("a node that approves is admitted", node.admitted)
             approved.add(node.node)
+            self.has_proven_approval |= is_proven
         self.view = replace(view, approved=settlement.ascending(approved))
 
     def request(self, may_sit: Callable[[str], bool]) -> None:

@@ -104,5 +104,10 @@ class Verdict(_Part):
 
     @property
     def ok(self) -> bool:
-        """Whether all that was compared agrees."""
-        return self.wrong is None
+        """Whether all that was compared agrees, and no hidden attestation could change a model."""
+        return self.wrong is None and not self.unconfirmed_rounds
+
+    @property
+    def condition(self) -> str:
+        """What has to be so for the unconfirmed rounds to be right."""
+        return f"no attestation of round {', '.join(map(str, self.unconfirmed_rounds))} is hidden"

@@ -58,7 +58,7 @@ def verdicts(
         closed = _closed_up_to(round_number, Endpoints(rpc_url, at), task)
         asked = closed[max(closed)]
         agreeing = set()
-        for verdict in _that_count(folder, trusted, at, task, closed):
+        for verdict in _that_count(folder, trusted, at, task, closed, wants_last=round_number is None):
             # Also of an earlier round: a watcher signs nothing after a wrong one.
             if (verdict.result, verdict.model_digest) != ("ok", closed[verdict.round].model_digest):
                 said = f"round {verdict.round} is {verdict.result} with model {verdict.model_digest}"
@@ -90,9 +90,19 @@ def _closed_up_to(last: int | None, endpoints: Endpoints, task: int) -> dict[int
 
 
 def _that_count(
-    folder: Path, trusted: set[str], at: Deployment, task: int, closed: Mapping[int, Checkpoint]
+    folder: Path,
+    trusted: set[str],
+    at: Deployment,
+    task: int,
+    closed: Mapping[int, Checkpoint],
+    *,
+    wants_last: bool,
 ) -> Iterator[SignedVerdict]:
-    """The trusted verdicts on these rounds. Other files end nothing: anybody may have put them there."""
+    """The trusted verdicts on these rounds. Other files end nothing: anybody may have put them there.
+
+    Raises:
+        ChainUnavailable: the last round is wanted, and a trusted validator knows a later one.
+    """
     for file in sorted(folder.iterdir()):
         try:
             verdict = SignedVerdict.read(file)
@@ -100,6 +110,11 @@ def _that_count(
                 raise BadInput(f"{file} is by {verdict.validator}, which is no --validator")
             if not verdict.is_about(at, task):
                 raise BadInput(f"{file} is about another chain, contract or task")
+            if wants_last and verdict.round > max(closed):
+                raise ChainUnavailable(
+                    f"{verdict.validator} signed round {verdict.round}, and the endpoint shows none after "
+                    f"round {max(closed)}: ask another endpoint, or name the --round"
+                )
             if verdict.round not in closed:
                 raise BadInput(f"{file} is about round {verdict.round}, a later one")
             if verdict.block_hash != closed[verdict.round].block_hash:

@@ -119,6 +119,17 @@ def test_a_wallet_spoils_no_verdict_and_proves_no_model(stage: Stage) -> None:
     assert wrong.suspect is Suspect.SIGNERS
 
 
+def test_a_wallet_that_removes_its_code_spoils_no_verdict_for_ever(stage: Stage) -> None:
+    stage.rpc("anvil_setCode", GIVER, SAYS_YES)
+    stage.rotate(stage.nodes[0], GIVER)
+    stage.play(1, stage.open_round(1), Acts())
+    stage.rpc("anvil_setCode", GIVER, "0x")
+    line = f"wallet {GIVER}"
+    assert line in wrong_in(stage, facts_of(stage, 1)).found
+    verdict = verify(stage, 1, signers=parse_signers(f"{COUNCIL_LINE}\n{line}"))
+    assert (verdict.ok, verdict.facts_unchecked) == (True, 3)
+
+
 def test_no_node_is_accused_of_what_is_not_proven(stage: Stage) -> None:
     for node, key in zip(stage.nodes, FORGERS, strict=True):
         stage.rpc("anvil_setCode", address_of(stage.key_of[node]), SAYS_YES)

@@ -18,6 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
 from contracts.digests import ZERO_DIGEST
+from contracts.events import Approved
 from contracts.files import write_whole
 from contracts.manifest import Buffer
 from contracts.orders import CreateTask, Pause
@@ -33,6 +34,7 @@ from contracts.verify.watch.loop import keep_watching
 from contracts.verify.watch.watcher import VERIFY_AGAIN_S, Watched, Watcher
 from contracts.verify.watch.webhook import Webhook
 from tests.chain.anvil import RICH_KEYS, running_anvil
+from tests.chain.lies import with_events
 from tests.chain.stage import COUNCIL_LINE, Acts, Stage
 from tests.chain.tampering import AnswerWithError, tampering_proxy
 from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
@@ -257,9 +259,39 @@ def test_a_broken_spec_that_nobody_signed_accuses_no_node(stage: Stage) -> None:
     terms = stage.views.task(TASK).terms.model_copy(update={"spec_digest": stage.store(b"no spec")})
     stage.order(CreateTask(terms=terms))
     for suspect in ("endpoint", "node"):
-        wrong = wrong_in(stage, facts_of(stage, 2))
+        wrong = wrong_in(stage, facts := facts_of(stage, 2))
         assert (wrong.fact, wrong.suspect) == ("the task spec", suspect)
         stage.approve(2, stage.nodes[0])
+    # An endpoint can make up an approval, if it calls the node's key a wallet.
+    approval = facts.events[-1].event
+    assert isinstance(approval, Approved)
+    made_up = with_events(facts, len(facts.events) - 1, replace(approval, signature="0x"))
+    wallets = frozenset({address_of(stage.key_of[stage.nodes[0]])})
+    wrong = wrong_in(stage, replace(made_up, wallets=wallets))
+    assert (wrong.fact, wrong.suspect) == ("the task spec", "endpoint")
+
+
+def test_a_model_that_hidden_attestations_could_change_does_not_pass(stage: Stage) -> None:
+    play(stage, objecting=frozenset(stage.nodes[:2]), silent_attesters=frozenset(stage.nodes[:1]))
+    result = CliRunner().invoke(cli.app, f"{SOURCES} --signers signers.txt --json")
+    envelope = json.loads(result.stdout)
+    assert (result.exit_code, envelope["ok"], envelope["error"]["code"]) == (3, False, "unconfirmed")
+    # Nor does a later round that has this model and nobody's signature.
+    play(stage, silent_proposers=frozenset(stage.nodes))
+    assert (check(stage), len(signed())) == (["outage"], 1)
+    with tampering_proxy(stage.anvil.rpc_url, lambda request, result: result) as second:
+        assert (check(stage, rpc_urls=[stage.anvil.rpc_url, second]), len(signed())) == (["ok"], 3)
+    assert (check(stage), len(signed())) == (["outage"], 3)
+
+
+def test_an_endpoint_cannot_pass_an_older_model_by_a_later_verdict(stage: Stage) -> None:
+    snapshot = stage.rpc("evm_snapshot")
+    play(stage)
+    check(stage)
+    stage.rpc("evm_revert", snapshot)
+    result = count()
+    assert (result.exit_code, "shows none after round 1" in result.stderr) == (2, True), result.output
+    assert count("--round 1").exit_code == 0
 
 
 def test_no_second_verdict_is_signed_for_one_block(stage: Stage) -> None:
@@ -320,13 +352,13 @@ def test_forged_copied_and_foreign_verdicts_do_not_count(stage: Stage) -> None:
         Path(f"watch/verdicts/{number}").write_bytes(data)
     os.mkfifo("watch/verdicts/pipe")
     Path("watch/verdicts/endless\nok").symlink_to("/dev/zero")
-    result = count(f"--validator {OTHER} --validator {VALIDATOR.lower()}")
+    result = count(f"--round 1 --validator {OTHER} --validator {VALIDATOR.lower()}")
     assert (result.exit_code, result.stdout.count("not counted")) == (2, len(forged) + 2), result.output
     assert "1 of 2 validators" in result.stderr
     assert "\nok" not in result.stdout
-    assert count(f"--validator {OTHER} --at-least 1").exit_code == 0
+    assert count(f"--round 1 --validator {OTHER} --at-least 1").exit_code == 0
     Path("watch/verdicts/good").write_bytes(good)
-    assert "ok: 2 of 2" in count(f"--validator {OTHER}").stdout
+    assert "ok: 2 of 2" in count(f"--round 1 --validator {OTHER}").stdout
 
 
 def test_bad_input_is_refused(stage: Stage) -> None:

@@ -67,6 +67,11 @@ class Watcher:
                 if verdict.wrong is None or verdict.wrong.suspect is Suspect.NODE:
                     self._publish(self._to_sign(verdict))
                 wrong, self._verified_unix_s = verdict.wrong, now_unix_s
+                if wrong is None and (doubted := self._doubted(verdict)):
+                    outage = (
+                        f"round {doubted[0]} is right only if {verdict.condition}: it is signed when most "
+                        "voters have gone on from it, or when a second --rpc-url says the same"
+                    )
             if (age_s := now_unix_s - status.block_time_unix_s) > self._watched.stale_s:
                 outage = (
                     f"the newest confirmed block is {age_s} s old: the chain or the endpoint stands still"
@@ -105,8 +110,8 @@ class Watcher:
 
     def _to_sign(self, verdict: Verdict) -> list[SignedVerdict]:
         """The closed rounds that agree, and the one in which nodes signed what cannot be right."""
-        agreed = range(1, len(verdict.rounds) + 1)
-        return [
+        agreed, doubted = range(1, len(verdict.rounds) + 1), self._doubted(verdict)
+        closed_rounds = [
             SignedVerdict(
                 **closed.model_dump(),
                 validator=self.status.validator,
@@ -118,6 +123,14 @@ class Watcher:
             for closed in verdict.checkpoints
             if closed.round in agreed or (verdict.wrong and verdict.wrong.round == closed.round)
         ]
+        # A doubt is no reorganisation: what was signed before it stands.
+        return [each for each in closed_rounds if each.round not in doubted or each in self._folder.verdicts]
+
+    def _doubted(self, verdict: Verdict) -> range:
+        """The rounds whose model rests on the word of a single endpoint that it hides no attestation."""
+        if not verdict.unconfirmed_rounds or len(set(self._watched.rpc_urls)) > 1:
+            return range(0)
+        return range(verdict.unconfirmed_rounds[0], len(verdict.rounds) + 1)
 
     def _publish(self, verdicts: list[SignedVerdict]) -> None:
         """Let these verdicts stand, and no others.
