@@ -447,7 +447,7 @@ class MainJob:
         """What the model answers, where the adapter and the report lie, and how to verify."""
         if self._answers:
             show_answers(self._answers, self._console)
-        verdict = "every round was recomputed and is right" if report.verified else f"WRONG: {report.fault}"
+        verdict = "every round was recomputed and is right" if report.verified else f"NO: {report.fault}"
         self._console.print(f"verified: {verdict}")
         if report.audit is not None:
             self._console.print(

@@ -243,9 +243,11 @@ def _play_to_opening(hub: Hub) -> None:
     hub.stop_worker()
     while hub.phase() == "training":
         hub.act()
-        hub.start_worker()
-        eventually(hub.chain.waiting)
-        hub.stop_worker()
+        # What the worker before has sent would end the wait at once, before this one can be stopped in order.
+        if not hub.chain.waiting():
+            hub.start_worker()
+            eventually(hub.chain.waiting)
+            hub.stop_worker()
         hub.chain.seal()
         _index(hub.settings)
     assert hub.phase() == "opening"

@@ -15,6 +15,8 @@ PIECES_FROM_BYTES = 8 << 20
 _CHUNK_BYTES = 1 << 20
 _NOTICED_WITHIN_S = 30.0
 _ASK_AGAIN_S = 0.2
+_BUSY_S = 1.0
+"""The pause after an attempt that got no further grows by so much."""
 
 
 def upload(session: Session, digest: str, file: Path) -> None:
@@ -38,6 +40,7 @@ def upload(session: Session, digest: str, file: Path) -> None:
             reached = max(reached, offset_bytes)
             if failures >= TRIES:
                 raise
+            time.sleep(failures * _BUSY_S)
 
 
 def download(session: Session, digest: str, file: Path) -> None:
@@ -65,6 +68,7 @@ def download(session: Session, digest: str, file: Path) -> None:
                 failures = 0 if written.tell() > begun_at else failures + 1
                 if failures >= TRIES:
                     raise
+                time.sleep(failures * _BUSY_S)
     with part.open("rb") as whole:
         found = "0x" + hashlib.file_digest(whole, "sha256").hexdigest()
     if found != digest:
