@@ -123,6 +123,8 @@ def described() -> Any:
             operation.pop("security", None)
     found = schemathesis.openapi.from_dict(description)
     found.app = hub
+    # An address or headers that are too long are refused before they are read.
+    found.config.checks.negative_data_rejection.expected_statuses += ["414", "431"]
     return found
 
 
