@@ -3,24 +3,43 @@
 Importing ``eth_account`` imports ``py_ecc``, which raises the interpreter's recursion limit to 100,000. With
 that limit some kilobytes of nested JSON overflow the C stack and kill the process, where Python would have
 raised RecursionError. So this module puts the limit back, and a rule of import-linter sends everybody here.
-(web3 imports ``eth_account`` too; whoever uses web3 imports this module.)
 """
 
 import sys
 from typing import Any
 
+import rlp
 from eth_account import Account
 from eth_account.typed_transactions.typed_transaction import TypedTransaction
+from eth_utils.address import to_checksum_address
+from eth_utils.crypto import keccak
 from hexbytes import HexBytes
 
-__all__ = ["Account", "unsigned_transaction"]
+__all__ = ["Account", "created_address", "repriced"]
 
 _SIGNATURE_FIELDS = frozenset({"v", "r", "s"})
+_FIRST_BYTE_WITHOUT_TYPE = 0xC0
 _INTERPRETERS_LIMIT = 1000
 sys.setrecursionlimit(_INTERPRETERS_LIMIT)
 
 
-def unsigned_transaction(raw: bytes) -> dict[str, Any]:
-    """The fields of a signed, typed transaction (EIP-2718) without its signature, to be signed again."""
+def repriced(raw: bytes, most_wei: int, tip_wei: int) -> dict[str, Any]:
+    """The fields of a signed transaction at other prices and without its signature, to be signed again."""
+    if raw[0] >= _FIRST_BYTE_WITHOUT_TYPE:
+        nonce, _, gas, to, value, data, v, *_ = rlp.decode(raw)
+        numbers = {"nonce": int.from_bytes(nonce), "gas": int.from_bytes(gas), "value": int.from_bytes(value)}
+        # EIP-155 keeps the chain in v.
+        return numbers | {
+            "to": to,
+            "data": data,
+            "chainId": (int.from_bytes(v) - 35) // 2,
+            "gasPrice": most_wei,
+        }
     fields = TypedTransaction.from_bytes(HexBytes(raw)).as_dict()
-    return {name: value for name, value in fields.items() if name not in _SIGNATURE_FIELDS}
+    unsigned = {name: value for name, value in fields.items() if name not in _SIGNATURE_FIELDS}
+    return unsigned | {"maxFeePerGas": most_wei, "maxPriorityFeePerGas": tip_wei}
+
+
+def created_address(sender: str, nonce: int) -> str:
+    """The address of the contract that an account's transaction with this nonce creates."""
+    return to_checksum_address(keccak(rlp.encode([bytes.fromhex(sender[2:]), nonce]))[12:])

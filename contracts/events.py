@@ -356,6 +356,11 @@ EVENTS: Mapping[abi.ContractName, tuple[type[Event], ...]] = {
 """The events of each contract."""
 
 
+def emitters(deployment: Deployment) -> list[str]:
+    """The addresses of the contracts that have events."""
+    return [address for name, address in deployment.addresses.items() if name in EVENTS]
+
+
 class InvalidLog(ContractViolation):
     """A log does not have the shape of the event that its topic names."""
 

@@ -13,7 +13,7 @@ from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.service import AuditedRecords, AuditService
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.chain.signatures import SignatureService
-from orchestrator.chain.signers import Web3ContractSigners
+from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
 from orchestrator.council.service import OrderService
 from orchestrator.database import DatabaseRecords, Records, open_records
@@ -93,7 +93,7 @@ def open_signers(settings: Settings, deployment: Deployment) -> ContractSigners 
     """What asks contracts for their signatures; None without the chain's address."""
     if settings.rpc_url is None:
         return None
-    return Web3ContractSigners(settings.chain_rpc_urls(), deployment)
+    return RpcContractSigners(settings.chain_rpc_urls(), deployment)
 
 
 def open_artifacts(settings: Settings) -> ArtifactStore:

@@ -15,8 +15,8 @@ from typing import IO, Protocol
 import httpx
 
 from contracts.manifest import Buffer
+from contracts.net.client import UNCOMPRESSED, open_client, uncompressed_chunks
 from contracts.verify.errors import ArtifactSourceFailed
-from contracts.verify.plain_http import HEADERS, plain_chunks
 
 MAPPED_FROM_BYTES = 1 << 20
 _MOST_SILENCE_S = 20.0
@@ -67,12 +67,10 @@ class HttpSource:
     """
 
     def __init__(self, base_url: str, *, token: str | None = None, timeout_s: float = 600.0) -> None:
-        headers = HEADERS | ({"Authorization": f"Bearer {token}"} if token else {})
+        headers = UNCOMPRESSED | ({"Authorization": f"Bearer {token}"} if token else {})
         self._timeout_s = timeout_s
         try:
-            self._client = httpx.Client(
-                base_url=base_url, headers=headers, timeout=min(timeout_s, _MOST_SILENCE_S)
-            )
+            self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _MOST_SILENCE_S))
         except (httpx.InvalidURL, ValueError, OSError) as error:
             raise ArtifactSourceFailed(f"no artifacts can be read from there: {error}") from error
 
@@ -91,7 +89,7 @@ class HttpSource:
                         f"the artifact source answered {response.status_code} for {digest}"
                     )
                 received_bytes = 0
-                for chunk in plain_chunks(response):
+                for chunk in uncompressed_chunks(response):
                     received_bytes += file.write(chunk)
                     if received_bytes > most_bytes:
                         break

@@ -1,18 +1,16 @@
 """Reads the facts of a task from an RPC endpoint, all at one block.
 
 Nothing here judges: the answers are taken apart and typed, and the checks compare them. An answer that
-cannot be taken apart is ``ChainUnavailable``. How much is asked follows from the events, never from a number
+cannot be taken apart is ``ChainError``. How much is asked follows from the events, never from a number
 that the endpoint states, but for the height itself, which is bounded.
 """
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from contracts.deployment import Deployment
 from contracts.digests import is_digest
 from contracts.events import (
-    EVENTS,
     CouncilChanged,
     Event,
     EventDecoder,
@@ -22,24 +20,18 @@ from contracts.events import (
     RoundRequested,
     SignerRotated,
     TaskCreated,
+    emitters,
 )
-from contracts.verify.errors import ChainUnavailable, TaskUnknown
+from contracts.rpc.client import Endpoints, Rpc
+from contracts.rpc.errors import CallRefused, ChainError, RpcRefused
+from contracts.rpc.logs import Log, log_ranges, topics_and_data
+from contracts.rpc.values import data_bytes, quantity
+from contracts.verify.errors import TaskUnknown
 from contracts.verify.facts import Block, Call, LoggedEvent, TaskFacts, concerns
-from contracts.verify.rpc import (
-    AnswerTooLarge,
-    JsonRpc,
-    RpcRefused,
-    RpcRequest,
-    data_bytes,
-    fields,
-    items,
-    quantity,
-)
 from contracts.verify.verdict import Checkpoint
 from contracts.views import InvalidView, NodeView, RoundView, TaskView, calldata, decoded
 
-_LOG_RANGE_BLOCKS = 2_000
-"""Blocks asked for in one log query; public endpoints refuse wider ones."""
+_MOST_ANSWER_BYTES = 64 << 20
 _MOST_BLOCKS = 200_000_000
 """Seventy years of blocks of twelve seconds: an endpoint that states a greater height is not followed."""
 _LAST_UNIX_S = 1 << 36
@@ -47,31 +39,30 @@ _LAST_UNIX_S = 1 << 36
 _MOST_TASKS = (1 << 64) - 1
 _MOST_LOG_DATA_BYTES = 64 << 10
 _MOST_TOPICS = 4
-_ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
+
+
+def open_rpc(rpc_url: str, deployment: Deployment) -> Rpc:
+    """An endpoint as a validator asks it."""
+    return Rpc(Endpoints([rpc_url], _MOST_ANSWER_BYTES), deployment.chain_id, timeout_s=60.0)
 
 
 class ChainSource:
     """One deployment behind one RPC endpoint, read at the block that is newest when this is made.
 
     Raises:
-        ChainUnavailable: the endpoint does not answer, is another chain than the deployment's, or is too far
+        ChainError: the endpoint does not answer, is another chain than the deployment's, or is too far
             behind.
     """
 
-    def __init__(self, rpc_url: str, deployment: Deployment, *, timeout_s: float = 60.0) -> None:
+    def __init__(self, rpc_url: str, deployment: Deployment) -> None:
         self._deployment = deployment
-        self._rpc = JsonRpc(rpc_url, timeout_s=timeout_s)
-        chain_id = quantity(self._rpc.ask("eth_chainId"), "chain id")
-        if chain_id != deployment.chain_id:
-            raise ChainUnavailable(
-                f"the endpoint is chain {chain_id}, the deployment's is {deployment.chain_id}"
-            )
-        self.block = quantity(self._rpc.ask("eth_blockNumber"), "block number")
+        self._rpc = open_rpc(rpc_url, deployment)
+        self.block = self._rpc.number("eth_blockNumber")
         if self.block - deployment.block > _MOST_BLOCKS:
-            raise ChainUnavailable(f"the endpoint states a height of {self.block}, which no chain has")
+            raise ChainError(f"the endpoint states a height of {self.block}, which no chain has")
         if self.block < deployment.block:
             # Where the contracts are not yet there, they would be called wrong.
-            raise ChainUnavailable(
+            raise ChainError(
                 f"the endpoint has block {self.block} at most, and the contracts are there from "
                 f"{deployment.block} on: it is still catching up"
             )
@@ -81,7 +72,7 @@ class ChainSource:
         """Read at an earlier block, which other endpoints have too.
 
         Raises:
-            ChainUnavailable: the endpoint does not serve it.
+            ChainError: the endpoint does not serve it.
         """
         self.block = block
         self._head = self._block(block)
@@ -92,12 +83,12 @@ class ChainSource:
         return self._head.time_unix_s
 
     def codes(self, addresses: Iterable[str]) -> list[bytes]:
-        """The code at each address. Raises ChainUnavailable."""
-        requests = [RpcRequest("eth_getCode", (address, hex(self.block))) for address in addresses]
-        return [data_bytes(answer, "code") for answer in self._rpc.ask_all(requests)]
+        """The code at each address. Raises ChainError."""
+        requests = [("eth_getCode", (address, hex(self.block))) for address in addresses]
+        return [data_bytes(answer, "code") for answer in self._rpc.batch(requests)]
 
     def views(self, kinds: Mapping[Call, Any], address: str | None = None) -> dict[Call, Any]:
-        """Each call's answer as its kind, from the deployment or ``address``. Raises ChainUnavailable."""
+        """Each call's answer as its kind, from the deployment or ``address``. Raises ChainError."""
         addresses = self._deployment.addresses
         calls = (
             {
@@ -106,21 +97,21 @@ class ChainSource:
             }
             for contract, function, arguments in kinds
         )
-        answers = self._rpc.ask_all([RpcRequest("eth_call", (call, hex(self.block))) for call in calls])
+        answers = self._rpc.batch([("eth_call", (call, hex(self.block))) for call in calls])
         try:
             return {
                 call: decoded(kind, call.contract, call.function, data_bytes(answer, f"answer of {call}"))
                 for (call, kind), answer in zip(kinds.items(), answers, strict=True)
             }
         except InvalidView as error:
-            raise ChainUnavailable(str(error)) from error
+            raise ChainError(str(error)) from error
 
     def task(self, task: int) -> TaskFacts:
         """All facts of a task.
 
         Raises:
             TaskUnknown: there is no such task.
-            ChainUnavailable: the endpoint failed or gave an unusable answer.
+            ChainError: the endpoint failed or gave an unusable answer.
         """
         view = self._task_view(task)
         logged = self._events()
@@ -142,7 +133,7 @@ class ChainSource:
         )
         # It was read last. A reorganisation while reading would have mixed two histories.
         if result.blocks[self.block] != self._head:
-            raise ChainUnavailable(f"block {self.block} was replaced while it was read: try again")
+            raise ChainError(f"block {self.block} was replaced while it was read: try again")
         return result
 
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
@@ -160,7 +151,7 @@ class ChainSource:
         view: TaskView
         try:
             (view,) = self.views({Call("Lens", "taskOf", (task,)): TaskView}).values()
-        except RpcRefused as error:
+        except (CallRefused, RpcRefused) as error:
             (count,) = self.views({Call("Tasks", "taskCount"): int}).values()
             if task > count:
                 raise TaskUnknown(f"the chain has no task {task}") from error
@@ -207,70 +198,43 @@ class ChainSource:
 
     def _blocks(self, numbers: set[int]) -> dict[int, Block]:
         ordered = sorted(numbers)
-        answers = self._rpc.ask_all([RpcRequest("eth_getBlockByNumber", (hex(n), False)) for n in ordered])
-        return dict(zip(ordered, map(_block, answers, ordered), strict=True))
+        return dict(zip(ordered, map(_block, self._rpc.headers(ordered), ordered), strict=True))
 
     def _events(self) -> tuple[LoggedEvent, ...]:
         """All events of the contracts, in the chain's order."""
         at = self._deployment
         decoder = EventDecoder(at)
         found: dict[tuple[int, int], LoggedEvent | None] = {}
-        for start in range(at.block, self.block + 1, _LOG_RANGE_BLOCKS):
-            end = min(start + _LOG_RANGE_BLOCKS - 1, self.block)
-            for answer in self._logs(decoder.telling_topics, start, end):
-                log = fields(answer, "log")
-                block = quantity(log.get("blockNumber"), "block of a log")
+        for _, logs in log_ranges(
+            self._rpc, emitters(at), [decoder.telling_topics], range(at.block, self.block + 1)
+        ):
+            for log in logs:
+                block = quantity(log["blockNumber"], "block of a log")
                 position = (block, quantity(log.get("logIndex"), "index of a log"))
-                if not start <= block <= end or position in found:
-                    raise ChainUnavailable(
-                        f"the endpoint gave a log at {position} that was not asked for, or gave it twice"
-                    )
+                if position in found:
+                    raise ChainError(f"the endpoint gave the log at {position} twice")
                 found[position] = _decoded(decoder, log, block)
         return tuple(log for _, log in sorted(found.items()) if log is not None)
 
-    def _logs(self, topics: Sequence[str], first: int, last: int) -> list[Any]:
-        """The contracts' logs of some blocks, asked for by halves where they are too many at once."""
-        at = self._deployment
-        query = {
-            "fromBlock": hex(first),
-            "toBlock": hex(last),
-            "address": [address for contract, address in at.addresses.items() if contract in EVENTS],
-            "topics": [topics],
-        }
-        try:
-            return items(self._rpc.ask("eth_getLogs", query), "logs")
-        except (RpcRefused, AnswerTooLarge):
-            if first == last:
-                raise
-        middle = (first + last) // 2
-        return [*self._logs(topics, first, middle), *self._logs(topics, middle + 1, last)]
 
-
-def _decoded(decoder: EventDecoder, log: dict[str, Any], block: int) -> LoggedEvent | None:
-    address = log.get("address")
-    topics = [data_bytes(topic, "topic", length=32) for topic in items(log.get("topics"), "topics of a log")]
-    data = data_bytes(log.get("data"), "data of a log")
-    if log.get("removed") or not isinstance(address, str) or _ADDRESS.fullmatch(address) is None:
-        raise ChainUnavailable("the endpoint gave a log that was removed or has no address")
+def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:
+    topics, data = topics_and_data(log)
+    if log.get("removed"):
+        raise ChainError("the endpoint gave a log that was removed")
     if len(topics) > _MOST_TOPICS or len(data) > _MOST_LOG_DATA_BYTES:
-        raise ChainUnavailable("the endpoint gave a log that is larger than any of the contracts'")
+        raise ChainError("the endpoint gave a log that is larger than any of the contracts'")
     try:
-        event = decoder.decode(address, topics, data)
+        event = decoder.decode(log["address"], topics, data)
     except InvalidLog as error:
-        raise ChainUnavailable(f"the endpoint gave an unusable log: {error}") from error
+        raise ChainError(f"the endpoint gave an unusable log: {error}") from error
     return LoggedEvent(event, block) if event is not None else None
 
 
-def _block(answer: object, number: int) -> Block:
-    if answer is None:
-        raise ChainUnavailable(f"the endpoint does not serve block {number}")
-    block = fields(answer, "block")
-    if quantity(block.get("number"), "number of a block") != number:
-        raise ChainUnavailable(f"the endpoint gave another block than {number}, which was asked for")
+def _block(block: dict[str, Any], number: int) -> Block:
     block_hash = str(block.get("hash")).lower()
     if not is_digest(block_hash):
-        raise ChainUnavailable(f"the endpoint gave no hash for block {number}")
+        raise ChainError(f"the endpoint gave no hash for block {number}")
     time_unix_s = quantity(block.get("timestamp"), "time of a block")
     if time_unix_s > _LAST_UNIX_S:
-        raise ChainUnavailable(f"the endpoint states a time for block {number} that no chain has")
+        raise ChainError(f"the endpoint states a time for block {number} that no chain has")
     return Block(hash=block_hash, time_unix_s=time_unix_s)

@@ -27,7 +27,7 @@ def verify_task(
     endpoints have to say the same. ``signers`` are the keys that the validator knows, if it does.
 
     Raises:
-        CannotVerify: no verdict: an endpoint or the artifact source failed, or there is no such task.
+        ChainError, CannotVerify: an endpoint or the artifact source failed, or there is no such task.
     """
     compare = Comparison(lists_facts=lists_facts)
     return verify_at(Endpoints(rpc_urls, deployment), source, task, signers, compare, Cache())

@@ -14,7 +14,7 @@ import typer
 
 from contracts.errors import ContractViolation
 from contracts.key_file import ChainKeyError
-from contracts.verify.errors import BadInput, CannotVerify, TimedOut
+from contracts.verify.errors import NO_VERDICT, BadInput, TimedOut
 from contracts.verify.output import say_no_verdict
 
 TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
@@ -60,7 +60,7 @@ class NoVerdictOnError:
         if isinstance(error, TimedOut):
             say_no_verdict(str(error), self._as_json, "timed_out")
             raise typer.Exit(ExitCode.TIMED_OUT) from error
-        if isinstance(error, (CannotVerify, ContractViolation, ChainKeyError, OSError)):
+        if isinstance(error, (*NO_VERDICT, ContractViolation, ChainKeyError, OSError)):
             text = str(error)
         elif isinstance(error, KeyboardInterrupt):
             text = "interrupted"

@@ -39,7 +39,7 @@ def check_contracts(chain: ChainSource, at: Deployment, compare: Comparison) -> 
 
     Raises:
         Disagreement: the first that is wrong.
-        ChainUnavailable: the endpoint failed or gave an unusable answer.
+        ChainError: the endpoint failed or gave an unusable answer.
     """
     addresses = {name: address for name, address in at.addresses.items() if name in _GETTERS}
     codes = dict(zip(addresses, chain.codes(addresses.values()), strict=True))

@@ -3,7 +3,6 @@
 Each is asked for everything, at the newest block that all of them have.
 """
 
-import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -12,10 +11,12 @@ from itertools import zip_longest
 
 from contracts.deployment import Deployment
 from contracts.events import Event
+from contracts.rpc.address import Address
+from contracts.rpc.errors import ChainError
 from contracts.verify.chain_source import ChainSource
 from contracts.verify.comparison import Comparison, Disagreement, disagreement
 from contracts.verify.deployed import check_contracts
-from contracts.verify.errors import CannotVerify, ChainUnavailable
+from contracts.verify.errors import NO_VERDICT
 from contracts.verify.facts import TaskFacts
 from contracts.verify.verdict import Checkpoint, Suspect
 
@@ -29,15 +30,15 @@ class Endpoints:
     The newest ``confirmations`` blocks are not read.
 
     Raises:
-        CannotVerify: one does not answer, is another chain than the deployment's, or far behind the others.
+        ChainError: one does not answer, is another chain than the deployment's, or far behind the others.
     """
 
     def __init__(self, rpc_urls: Sequence[str], deployment: Deployment, confirmations: int = 0) -> None:
         self._deployment = deployment
         self._chains: list[tuple[str, ChainSource]] = []
         for url in rpc_urls:
-            with _naming(_host(url)):
-                self._chains.append((_host(url), ChainSource(url, deployment)))
+            with _naming(host := Address(url).host):
+                self._chains.append((host, ChainSource(url, deployment)))
         last, behind = min(self._chains, key=lambda each: each[1].block)
         self.block = behind.block
         for host, chain in self._chains:
@@ -47,14 +48,14 @@ class Endpoints:
                     next_unix_s = chain.block_time_unix_s
                     chain.go_back_to(self.block)
                 if time.time() - next_unix_s > _MOST_LAG_S:
-                    raise ChainUnavailable(
+                    raise ChainError(
                         f"{last} has no block after {self.block}, and {host} has had one for more than "
                         f"{_MOST_LAG_S // 60} minutes: ask another endpoint than {last}"
                     )
         if confirmations:
             self.block -= confirmations
             if self.block < deployment.block:
-                raise ChainUnavailable(f"the contracts do not have {confirmations} confirmations yet")
+                raise ChainError(f"the contracts do not have {confirmations} confirmations yet")
             for host, chain in self._chains:
                 with _naming(host):
                     chain.go_back_to(self.block)
@@ -64,7 +65,7 @@ class Endpoints:
         """Whether all say that ``last`` is still the task's last closed round: two questions to each.
 
         Raises:
-            CannotVerify: one failed, or there is no such task.
+            ChainError, TaskUnknown: one failed, or there is no such task.
         """
         for host, chain in self._chains:
             with _naming(host):
@@ -77,7 +78,7 @@ class Endpoints:
 
         Raises:
             Disagreement: an endpoint shows other contracts, or other facts than the first.
-            CannotVerify: one failed, or there is no such task.
+            ChainError, TaskUnknown: one failed, or there is no such task.
         """
         readings: list[tuple[str, TaskFacts]] = []
         for host, chain in self._chains:
@@ -98,18 +99,15 @@ class Endpoints:
         return first
 
 
-def _host(url: str) -> str:
-    """Where the endpoint is, without what may be secret: a user, a path, a query."""
-    return re.split(r"[/?#]", url.partition("://")[2])[0].rpartition("@")[2]
-
-
 @contextmanager
 def _naming(host: str) -> Iterator[None]:
     """Say which endpoint an error is about."""
     try:
         yield
-    except CannotVerify as error:
-        raise type(error)(f"{error} ({host})") from error
+    except NO_VERDICT as error:
+        if host not in str(error):
+            error.args = (f"{error} ({host})",)
+        raise
 
 
 def _require_same(one: TaskFacts, host: str, other: TaskFacts, other_host: str) -> None:

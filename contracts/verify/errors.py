@@ -1,12 +1,10 @@
 """Why a verification could not be carried out; a wrong fact is not an error but a verdict."""
 
+from contracts.rpc.errors import ChainError
+
 
 class CannotVerify(Exception):
     """The verification did not reach a verdict."""
-
-
-class ChainUnavailable(CannotVerify):
-    """The RPC endpoint failed, is another chain, or gave an unusable answer."""
 
 
 class TaskUnknown(CannotVerify):
@@ -23,3 +21,7 @@ class BadInput(CannotVerify):
 
 class TimedOut(CannotVerify):
     """The verification took longer than it was allowed to."""
+
+
+NO_VERDICT = (CannotVerify, ChainError)
+"""All that keeps a verification from its verdict."""

@@ -9,6 +9,7 @@ from eth_utils.address import is_address, to_checksum_address
 from rich.console import Console
 
 from contracts.deployment import Deployment
+from contracts.rpc.errors import ChainError
 from contracts.verify.command import (
     DeploymentOption,
     ExitCode,
@@ -21,7 +22,7 @@ from contracts.verify.command import (
 )
 from contracts.verify.comparison import Comparison, Disagreement
 from contracts.verify.endpoints import Endpoints
-from contracts.verify.errors import BadInput, CannotVerify, ChainUnavailable
+from contracts.verify.errors import BadInput, CannotVerify
 from contracts.verify.output import heading, say
 from contracts.verify.signed_verdict import SignedVerdict
 from contracts.verify.verdict import Checkpoint
@@ -76,16 +77,16 @@ def verdicts(
 
 
 def _closed_up_to(last: int | None, endpoints: Endpoints, task: int) -> dict[int, Checkpoint]:
-    """Every round from the first to ``last``. Raises CannotVerify: the endpoints do not show them alike."""
+    """Every round from the first to ``last``. Raises ChainError: the endpoints do not show them alike."""
     try:
         facts = endpoints.task(task, Comparison())
     except Disagreement as found:
-        raise ChainUnavailable(found.wrong.sentence) from found
+        raise ChainError(found.wrong.sentence) from found
     say(Console(), heading(task, facts.block, endpoints.block_time_unix_s), "bold")
     last = last or facts.view.rounds_closed or 1
     closed = {each.round: each for each in facts.checkpoints if 1 <= each.round <= last}
     if len(closed) != last:
-        raise ChainUnavailable(f"the endpoint does not show round {last} and all before it as closed")
+        raise ChainError(f"the endpoint does not show round {last} and all before it as closed")
     return closed
 
 
@@ -101,7 +102,7 @@ def _that_count(
     """The trusted verdicts on these rounds. Other files end nothing: anybody may have put them there.
 
     Raises:
-        ChainUnavailable: the last round is wanted, and a trusted validator knows a later one.
+        ChainError: the last round is wanted, and a trusted validator knows a later one.
     """
     for file in sorted(folder.iterdir()):
         try:
@@ -111,7 +112,7 @@ def _that_count(
             if not verdict.is_about(at, task):
                 raise BadInput(f"{file} is about another chain, contract or task")
             if wants_last and verdict.round > max(closed):
-                raise ChainUnavailable(
+                raise ChainError(
                     f"{verdict.validator} signed round {verdict.round}, and the endpoint shows none after "
                     f"round {max(closed)}: ask another endpoint, or name the --round"
                 )

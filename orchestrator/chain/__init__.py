@@ -1,1 +1,1 @@
-"""The EVM chain: calls and ports, web3 behind them, and signatures of wallets."""
+"""The EVM chain: calls and ports, JSON-RPC behind them, and signatures of wallets."""

@@ -1,11 +1,13 @@
-"""One sending account: estimates, prices, signs, broadcasts and follows its transactions (EIP-1559)."""
+"""One sending account: estimates, prices, signs, broadcasts and follows its transactions."""
 
 import time
+from collections.abc import Iterable
 from typing import Any
 
-from contracts.accounts import Account, unsigned_transaction
+from contracts.accounts import Account, repriced
+from contracts.rpc.client import Rpc
+from contracts.rpc.fees import gas_prices
 from orchestrator.chain.calls import CallData
-from orchestrator.chain.connection import Connection, Request, translated_errors
 from orchestrator.chain.ports import (
     CallRefused,
     ChainError,
@@ -29,13 +31,9 @@ class SendingAccount:
     """An account with gas; the key stays inside. Every method may raise ChainError."""
 
     def __init__(
-        self,
-        connection: Connection,
-        chain_id: int,
-        private_key: str,
-        most_fee_wei: int = OutboxRules.most_fee_wei,
+        self, rpc: Rpc, chain_id: int, private_key: str, most_fee_wei: int = OutboxRules.most_fee_wei
     ) -> None:
-        self._connection = connection
+        self._rpc = rpc
         self._chain_id = chain_id
         self._most_fee_wei = most_fee_wei
         self._account = Account.from_key(private_key)
@@ -43,20 +41,20 @@ class SendingAccount:
 
     def next_nonce(self) -> int:
         """The account's nonce counting transactions that are mined."""
-        return self._connection.ask_number("eth_getTransactionCount", self.sender, "latest")
+        return self._rpc.number("eth_getTransactionCount", self.sender, "latest")
 
     def nonce_at(self, block_number: int) -> int:
         """The account's next nonce as of the end of a block."""
-        return self._connection.ask_number("eth_getTransactionCount", self.sender, hex(block_number))
+        return self._rpc.number("eth_getTransactionCount", self.sender, hex(block_number))
 
     def market(self) -> FeeMarket:
         """What the next block asks for a unit of gas."""
-        return self._market_and_gas_limit()[0]
+        prices = gas_prices(self._rpc)
+        return FeeMarket(prices.base_fee_wei or 0, prices.tip_wei)
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         """The same transaction at the same nonce, signed for other fees."""
-        prices = {"maxFeePerGas": fees.most_wei, "maxPriorityFeePerGas": fees.tip_wei}
-        return self._with_signature(unsigned_transaction(transaction.raw) | prices, fees)
+        return self._with_signature(repriced(transaction.raw, fees.most_wei, fees.tip_wei), fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:
         """Hand a signed transaction to the chain; handing it twice is harmless.
@@ -67,7 +65,7 @@ class SendingAccount:
             NonceUsed: it can never be mined, because another transaction took its nonce.
         """
         try:
-            self._connection.ask("eth_sendRawTransaction", "0x" + transaction.raw.hex())
+            self._rpc.ask("eth_sendRawTransaction", "0x" + transaction.raw.hex())
         except ChainError as refusal:
             if isinstance(refusal, CallRefused):
                 return  # a node that executes on arrival: the transaction is in, its receipt says it failed
@@ -80,7 +78,7 @@ class SendingAccount:
 
     def knows(self, transaction_hash: str) -> bool:
         """Whether the chain has the transaction, mined or waiting."""
-        return self._connection.ask("eth_getTransactionByHash", transaction_hash) is not None
+        return self._rpc.ask("eth_getTransactionByHash", transaction_hash) is not None
 
     def transact(self, data: CallData) -> dict[str, Any]:
         """Send one transaction and wait for its receipt: for commands, which have no outbox.
@@ -92,7 +90,7 @@ class SendingAccount:
         transaction = self._sign_data(data, self.next_nonce())
         self.broadcast(transaction)
         deadline_s, pause_s = time.monotonic() + _MINED_WITHIN_S, _POLL_S
-        while (receipt := self._connection.ask("eth_getTransactionReceipt", transaction.hash)) is None:
+        while (receipt := self._rpc.ask("eth_getTransactionReceipt", transaction.hash)) is None:
             if time.monotonic() > deadline_s:
                 raise ChainError(
                     f"transaction {transaction.hash} is not mined yet; look for it before you send another"
@@ -103,48 +101,35 @@ class SendingAccount:
             raise CallRefused(f"transaction {transaction.hash} reverted in its block")
         return dict(receipt)
 
+    def _estimates(self, calls: Iterable[CallData]) -> list[int | CallRefused]:
+        return self._rpc.estimates({"from": self.sender, **vars(call)} for call in calls)
+
     def _sign_data(self, data: CallData, nonce: int) -> SignedTransaction:
-        # Estimated on the pending block: its time and height are what ``advance`` will see.
-        (estimate,) = self._connection.estimates(self.sender, [data])
+        (estimate,) = self._estimates([data])
         if isinstance(estimate, CallRefused):
             raise estimate
         return self._signed(data, estimate, nonce)
 
-    def _market_and_gas_limit(self) -> tuple[FeeMarket, int]:
-        latest: Request = ("eth_getBlockByNumber", ["latest", False])
-        try:
-            price, header = self._connection.batch([("eth_maxPriorityFeePerGas", []), latest])
-            has_base_fee = False
-        except ChainError:
-            # Some endpoints say only what a unit of gas costs altogether.
-            price, header = self._connection.batch([("eth_gasPrice", []), latest])
-            has_base_fee = True
-        if "baseFeePerGas" not in header:
-            raise ChainError("the chain has no base fee: it must follow EIP-1559")
-        with translated_errors():
-            base_fee_wei = int(header["baseFeePerGas"], 16)
-            tip_wei = max(0, int(price, 16) - base_fee_wei * has_base_fee)
-            return FeeMarket(base_fee_wei, tip_wei), int(header["gasLimit"], 16)
-
     def _signed(self, data: CallData, gas: int, nonce: int) -> SignedTransaction:
-        market, gas_limit = self._market_and_gas_limit()
-        most_wei = min(_BASE_FEE_MULTIPLE * market.base_fee_wei + market.tip_wei, self._most_fee_wei)
-        if most_wei < market.base_fee_wei:
-            limit = self._most_fee_wei
-            raise ChainError(f"the base fee of {market.base_fee_wei} wei is above the limit of {limit}")
-        fees = Fees(most_wei, min(market.tip_wei, most_wei))
+        prices, limit = gas_prices(self._rpc), self._most_fee_wei
+        base_fee_wei = prices.base_fee_wei or 0
+        if limit < base_fee_wei:
+            raise ChainError(f"the base fee of {base_fee_wei} wei is above the limit of {limit}")
+        most_wei = min(_BASE_FEE_MULTIPLE * base_fee_wei + prices.tip_wei, limit)
+        fees = Fees(most_wei, min(prices.tip_wei, most_wei))
+        gas = min(gas * _GAS_MARGIN_PERCENT // 100, prices.block_gas_limit)
         fields = {
-            "type": 2,
             "chainId": self._chain_id,
             "nonce": nonce,
             "to": data.to or b"",
             "data": data.data,
-            "value": 0,
-            "gas": min(gas * _GAS_MARGIN_PERCENT // 100, gas_limit),
-            "maxFeePerGas": fees.most_wei,
-            "maxPriorityFeePerGas": fees.tip_wei,
+            "gas": gas,
         }
-        return self._with_signature(fields, fees)
+        if prices.base_fee_wei is None:
+            return self._with_signature(fields | {"gasPrice": most_wei}, fees)
+        return self._with_signature(
+            fields | {"maxFeePerGas": most_wei, "maxPriorityFeePerGas": fees.tip_wei}, fees
+        )
 
     def _with_signature(self, fields: dict[str, Any], fees: Fees) -> SignedTransaction:
         signed = self._account.sign_transaction(fields)

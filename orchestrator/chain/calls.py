@@ -1,8 +1,4 @@
-"""The domain's calls as call data for the contracts.
-
-Encoded by the ABI: web3 looks for a function that fits the arguments and then builds a transaction, which
-takes many times as long.
-"""
+"""The domain's calls as call data for the contracts."""
 
 from dataclasses import dataclass
 

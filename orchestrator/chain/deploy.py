@@ -7,16 +7,15 @@ follows from the deployer's nonce. The deployer must send nothing else meanwhile
 from collections.abc import Sequence
 
 from eth_utils.address import to_checksum_address
-from web3.types import Nonce
-from web3.utils.address import get_create_address
 
 from contracts import abi
+from contracts.accounts import created_address
 from contracts.codec import abi_type, encoded
 from contracts.deployment import Deployment
+from contracts.rpc.client import Rpc
 from contracts.settlement import ascending
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData
-from orchestrator.chain.connection import Connection
 from orchestrator.chain.ports import CallRefused
 
 
@@ -40,9 +39,9 @@ def deploy(
         ChainError: the chain could not be asked, or a transaction was not mined in time.
         CallRefused: the token is no contract, or a constructor reverted.
     """
-    connection = Connection(rpc_url, None)
-    chain_id, head = connection.ask_number("eth_chainId"), connection.ask_number("eth_blockNumber")
-    deployer = SendingAccount(connection, chain_id, deployer_key)
+    rpc = Rpc(rpc_url)
+    chain_id, head = rpc.number("eth_chainId"), rpc.number("eth_blockNumber")
+    deployer = SendingAccount(rpc, chain_id, deployer_key)
 
     def create(name: abi.ContractName, *arguments: object, **libraries: str) -> str:
         artifact = abi.load(name).link(libraries)
@@ -50,12 +49,12 @@ def deploy(
         code = artifact.bytecode + encoded([abi_type(each) for each in inputs], arguments).hex()
         return to_checksum_address(deployer.transact(CallData(None, code))["contractAddress"])
 
-    if token is not None and connection.ask("eth_getCode", token, "latest") == "0x":
+    if token is not None and rpc.ask("eth_getCode", token, "latest") == "0x":
         raise CallRefused(f"there is no token at {token}")
     council = create("Council", ascending(members), threshold)
     registry = create("Registry", council, helper)
     randomness, settlement = create("BlockhashRandomness"), create("Settlement")
-    rounds_to_be = get_create_address(to_checksum_address(deployer.sender), Nonce(deployer.next_nonce() + 1))
+    rounds_to_be = created_address(deployer.sender, deployer.next_nonce() + 1)
     tasks = create("Tasks", registry, rounds_to_be, least_phase_s)
     rounds = create("Rounds", registry, tasks, randomness, Settlement=settlement)
     if test_token_holder is not None:

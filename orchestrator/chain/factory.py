@@ -1,24 +1,18 @@
-"""The EVM chain behind the ports of ``orchestrator.chain.ports``, through web3."""
+"""The EVM chain behind the ports of ``orchestrator.chain.ports``."""
 
 from pathlib import Path
 
 from contracts.deployment import Deployment
 from contracts.key_file import read_key
-from orchestrator.chain.connection import Connection
-from orchestrator.chain.endpoints import Endpoints
-from orchestrator.chain.lane import Web3TransactionLane
+from contracts.rpc.client import TIMEOUT_S, Endpoints, Rpc
+from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.ports import ChainReader, OutboxRules, TransactionLane
-from orchestrator.chain.reader import Web3ChainReader
-
-DEFAULT_TIMEOUT_S = 10.0
-"""How long one RPC request may take."""
+from orchestrator.chain.reader import RpcChainReader
 
 
-def open_reader(
-    rpc: str | Endpoints, deployment: Deployment, *, timeout_s: float = DEFAULT_TIMEOUT_S
-) -> ChainReader:
+def open_reader(rpc: str | Endpoints, deployment: Deployment, *, timeout_s: float = TIMEOUT_S) -> ChainReader:
     """A reader of the deployment's contracts. Opening does no network I/O."""
-    return Web3ChainReader(Connection(rpc, deployment.chain_id, timeout_s=timeout_s), deployment)
+    return RpcChainReader(Rpc(rpc, deployment.chain_id, timeout_s=timeout_s), deployment)
 
 
 def open_lane(
@@ -27,8 +21,8 @@ def open_lane(
     key_file: Path,
     *,
     rules: OutboxRules | None = None,
-    timeout_s: float = DEFAULT_TIMEOUT_S,
+    timeout_s: float = TIMEOUT_S,
 ) -> TransactionLane:
     """The hub's sending account. Opening does no network I/O. Raises ChainKeyError."""
-    connection = Connection(rpc, deployment.chain_id, timeout_s=timeout_s)
-    return Web3TransactionLane(connection, deployment, read_key(key_file), rules or OutboxRules())
+    connection = Rpc(rpc, deployment.chain_id, timeout_s=timeout_s)
+    return RpcTransactionLane(connection, deployment, read_key(key_file), rules or OutboxRules())

@@ -5,9 +5,12 @@ from typing import Any
 
 from contracts.deployment import Deployment
 from contracts.events import EventDecoder, RelaySkipped
+from contracts.rpc.client import Rpc
+from contracts.rpc.logs import topics_and_data
+from contracts.rpc.reverts import error_name
+from contracts.rpc.values import reading_answer
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData, call_data, function_data
-from orchestrator.chain.connection import Connection, error_name, translated_errors
 from orchestrator.chain.ports import (
     Call,
     CallRefused,
@@ -22,13 +25,11 @@ _MOST_BATCH_BYTES = 120 * 1024
 """Nodes pass on no transaction above 128 KiB: its nonce, and all after it, would wait for ever."""
 
 
-class Web3TransactionLane(SendingAccount):
+class RpcTransactionLane(SendingAccount):
     """The ``TransactionLane`` port over JSON-RPC."""
 
-    def __init__(
-        self, connection: Connection, deployment: Deployment, private_key: str, rules: OutboxRules
-    ) -> None:
-        super().__init__(connection, deployment.chain_id, private_key, rules.most_fee_wei)
+    def __init__(self, rpc: Rpc, deployment: Deployment, private_key: str, rules: OutboxRules) -> None:
+        super().__init__(rpc, deployment.chain_id, private_key, rules.most_fee_wei)
         self._deployment = deployment
         self._most_batch_gas = rules.most_batch_gas
         self._decoder = EventDecoder(deployment)
@@ -54,7 +55,7 @@ class Web3TransactionLane(SendingAccount):
                 messages[place] = call_data(self._deployment, call)
             except CallRefused as error:
                 refused[place] = error.reason
-        estimates = self._connection.estimates(self.sender, list(messages.values()))
+        estimates = self._estimates(messages.values())
         taken: list[int] = []
         gas = size_bytes = 0
         for place, estimate in zip(messages, estimates, strict=True):
@@ -76,10 +77,10 @@ class Web3TransactionLane(SendingAccount):
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
         """The receipt, or None while the transaction is not mined."""
-        found = self._connection.ask("eth_getTransactionReceipt", transaction_hash)
+        found = self._rpc.ask("eth_getTransactionReceipt", transaction_hash)
         if found is None:
             return None
-        with translated_errors():
+        with reading_answer():
             return Receipt(
                 transaction_hash=transaction_hash,
                 block_number=int(found["blockNumber"], 16),
@@ -90,15 +91,9 @@ class Web3TransactionLane(SendingAccount):
             )
 
     def _skipped(self, logs: Sequence[dict[str, Any]]) -> dict[int, str]:
+        # A batch has a log for every message, and reading them all takes its time.
         decoded = [
-            self._decoder.decode(
-                log["address"],
-                [bytes.fromhex(topic[2:]) for topic in log["topics"]],
-                bytes.fromhex(log["data"][2:]),
-                # A batch has a log for every message, and reading them all takes its time.
-                only=RelaySkipped,
-            )
-            for log in logs
+            self._decoder.decode(log["address"], *topics_and_data(log), only=RelaySkipped) for log in logs
         ]
         skips = [event for event in decoded if isinstance(event, RelaySkipped)]
         return {skip.index: error_name(skip.reason) for skip in skips}

@@ -1,7 +1,7 @@
 """The chain as the control plane sees it: blocks with events, calls, and the two ports to read and to send.
 
-The events themselves are everybody's (``contracts.events``). An adapter translates web3 to these types; the
-projection and the outbox know nothing else of a chain.
+The events themselves are everybody's (``contracts.events``). An adapter translates JSON-RPC to these types;
+the projection and the outbox know nothing else of a chain.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,6 +25,8 @@ from contracts.messages import (
     Signature,
 )
 from contracts.orders import OrderFile
+from contracts.rpc.errors import CallRefused as CallRefused
+from contracts.rpc.errors import ChainError as ChainError
 
 
 @dataclass(frozen=True)
@@ -218,18 +220,6 @@ class Receipt:
     succeeded: bool
     gas_used: int
     skipped: Mapping[int, str] = field(default_factory=dict)
-
-
-class ChainError(Exception):
-    """The chain could not be asked, or answered with something unusable; trying again may help."""
-
-
-class CallRefused(ChainError):
-    """The contract refuses the call; ``reason`` is the name of its custom error."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(f"the contract refuses the call: {reason}")
-        self.reason = reason
 
 
 class NonceUsed(ChainError):

@@ -1,6 +1,6 @@
 """Asks the chain whether an account has signed: by the lens, whose code for it is that of the contracts.
 
-web3 loads with the first question: an API whose nodes sign by keys never asks one.
+The HTTP client loads with the first question: an API whose nodes sign by keys never asks one.
 """
 
 from collections.abc import Sequence
@@ -10,11 +10,10 @@ from typing import TYPE_CHECKING
 
 from contracts.deployment import Deployment
 from contracts.views import calldata
-from orchestrator.chain.endpoints import Endpoints
 from orchestrator.chain.rules import SignatureClaim
 
 if TYPE_CHECKING:
-    from orchestrator.chain.connection import Connection
+    from contracts.rpc.client import Rpc
 
 _TIMEOUT_S = 5.0
 """Somebody waits for the answer."""
@@ -22,7 +21,7 @@ _CALL_GAS = 400_000
 """What the lens needs for a signer that uses all that it is given, and a signature of a kilobyte."""
 
 
-class Web3ContractSigners:
+class RpcContractSigners:
     """The ``ContractSigners`` port over JSON-RPC; opening it does no network I/O."""
 
     def __init__(self, rpc_urls: Sequence[str], deployment: Deployment) -> None:
@@ -32,10 +31,10 @@ class Web3ContractSigners:
     def have_signed(self, claim: SignatureClaim) -> bool:
         """Whether the contracts would take the signature as the account's now."""
         question = calldata("Lens", "isSignedBy", *astuple(claim))
-        return int.from_bytes(self._connection.call(self._deployment.lens, question, gas=hex(_CALL_GAS))) == 1
+        return int.from_bytes(self._rpc.call(self._deployment.lens, question, gas=hex(_CALL_GAS))) == 1
 
     @cached_property
-    def _connection(self) -> "Connection":
-        from orchestrator.chain.connection import Connection
+    def _rpc(self) -> "Rpc":
+        from contracts.rpc.client import Endpoints, Rpc
 
-        return Connection(Endpoints(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)
+        return Rpc(Endpoints(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)

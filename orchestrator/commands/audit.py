@@ -151,11 +151,11 @@ def _of_hub(api: Hub) -> Iterator["AuditRow"]:
 
 
 def _epochs(rpc_url: str, deployment: Path, anchored_by: list[str]) -> tuple["AnchoredEpoch", ...]:
+    from contracts.rpc.errors import ChainError
     from contracts.verify.anchors import read_anchors
-    from contracts.verify.errors import CannotVerify
 
     senders = [address_in(sender) for sender in anchored_by]
     try:
         return read_anchors(rpc_url, deployment_in(deployment), senders)
-    except CannotVerify as error:
+    except ChainError as error:
         raise bad_input(str(error), "no_verdict") from error

@@ -73,7 +73,7 @@ def rebuild(
 @contextmanager
 def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
     """The service over the hub's database and a replica in a file."""
-    from orchestrator.chain.endpoints import Endpoints
+    from contracts.rpc.client import Endpoints
     from orchestrator.chain.factory import open_reader
     from orchestrator.chain.ports import ChainError
     from orchestrator.common.clock import SystemClock

@@ -4,11 +4,11 @@ from collections.abc import Iterator, Sequence
 
 from contracts.deployment import Deployment
 from contracts.orders import InvalidOrder, OrderFile
+from contracts.rpc.client import Rpc
 from contracts.views import Views, calldata
 from orchestrator.chain import ports as chain
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData, call_data, function_data
-from orchestrator.chain.connection import Connection
 from orchestrator.council.rules import with_quorum
 from orchestrator.projection.state import CouncilState
 
@@ -17,9 +17,9 @@ class Payer(SendingAccount):
     """Every method waits for its transactions, and may raise ChainError, CallRefused and InvalidView."""
 
     def __init__(self, rpc_url: str, deployment: Deployment, private_key: str) -> None:
-        super().__init__(Connection(rpc_url, deployment.chain_id), deployment.chain_id, private_key)
+        super().__init__(Rpc(rpc_url, deployment.chain_id), deployment.chain_id, private_key)
         self._deployment = deployment
-        self.views = Views(deployment, self._connection.call)
+        self.views = Views(deployment, self._rpc.call)
 
     def send(self, call: chain.Call) -> str:
         """Make a call; its transaction's hash."""
@@ -72,7 +72,7 @@ class Payer(SendingAccount):
     def _pay_in(self, amount: int, payment: CallData) -> None:
         """Let the treasury take the amount, and have it do so. The test token's ABI is any ERC-20's."""
         token = self.views.read(str, "Treasury", "token")
-        allowed = self._connection.call(token, calldata("TestToken", "allowance", self.sender, payment.to))
+        allowed = self._rpc.call(token, calldata("TestToken", "allowance", self.sender, payment.to))
         # Some tokens change an allowance only from zero.
         for each in (0, amount) if any(allowed) else (amount,):
             self.transact(CallData(token, "0x" + calldata("TestToken", "approve", payment.to, each).hex()))

@@ -23,7 +23,7 @@ _SECRETS = re.compile(
     r"|(?i:(?<=bearer ))[A-Za-z0-9._~+/=\-]{8,}"
     r"|(?<=://)[^/\s:@\"]*:[^/\s@\"]+(?=@)"
 )
-_CHATTY = ("httpx", "httpcore", "urllib3", "alembic", "web3")
+_CHATTY = ("httpx", "httpcore", "urllib3", "alembic")
 """Libraries that write a line for each request that they make."""
 
 

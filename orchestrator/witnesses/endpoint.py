@@ -5,59 +5,42 @@ import json
 from typing import Any
 
 from contracts.deployment import Deployment
-from orchestrator.chain.bloom import emitters, with_logs_of
-from orchestrator.chain.connection import Connection, translated_errors
-from orchestrator.chain.endpoints import Endpoints
-from orchestrator.chain.ports import ChainError
+from contracts.events import emitters
+from contracts.rpc.client import Endpoints, Rpc
+from contracts.rpc.errors import ChainError, QuotaUsedUp
+from contracts.rpc.logs import Log, logs_of_blocks
 
 _OF_HEADER = ("hash", "parentHash", "stateRoot", "receiptsRoot", "logsBloom", "timestamp")
-_OF_LOG = ("address", "topics", "data", "logIndex", "transactionHash")
+_OF_LOG = ("address", "topics", "data", "transactionHash")
+"""Not its index: some of a chain's programs count the logs of its system, and some do not."""
 
 
-class Web3Witness:
+class Witness:
     """One RPC endpoint, asked by itself. Every method may raise ChainError."""
 
-    def __init__(self, name: str, rpc_url: str, deployment: Deployment, *, timeout_s: float) -> None:
-        self.name = name
-        self._connection = Connection(rpc_url, None, timeout_s=timeout_s)
-        self._addresses = emitters(deployment)
-
-    def chain_id(self) -> int:
-        """The chain that it belongs to."""
-        return self._connection.ask_number("eth_chainId")
-
-    def head(self) -> int:
-        """The height of its newest block."""
-        return self._connection.ask_number("eth_blockNumber")
+    def __init__(self, name: str, rpc: Rpc, deployment: Deployment) -> None:
+        self.name, self.rpc, self._addresses = name, rpc, emitters(deployment)
 
     def accounts(self, first_block: int, last_block: int) -> dict[int, str]:
         """For every block of a range, a digest of its header and of our contracts' logs in it."""
-        headers = self._connection.headers(first_block, last_block)
-        with translated_errors():
-            ours = with_logs_of(self._addresses, headers)
-        logs_by_hash = self._logs([header["hash"] for header in ours])
-        return {
-            first_block + place: _digest(header, logs_by_hash.get(header["hash"], []))
-            for place, header in enumerate(headers)
-        }
-
-    def _logs(self, hashes: list[str]) -> dict[str, list[dict[str, Any]] | None]:
-        """Our contracts' logs of blocks; None where it has none of the blocks that it named itself."""
-        filters = [{"blockHash": block_hash, "address": self._addresses} for block_hash in hashes]
+        headers = self.rpc.headers(range(first_block, last_block + 1))
         try:
-            answers = self._connection.batch([("eth_getLogs", [each]) for each in filters])
+            logs = logs_of_blocks(self.rpc, self._addresses, headers)
+        except QuotaUsedUp:
+            raise
         except ChainError:
-            return dict.fromkeys(hashes)
-        return dict(zip(hashes, answers, strict=True))
+            logs = []  # It lacks the logs of blocks that it named itself: that contradicts who has them.
+        return {number: _digest(header, logs) for number, header in enumerate(headers, first_block)}
 
 
-def open_witnesses(endpoints: Endpoints, deployment: Deployment, *, timeout_s: float) -> list[Web3Witness]:
+def open_witnesses(endpoints: Endpoints, deployment: Deployment, *, timeout_s: float) -> list[Witness]:
     """Every endpoint by itself. Opening does no network I/O."""
-    pairs = zip(endpoints.names, endpoints.urls, strict=True)
-    return [Web3Witness(name, url, deployment, timeout_s=timeout_s) for name, url in pairs]
+    pairs = zip(endpoints.names, endpoints.all, strict=True)
+    return [Witness(name, Rpc(Endpoints([each]), timeout_s=timeout_s), deployment) for name, each in pairs]
 
 
-def _digest(header: dict[str, Any], logs: list[dict[str, Any]] | None) -> str:
-    of_logs = None if logs is None else [[log.get(name) for name in _OF_LOG] for log in logs]
-    said = [[header.get(name) for name in _OF_HEADER], of_logs]
-    return hashlib.sha256(json.dumps(said).encode()).hexdigest()
+def _digest(header: dict[str, Any], logs: list[Log]) -> str:
+    of_logs = [[log.get(name) for name in _OF_LOG] for log in logs if log["blockHash"] == header["hash"]]
+    return hashlib.sha256(
+        json.dumps([[header.get(name) for name in _OF_HEADER], of_logs]).encode()
+    ).hexdigest()

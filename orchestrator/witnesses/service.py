@@ -9,7 +9,7 @@ from sqlalchemy import delete
 from orchestrator.chain.ports import ChainError
 from orchestrator.common.clock import Clock
 from orchestrator.database import Records
-from orchestrator.witnesses.endpoint import Web3Witness
+from orchestrator.witnesses.endpoint import Witness
 from orchestrator.witnesses.tables import Verdict
 from orchestrator.witnesses.verdicts import Sighting, first_dispute, judge
 
@@ -26,7 +26,7 @@ class Witnesses:
 
     records: Records
     clock: Clock
-    witnesses: Sequence[Web3Witness]
+    witnesses: Sequence[Witness]
     chain_id: int
     confirmations: int
     avoid: Callable[[Iterable[str]], None]
@@ -69,16 +69,16 @@ class Witnesses:
         self._agreed_to = last if dispute is None else dispute - 1
         return found
 
-    def _seen(self, witness: Web3Witness) -> Sighting:
+    def _seen(self, witness: Witness) -> Sighting:
         chain_id = None
         try:
-            chain_id = witness.chain_id()
-            return Sighting(witness.name, chain_id, witness.head())
+            chain_id = witness.rpc.number("eth_chainId")
+            return Sighting(witness.name, chain_id, witness.rpc.number("eth_blockNumber"))
         except ChainError as error:
-            return Sighting(witness.name, chain_id, error=str(error))
+            return Sighting(witness.name, chain_id, error=error)
 
-    def _heard(self, witness: Web3Witness, seen: Sighting, first: int, last: int) -> Sighting:
+    def _heard(self, witness: Witness, seen: Sighting, first: int, last: int) -> Sighting:
         try:
             return replace(seen, accounts=dict(witness.accounts(first, last)))
         except ChainError as error:
-            return replace(seen, error=str(error))
+            return replace(seen, error=error)

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from contracts.rpc.errors import ChainError, QuotaUsedUp
 from orchestrator.witnesses.tables import Verdict
 
 MOST_LAG_BLOCKS = 5
@@ -17,7 +18,7 @@ class Sighting:
     chain_id: int | None = None
     head: int | None = None
     accounts: Mapping[int, str] = field(default_factory=dict)
-    error: str | None = None
+    error: ChainError | None = None
 
 
 def judge(sightings: Sequence[Sighting], chain_id: int, now_unix_s: int) -> tuple[Verdict, ...]:
@@ -47,6 +48,8 @@ def _own_fault(sighting: Sighting, chain_id: int, highest: int) -> str | None:
     name = sighting.name
     if sighting.chain_id is not None and sighting.chain_id != chain_id:
         return f"the {name} is chain {sighting.chain_id}, the deployment's is {chain_id}"
+    if isinstance(sighting.error, QuotaUsedUp):
+        return f"the quota of the {name} is used up; get a larger one, or raise COLLEGIUM_POLL_S"
     if sighting.error is not None or sighting.head is None:
         return f"the {name} does not answer as it should"
     if sighting.head + MOST_LAG_BLOCKS < highest:

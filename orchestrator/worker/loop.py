@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from queue import SimpleQueue
 
+from contracts.rpc.client import Endpoints
 from orchestrator.audit.anchoring import AuditAnchoring
-from orchestrator.chain.endpoints import Endpoints
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import ChainError
 from orchestrator.common.clock import Clock, SystemClock

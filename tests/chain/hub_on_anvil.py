@@ -14,7 +14,7 @@ from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.chain.ports import OutboxRules
-from orchestrator.chain.signers import Web3ContractSigners
+from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.composition import WebhookOutlet
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
@@ -36,7 +36,7 @@ class Hub:
         self.clock = clock = ClockDouble(reader.head().timestamp_unix_s)
         self.records = records = open_quick_records(new_database(folder))
         store = FolderArtifactStore(folder / "stored", 1 << 16)
-        signers = Web3ContractSigners([world.anvil.rpc_url], deployment)
+        signers = RpcContractSigners([world.anvil.rpc_url], deployment)
         options, rules = AppOptions(limits=NO_LIMITS), OutboxRules(confirmations=50)
         self.app = create_app(records, store, deployment, clock, WebhookOutlet(), options, signers)
         self.client = TestClient(self.app)

@@ -12,8 +12,8 @@ from typer.testing import CliRunner
 from contracts.accounts import Account
 from contracts.api.ledger import IntentStatus
 from contracts.audit import AuditEntry, epoch_root
+from contracts.rpc.errors import ChainError
 from contracts.verify.anchors import read_anchors
-from contracts.verify.errors import ChainUnavailable
 from orchestrator.access.attempts import ANONYMOUS, NO_ROLE
 from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.audit.queries import AuditRepository
@@ -321,7 +321,7 @@ def _verify_nothing() -> tuple[int, str]:
 def test_another_contract_in_its_place_is_not_believed(anchored: Log) -> None:
     deployment = anchored.world.deployment
     elsewhere = deployment.model_copy(update={"anchors": deployment.lens})
-    with pytest.raises(ChainUnavailable, match="not the Anchors contract"):
+    with pytest.raises(ChainError, match="not the Anchors contract"):
         read_anchors(anchored.world.anvil.rpc_url, elsewhere)
 
 

@@ -116,7 +116,7 @@ def test_a_dead_or_foreign_endpoint_is_a_chain_error(world: World, tmp_path: Pat
     foreign = world.deployment.model_copy(update={"chain_id": 1})
     for url, deployment, words in (
         ("http://127.0.0.1:1", world.deployment, "failed"),
-        (world.anvil.rpc_url, foreign, f"chain {31337:#x}"),
+        (world.anvil.rpc_url, foreign, "chain 31337"),
     ):
         lane = open_lane(url, deployment, key)
         with pytest.raises(ChainError, match=words):

@@ -1,6 +1,6 @@
 """What the sending account does for the outbox: batches, replacements, limits."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -8,8 +8,7 @@ import pytest
 from contracts.events import Committed
 from contracts.messages import Commit
 from contracts.orders import CreateTask
-from orchestrator.chain.calls import CallData
-from orchestrator.chain.connection import Connection
+from contracts.rpc.client import Rpc
 from orchestrator.chain.factory import open_lane
 from orchestrator.chain.ports import (
     Advance,
@@ -95,10 +94,7 @@ def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
 def test_a_batch_of_long_signatures_is_one_that_nodes_take(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def estimates(_: Connection, __: str, calls: Sequence[CallData]) -> list[int]:
-        return [75_000] * len(calls)
-
-    monkeypatch.setattr(Connection, "estimates", estimates)
+    monkeypatch.setattr(Rpc, "estimates", lambda _, calls: [75_000 for _ in calls])
     commit = Commit(
         node="0x" + "11" * 20, task=1, round=1, context="0x" + "22" * 16, commitment="0x" + "33" * 32
     )

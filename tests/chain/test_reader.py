@@ -11,8 +11,8 @@ from contracts.events import EventDecoder
 from contracts.phase import Phase
 from orchestrator.chain import ports as chain
 from orchestrator.chain.factory import open_reader
+from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.stage import GIVER, Stage
-from tests.chain.tampering import AnswerWithError, tampering_proxy
 from tests.chain.world import World
 
 
@@ -161,21 +161,6 @@ def test_logs_that_contradict_the_header_are_noticed(played: World, lie: Callabl
         reader = open_reader(url, played.deployment)
         with pytest.raises(chain.ChainError, match="bloom filter"):
             reader.events(played.deployment.block, played.reader.head().number)
-
-
-def test_logs_of_the_chains_own_system_are_no_contradiction(played: World) -> None:
-    """Some chains do not count them in the block's bloom filter."""
-
-    def add(request: dict[str, Any], result: Any) -> Any:
-        if request["method"] == "eth_getLogs" and result:
-            own = {"address": "0x" + "00" * 18 + "1010", "topics": ["0x" + "4d" * 32], "data": "0x"}
-            result.append({**result[-1], **own, "logIndex": hex(len(result))})
-        return result
-
-    first, last = played.deployment.block, played.reader.head().number
-    with tampering_proxy(played.anvil.rpc_url, add) as url:
-        found = open_reader(url, played.deployment).events(first, last)
-    assert found == played.reader.events(first, last)
 
 
 def test_blocks_of_a_range_link_and_a_missing_one_is_an_error(played: World) -> None:

@@ -15,9 +15,9 @@ from typer.testing import CliRunner
 
 from contracts.verify import checks
 from contracts.verify.cli import app
+from tests.chain.provider import tampering_proxy
 from tests.chain.stage import COUNCIL_LINE
 from tests.chain.story import Story
-from tests.chain.tampering import tampering_proxy
 from tests.chain.test_verify import changed, flip_one_byte
 from tests.chain.test_verify_endpoint import endpoint
 

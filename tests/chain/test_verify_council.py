@@ -20,9 +20,9 @@ from contracts.verify.verdict import Suspect
 from contracts.views import calldata
 from tests.chain import lies
 from tests.chain.anvil import Anvil
+from tests.chain.provider import tampering_proxy
 from tests.chain.stage import COUNCIL_LINE, FOUNDERS, GIVER, LATER_UNIX_S, Acts, Stage
 from tests.chain.story import Story
-from tests.chain.tampering import tampering_proxy
 from tests.chain.test_verify import PINNED, facts_of, verify, wrong_in
 from tests.chain.test_verify_signatures import known, one_round, replacing
 

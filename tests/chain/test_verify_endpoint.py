@@ -14,14 +14,15 @@ from eth_utils.crypto import keccak
 from contracts import abi
 from contracts.codec import abi_type
 from contracts.deployment import Deployment
+from contracts.rpc.client import Endpoints, Rpc
+from contracts.rpc.errors import ChainError, RpcRefused
 from contracts.verify import Verdict, verify_task
 from contracts.verify.artifact_source import FolderSource
-from contracts.verify.errors import CannotVerify, ChainUnavailable, TaskUnknown
-from contracts.verify.rpc import JsonRpc, RpcRefused, RpcRequest
+from contracts.verify.errors import NO_VERDICT, TaskUnknown
 from contracts.verify.verdict import Suspect
+from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.stage import Stage
 from tests.chain.story import Story
-from tests.chain.tampering import AnswerWithError, tampering_proxy
 
 OTHER_HASH = "0x" + "77" * 32
 MOST_LOGS = 30
@@ -232,7 +233,7 @@ def test_another_seed_block_is_named_and_an_unserved_one_is_no_verdict(story: St
     wrong = lied_to(story, another).wrong
     assert wrong is not None
     assert (wrong.round, wrong.fact, wrong.expected) == (story.final, "the event Drawn.seed", OTHER_HASH)
-    with pytest.raises(ChainUnavailable, match=f"does not serve block {int(seed_block, 16)}"):
+    with pytest.raises(ChainError, match=f"does not know block {int(seed_block, 16)}"):
         lied_to(story, forgotten)
 
 
@@ -249,9 +250,9 @@ def test_an_endpoint_without_batches_will_do(story: Story) -> None:
         return 200, json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": "0x1"}).encode()
 
     with endpoint(respond) as url:
-        rpc = JsonRpc(url)
-        assert rpc.ask_all([RpcRequest("eth_chainId", ())] * 3) == ["0x1"] * 3
-        assert rpc.ask_all([RpcRequest("eth_chainId", ())]) == ["0x1"]
+        rpc = Rpc(url)
+        assert rpc.batch([("eth_chainId", ())] * 3) == ["0x1"] * 3
+        assert rpc.batch([("eth_chainId", ())]) == ["0x1"]
     assert asked == ["batch", *["single"] * 4]
 
 
@@ -264,10 +265,10 @@ def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_are_no_verdict(story:
     with pytest.raises(TaskUnknown, match=str(1 << 64)):
         verify(story, task=1 << 64)
     elsewhere = story.stage.deployment.model_copy(update={"chain_id": 5})
-    with pytest.raises(ChainUnavailable, match="chain 31337"):
+    with pytest.raises(ChainError, match="chain 31337"):
         verify(story, deployment=elsewhere)
     for url in ("http://127.0.0.1:1", "http://[", "ftp://127.0.0.1", "nonsense", ""):
-        with pytest.raises(ChainUnavailable):
+        with pytest.raises(ChainError):
             verify(story, rpc_url=url)
 
 
@@ -275,7 +276,7 @@ def is_not_ok(story: Story, alter: Callable[[dict[str, Any], Any], Any]) -> bool
     """Whether there is no verdict, with a sentence that a terminal can show, or a wrong fact."""
     try:
         return not lied_to(story, alter).ok
-    except CannotVerify as error:
+    except NO_VERDICT as error:
         return str(error).isprintable()
 
 
@@ -338,7 +339,7 @@ def test_doubled_foreign_and_removed_logs_are_no_verdict(story: Story) -> None:
         def alter(request: dict[str, Any], result: Any, change: Any = change) -> Any:
             return change(result) if request["method"] == "eth_getLogs" and result else result
 
-        with pytest.raises(ChainUnavailable, match="log"):
+        with pytest.raises(ChainError, match="log"):
             lied_to(story, alter)
 
 
@@ -349,7 +350,7 @@ def test_stated_counts_are_not_followed(story: Story) -> None:
     def many_blocks(request: dict[str, Any], result: Any) -> Any:
         return hex(1 << 62) if request["method"] == "eth_blockNumber" else result
 
-    with pytest.raises(ChainUnavailable, match="which no chain has"):
+    with pytest.raises(ChainError, match="which no chain has"):
         lied_to(story, many_blocks)
 
     task_of = "0x" + keccak(text="taskOf(uint64)")[:4].hex()
@@ -382,7 +383,7 @@ def test_a_chain_that_is_replaced_while_it_is_read_is_no_verdict(story: Story) -
                 result["hash"] = OTHER_HASH
         return result
 
-    with pytest.raises(ChainUnavailable, match="was replaced while it was read"):
+    with pytest.raises(ChainError, match="was replaced while it was read"):
         lied_to(story, alter)
 
 
@@ -418,17 +419,17 @@ def test_refusals_are_no_verdict(story: Story) -> None:
 )
 def test_what_is_no_answer_is_no_verdict(body: bytes) -> None:
     with endpoint(lambda request: (200, body)) as url:
-        rpc = JsonRpc(url)
-        with pytest.raises(ChainUnavailable) as refusal:
+        rpc = Rpc(url)
+        with pytest.raises(ChainError) as refusal:
             rpc.ask("eth_chainId")
         assert str(refusal.value).isprintable()
-        with pytest.raises(ChainUnavailable):
-            rpc.ask_all([RpcRequest("eth_chainId", ())] * 2)
+        with pytest.raises(ChainError):
+            rpc.batch([("eth_chainId", ())] * 2)
 
 
 def test_an_answer_has_bounds_of_size_and_time() -> None:
     with endpoint(lambda request: (200, b" " * 5_000 + b"{}")) as url:
-        with pytest.raises(ChainUnavailable, match="more than 4999 bytes"):
-            JsonRpc(url, most_bytes=4_999).ask("eth_chainId")
-        with pytest.raises(ChainUnavailable, match=r"took more than|timed out"):
-            JsonRpc(url, timeout_s=1e-9).ask("eth_chainId")
+        with pytest.raises(ChainError, match="more than 4999 bytes"):
+            Rpc(Endpoints([url], most_bytes=4_999)).ask("eth_chainId")
+        with pytest.raises(ChainError, match="timed out"):
+            Rpc(url, timeout_s=1e-9).ask("eth_chainId")

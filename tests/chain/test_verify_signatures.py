@@ -8,15 +8,16 @@ import pytest
 
 from contracts.events import PhaseChanged
 from contracts.phase import Phase
+from contracts.rpc.errors import ChainError
 from contracts.settlement import ProposalTally, attesting_context, committing_context
 from contracts.signatures import address_of, new_private_key
-from contracts.verify.errors import BadInput, ChainUnavailable
+from contracts.verify.errors import BadInput
 from contracts.verify.signed import SignatureChecks
 from contracts.verify.signers import Signers, parse_signers
 from contracts.verify.verdict import Suspect
+from tests.chain.provider import Alter, tampering_proxy
 from tests.chain.stage import COUNCIL_LINE, Acts, Stage, adapter_file
 from tests.chain.story import Story
-from tests.chain.tampering import Alter, tampering_proxy
 from tests.chain.test_verify import PINNED, facts_of, verify
 
 
@@ -175,7 +176,7 @@ def test_one_endpoint_of_several_cannot_hide_the_newest_blocks(
         assert verify(stage, task, honest, url).block == before
         monkeypatch.setattr("contracts.verify.endpoints.time.time", lambda: sealed_unix_s + 301)
         for urls in ((honest, url), (url, honest)):
-            with pytest.raises(ChainUnavailable, match=f"^{url.removeprefix('http://')} has no block after"):
+            with pytest.raises(ChainError, match=f"^{url.removeprefix('http://')} has no block after"):
                 verify(stage, task, *urls)
 
 
@@ -188,15 +189,16 @@ def test_an_endpoint_from_before_the_deployment_gives_no_verdict(story: Story) -
 
     with (
         tampering_proxy(honest, catching_up) as url,
-        pytest.raises(ChainUnavailable, match=rf"block 0 at most.*\({url.removeprefix('http://')}\)"),
+        pytest.raises(ChainError, match=rf"block 0 at most.*\({url.removeprefix('http://')}\)"),
     ):
         verify(story.stage, story.task, honest, url)
 
 
 def test_an_endpoint_that_fails_is_named_without_its_secrets(story: Story) -> None:
-    with pytest.raises(ChainUnavailable) as refusal:
+    with pytest.raises(ChainError) as refusal:
         verify(story.stage, story.task, story.stage.anvil.rpc_url, "http://me:secret@127.0.0.1:1/key?token=2")
-    assert str(refusal.value).endswith("(127.0.0.1:1)")
+    assert "127.0.0.1:1 " in str(refusal.value)
+    assert not any(secret in str(refusal.value) for secret in ("me:", "secret", "key", "token"))
 
 
 # The file

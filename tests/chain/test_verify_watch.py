@@ -35,8 +35,8 @@ from contracts.verify.watch.watcher import VERIFY_AGAIN_S, Watched, Watcher
 from contracts.verify.watch.webhook import Webhook
 from tests.chain.anvil import RICH_KEYS, running_anvil
 from tests.chain.lies import with_events
+from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.stage import COUNCIL_LINE, Acts, Stage
-from tests.chain.tampering import AnswerWithError, tampering_proxy
 from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
 from tests.chain.test_verify import PINNED, changed, facts_of, wrong_in
 from tests.chain.test_verify_endpoint import endpoint

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from orchestrator.chain.endpoints import Endpoints
+from contracts.rpc.client import Endpoints
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.ports import ChainError
 from orchestrator.database import DatabaseRecords
@@ -15,7 +15,7 @@ from orchestrator.witnesses.endpoint import open_witnesses
 from orchestrator.witnesses.service import CHECKED_EVERY_S, Witnesses
 from orchestrator.witnesses.tables import Verdict, last_verdicts
 from orchestrator.witnesses.verdicts import Sighting, judge, sentences
-from tests.chain.tampering import AnswerWithError, tampering_proxy
+from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.world import World
 from tests.integration.databases import Databases, open_quick_records
 
@@ -227,6 +227,6 @@ def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
 def test_one_endpoint_alone_is_judged_by_itself() -> None:
     (verdict,) = judge([Sighting("only", 5, 100)], 5, 1)
     assert verdict.fault is None
-    (verdict,) = judge([Sighting("only", 5, error="gone")], 5, 1)
+    (verdict,) = judge([Sighting("only", 5, error=ChainError("gone"))], 5, 1)
     assert verdict.fault is not None
     assert sentences([verdict]) == ((verdict.fault,), ())

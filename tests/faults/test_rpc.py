@@ -14,14 +14,14 @@ import pytest
 from orchestrator.witnesses.service import CHECKED_EVERY_S
 from orchestrator.witnesses.verdicts import MOST_LAG_BLOCKS
 from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.provider import Fault, running_provider
 from tests.faults.chain import from_state
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, DEEPEST_REORGANISATION, REBROADCAST_S, Hub, eventually
-from tests.faults.rpc_proxy import Fault, faulty_rpc
 from tests.faults.scene import Scene
 
 ROUND_DEADLINE_S = 600.0
-FAILING = {"eth_sendRawTransaction", "eth_getTransactionReceipt", "batch:eth_getBlockByNumber"}
+FAILING = {"eth_sendRawTransaction", "eth_getTransactionReceipt", "eth_getBlockByNumber"}
 TIMEOUT_S = 0.3
 """For answers that never come: the hub's own patience is longer than a test's."""
 
@@ -33,7 +33,7 @@ NOWHERE = "http://127.0.0.1:9"
 @pytest.mark.parametrize("fault", list(Fault), ids=lambda fault: fault.name.lower())
 def test_every_request_fails_once(opened: Scene, fault: Fault) -> None:
     with (
-        faulty_rpc(opened.chain.anvil.rpc_url, fault, opened.chain.head) as rpc,
+        running_provider(opened.chain.anvil.rpc_url, fault=fault) as rpc,
         opened.case(f"RPC, every request once: {fault}", rpc_url=rpc.url) as hub,
     ):
         hub.rpc_timeout_s = TIMEOUT_S if fault is Fault.SILENCE else None
@@ -41,7 +41,7 @@ def test_every_request_fails_once(opened: Scene, fault: Fault) -> None:
         hub.play(lambda: hub.phase() in CLOSED, ROUND_DEADLINE_S)
         hub.play_to_the_end()
         assert hub.deaths == 0
-        expected = {"batch:eth_getLogs"} if fault is Fault.NO_LOGS else FAILING
+        expected = {"eth_getLogs"} if fault is Fault.NO_LOGS else FAILING
         assert rpc.failed.keys() >= expected
         opened.require_whole(hub)
 

@@ -20,7 +20,7 @@ from orchestrator.chain.deploy import deploy
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignature
 from orchestrator.chain.signatures import MOST_AT_A_TIME, SignatureService
-from orchestrator.chain.signers import Web3ContractSigners
+from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.errors import TooManyRequests, Unavailable
 from orchestrator.enrolment.service import invite_digest
 from orchestrator.options import AppOptions
@@ -63,9 +63,9 @@ def real(anvil: Anvil) -> Chain:
     with socket.create_server(("127.0.0.1", 0)) as free:
         nowhere = f"http://127.0.0.1:{free.getsockname()[1]}"
     return Chain(
-        Web3ContractSigners([anvil.rpc_url], deployment),
+        RpcContractSigners([anvil.rpc_url], deployment),
         deploy_wallet(anvil, OWNER.address),
-        Web3ContractSigners([nowhere], deployment),
+        RpcContractSigners([nowhere], deployment),
     )
 
 

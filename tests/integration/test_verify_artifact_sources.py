@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 
 from contracts.digests import sha256_digest
+from contracts.rpc.client import Endpoints, Rpc
+from contracts.rpc.errors import ChainError
 from contracts.verify.artifact_source import (
     MAPPED_FROM_BYTES,
     ArtifactSource,
@@ -19,8 +21,7 @@ from contracts.verify.artifact_source import (
     HttpSource,
     open_source,
 )
-from contracts.verify.errors import ArtifactSourceFailed, CannotVerify, ChainUnavailable
-from contracts.verify.rpc import JsonRpc
+from contracts.verify.errors import ArtifactSourceFailed
 
 DATA = b"an artifact of some bytes"
 DIGEST = sha256_digest(DATA)
@@ -154,16 +155,16 @@ def read_artifact(url: str) -> None:
 
 
 def ask_endpoint(url: str) -> None:
-    JsonRpc(url, most_bytes=100).ask("eth_chainId")
+    Rpc(Endpoints([url], most_bytes=100)).ask("eth_chainId")
 
 
 @pytest.mark.parametrize(
     ("ask", "failure"),
-    [(read_artifact, ArtifactSourceFailed), (ask_endpoint, ChainUnavailable)],
+    [(read_artifact, ArtifactSourceFailed), (ask_endpoint, ChainError)],
     ids=["artifact", "endpoint"],
 )
 def test_what_is_compressed_twice_is_never_unpacked(
-    ask: Callable[[str], None], failure: type[CannotVerify]
+    ask: Callable[[str], None], failure: type[Exception]
 ) -> None:
     """A few hundred bytes on the wire, 64 MB in one piece once unpacked."""
     bomb = gzip.compress(gzip.compress(bytes(64 << 20), 9), 9)

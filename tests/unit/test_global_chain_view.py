@@ -2,17 +2,16 @@
 
 import json
 from collections.abc import Callable
-from io import BytesIO
 from typing import Any
 
+import httpx
 import pytest
-import requests
 from eth_abi.abi import encode
 from eth_utils.crypto import keccak
-from requests.adapters import BaseAdapter
 
 from contracts.abi import load
 from contracts.deployment import Deployment
+from contracts.rpc.errors import CallRefused, ChainError
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.errors import ChainUnavailable, NodeRefusal
 
@@ -31,37 +30,26 @@ OLD, NEW = "0x" + "aa" * 32, "0x" + "bb" * 32
 
 
 def log(block: int, index: int, data: str) -> dict[str, str]:
-    return {"blockNumber": hex(block), "logIndex": hex(index), "data": data + "00" * 31}
+    return {"address": ADDRESS, "blockNumber": hex(block), "logIndex": hex(index), "data": data + "00" * 31}
 
 
-class Answering(BaseAdapter):
-    """Answers requests in place of a connection."""
-
-    def __init__(self, answer: Callable[[dict[str, Any]], requests.Response]) -> None:
-        super().__init__()
-        self._answer = answer
-
-    def send(self, request: requests.PreparedRequest, **_: object) -> requests.Response:  # type: ignore[override]
-        """The answer."""
-        assert request.body is not None
-        return self._answer(json.loads(request.body))
-
-    def close(self) -> None:
-        """There is nothing to close."""
-
-
-def view_of(
-    answer: Callable[[dict[str, Any]], requests.Response], patience_s: float = 0.0
-) -> JsonRpcChainView:
+def view_of(answer: Callable[[dict[str, Any]], httpx.Response], patience_s: float = 0.0) -> JsonRpcChainView:
     view = JsonRpcChainView("http://chain", DEPLOYMENT, patience_s)
-    view.rpc._session.mount("http://", Answering(answer))
+
+    def handle(request: httpx.Request) -> httpx.Response:
+        asked = json.loads(request.content)
+        return rpc(result="0x1") if asked["method"] == "eth_chainId" else answer(asked)
+
+    view.rpc.endpoints.all[0]._transport = httpx.MockTransport(handle)  # type: ignore[assignment]
     return view
 
 
 def approved(result: object, asked: list[dict[str, Any]] | None = None) -> str:
     """What the view reads from an endpoint that answers with ``result``."""
 
-    def answer(body: dict[str, Any]) -> requests.Response:
+    def answer(body: dict[str, Any]) -> httpx.Response:
+        if body["method"] == "eth_blockNumber":
+            return rpc(result=hex(100_000))
         if asked is not None:
             asked.append(body)
         return rpc(id=body["id"], result=result)
@@ -85,9 +73,9 @@ def test_the_event_is_asked_for_by_its_topics() -> None:
     assert asked[0]["method"] == "eth_getLogs"
     assert asked[0]["params"] == [
         {
-            "address": ADDRESS,
+            "address": [ADDRESS],
             "fromBlock": "0x7",
-            "toBlock": "latest",
+            "toBlock": hex(100_000),
             "topics": [
                 "0x" + keccak(text=f"Approved({types})").hex(),
                 "0x" + encode(["uint64"], [3]).hex(),
@@ -97,7 +85,7 @@ def test_the_event_is_asked_for_by_its_topics() -> None:
     ]
 
 
-@pytest.mark.parametrize("most_blocks", [2_000, 10_000])
+@pytest.mark.parametrize("most_blocks", [500, 2_000, 10_000])
 @pytest.mark.parametrize("approved_in", [7, 61_000, 100_000, None])
 def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
     most_blocks: int, approved_in: int | None
@@ -105,11 +93,11 @@ def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
     """As providers do: a chain that grows would keep all nodes out otherwise."""
     head = 100_000
 
-    def answer(asked: dict[str, Any]) -> requests.Response:
+    def answer(asked: dict[str, Any]) -> httpx.Response:
         if asked["method"] == "eth_blockNumber":
             return rpc(result=hex(head))
         (wanted,) = asked["params"]
-        last = head if wanted["toBlock"] == "latest" else int(wanted["toBlock"], 16)
+        last = int(wanted["toBlock"], 16)
         blocks = range(int(wanted["fromBlock"], 16), last + 1)
         if len(blocks) > most_blocks:
             return rpc(error={"code": -32602, "message": f"more than {most_blocks} blocks"})
@@ -137,44 +125,42 @@ def test_an_answer_that_is_none_is_said_so(result: object) -> None:
 
 
 def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
-    endpoint = Endpoint([requests.ConnectionError("refused"), response(429, {}), rpc(error={"code": -32005})])
-    assert endpoint.view(patience_s=30).rpc.number("eth_chainId") == 1
+    endpoint = Endpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
+    assert endpoint.view(patience_s=30).rpc.number("eth_blockNumber") == 1
     assert endpoint.questions == 4
 
-    away = Endpoint([requests.ConnectionError("refused")] * 2)
-    with pytest.raises(ChainUnavailable):
-        away.view().rpc.number("eth_chainId")
+    away = Endpoint([httpx.ConnectError("refused")] * 2)
+    with pytest.raises(ChainError):
+        away.view().rpc.number("eth_blockNumber")
     assert away.questions == 1
 
 
 def test_what_a_contract_refuses_is_not_asked_again() -> None:
     endpoint = Endpoint([rpc(error={"code": 3, "data": "0x12345678"})])
-    with pytest.raises(ChainUnavailable, match="refused by the contract"):
-        endpoint.view(patience_s=30).rpc.number("eth_chainId")
+    with pytest.raises(CallRefused):
+        endpoint.view(patience_s=30).rpc.call(ADDRESS, b"")
     assert endpoint.questions == 1
 
 
-def response(status_code: int, body: object) -> requests.Response:
-    made = requests.Response()
-    made.status_code, made.raw = status_code, BytesIO(json.dumps(body).encode())
-    return made
+def response(status_code: int, body: object) -> httpx.Response:
+    return httpx.Response(status_code, stream=httpx.ByteStream(json.dumps(body).encode()))
 
 
-def rpc(**body: object) -> requests.Response:
+def rpc(**body: object) -> httpx.Response:
     return response(200, {"jsonrpc": "2.0", "id": 1} | body)
 
 
 class Endpoint:
     """Answers with these, one after the other, and then as a sound one."""
 
-    def __init__(self, answers: list[requests.Response | Exception]) -> None:
+    def __init__(self, answers: list[httpx.Response | Exception]) -> None:
         self.answers = answers
         self.questions = 0
 
     def view(self, patience_s: float = 0.0) -> JsonRpcChainView:
         return view_of(self._answer, patience_s)
 
-    def _answer(self, _: dict[str, Any]) -> requests.Response:
+    def _answer(self, _: dict[str, Any]) -> httpx.Response:
         self.questions += 1
         answer = self.answers.pop(0) if self.answers else rpc(result="0x1")
         if isinstance(answer, Exception):

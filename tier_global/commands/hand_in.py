@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from contracts.messages import Attestation, Commit, Opening, Proposal, Reveal
 from contracts.phase import Phase
+from contracts.rpc.errors import CallRefused
 from contracts.views import RoundView, calldata
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.commands.transaction import transact
@@ -12,7 +13,6 @@ from tier_global.keys import SigningKey
 from tier_global.node.assembly import open_record, read_deployment, signer_of
 from tier_global.node.config import NodeConfig
 from tier_global.node.record import NodeRecord, StoredAttestation, StoredProposal, StoredVote
-from tier_global.rpc import Reverted
 
 _FUNCTION = {Proposal: "propose", Opening: "open", Commit: "commit", Reveal: "reveal", Attestation: "attest"}
 
@@ -45,9 +45,9 @@ def hand_in(config: NodeConfig, task: int, payer: SigningKey) -> HandedIn:
     kind = type(message).__name__.lower()
     try:
         transaction = transact(chain.rpc, deployment.chain_id, deployment.rounds, data, payer)
-    except Reverted as error:
-        if error.name != "AlreadySent":
-            raise NodeRefusal("chain_refused", f"the chain refuses the {kind}: {error.name}") from error
+    except CallRefused as error:
+        if error.reason != "AlreadySent":
+            raise NodeRefusal("chain_refused", f"the chain refuses the {kind}: {error.reason}") from error
         transaction = None
     return HandedIn(task, round_number, kind, transaction)
 

@@ -16,6 +16,7 @@ from contracts.hostile_text import printable
 from contracts.messages import Approval, Revocation, Rotation
 from contracts.network_policy import NetworkPolicy
 from contracts.patience import patiently
+from contracts.rpc.errors import CallRefused
 from contracts.task import TaskSpec
 from contracts.terms import Terms
 from contracts.views import calldata
@@ -28,7 +29,6 @@ from tier_global.keys import SigningKey, read_key
 from tier_global.node.assembly import read_deployment
 from tier_global.node.config import NodeConfig
 from tier_global.rounds.checks import NodeChecks
-from tier_global.rpc import Reverted
 
 _FUNCTION: dict[type[NodeMessage], tuple[ContractName, str]] = {
     Approval: ("Tasks", "approve"),
@@ -187,8 +187,8 @@ class Member:
         data = calldata(contract, function, message, signature)
         try:
             transact(self.chain.rpc, deployment.chain_id, domain.verifying_contract, data, self.relayer)
-        except Reverted as error:
-            raise NodeRefusal("chain_refused", f"the chain refuses to {function}: {error.name}") from error
+        except CallRefused as error:
+            raise NodeRefusal("chain_refused", f"the chain refuses to {function}: {error.reason}") from error
 
     def _await(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
         """The hub may take a message and never relay it."""

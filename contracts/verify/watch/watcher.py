@@ -9,12 +9,13 @@ from dataclasses import dataclass
 
 from contracts.deployment import Deployment
 from contracts.hostile_text import printable, shortened
+from contracts.rpc.errors import ChainError
 from contracts.verify.artifact_source import ArtifactSource
 from contracts.verify.checks import verify_at
 from contracts.verify.command import time_limit
 from contracts.verify.comparison import Comparison, Disagreement, disagreement
 from contracts.verify.endpoints import Endpoints
-from contracts.verify.errors import ArtifactSourceFailed, CannotVerify, ChainUnavailable
+from contracts.verify.errors import NO_VERDICT, ArtifactSourceFailed
 from contracts.verify.signed_verdict import SignedVerdict
 from contracts.verify.signers import Signers
 from contracts.verify.verdict import MISSING, Suspect, Verdict, WrongFact
@@ -78,18 +79,18 @@ class Watcher:
                 )
         except Disagreement as found:
             wrong = found.wrong
-        except CannotVerify as error:
+        except NO_VERDICT as error:
             outage = printable(shortened(str(error)))
         self._report(wrong, outage)
 
     def _verify_news(self, now_unix_s: int) -> Verdict | None:
-        """None if nothing is new. Raises CannotVerify."""
+        """None if nothing is new. Raises ChainError, CannotVerify."""
         watched = self._watched
         endpoints = Endpoints(watched.rpc_urls, watched.deployment, watched.confirmations)
         self.status.block_time_unix_s = endpoints.block_time_unix_s
         last = max(self._folder.verdicts, key=lambda each: each.round, default=None)
         if last is not None and endpoints.block < last.block:
-            raise ChainUnavailable(
+            raise ChainError(
                 f"an endpoint is behind: block {endpoints.block} is the newest that is confirmed, "
                 f"and the verdict on round {last.round} is of block {last.block}"
             )

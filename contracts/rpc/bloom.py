@@ -6,9 +6,6 @@ from typing import Any
 
 from eth_utils.crypto import keccak
 
-from contracts.deployment import Deployment
-from contracts.events import EVENTS
-
 _BITS = 2048
 _PAIRS = (0, 2, 4)
 """Where in an item's hash its three bits are named."""
@@ -23,15 +20,10 @@ def bloom_of(logs: Iterable[Mapping[str, Any]]) -> int:
     return bloom
 
 
-def emitters(deployment: Deployment) -> list[str]:
-    """The contracts whose events the hub follows, in lower case."""
-    return [address.lower() for name, address in deployment.addresses.items() if name in EVENTS]
-
-
-def with_logs_of(addresses: Iterable[str], headers: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The blocks that may have logs of these contracts; the others certainly have none."""
-    wanted = [_bits_of(address) for address in addresses]
-    return [each for each in headers if any(int(each["logsBloom"], 16) & bits == bits for bits in wanted)]
+def may_have_logs_of(addresses: Iterable[str], header: Mapping[str, Any]) -> bool:
+    """Whether a block may have logs of one of these contracts; otherwise it certainly has none."""
+    bloom = int(header["logsBloom"], 16)
+    return any(bloom & bits == bits for bits in map(_bits_of, addresses))
 
 
 @lru_cache(maxsize=4096)

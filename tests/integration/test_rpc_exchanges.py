@@ -3,35 +3,27 @@ timeout, and where there is another, nobody at all.
 """
 
 import gzip
-import multiprocessing
 import socket
 import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
-import requests
-from web3.types import RPCEndpoint
 
-from contracts import rpc_http
-from contracts.rpc_http import DeadlineSession
-from orchestrator.chain.connection import Connection
-from orchestrator.chain.endpoints import Endpoints
-from orchestrator.chain.ports import ChainError
-from tests.integration import orchestrator_double_rig
+from contracts.net.authorities import CA_VARIABLE
+from contracts.rpc.client import Endpoints, Rpc
+from contracts.rpc.errors import ChainError, NoAnswer, TimedOut
 from tests.integration.certificates import self_signed
-from tier_global import rpc as node_rpc
-from tier_global.errors import ChainUnavailable
 
-DEPLOYMENT = orchestrator_double_rig.DEPLOYMENT.model_copy(update={"chain_id": 7})
-
+CHAIN_ID = 7
 TIMEOUT_S = 0.4
 PATIENCE_S = 20.0
 """Far more than a timeout on a busy machine, and far less than a trickling answer takes."""
-BODY = b'{"jsonrpc": "2.0", "id": 0, "result": "0x7"}'
+BODY = b'{"jsonrpc": "2.0", "id": 1, "result": "0x7"}'
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(BODY)
 
 Answer = Callable[[socket.socket, threading.Event], None]
@@ -138,7 +130,7 @@ def make_node() -> Iterator[Callable[..., Node]]:
 
 
 def block_number(node: Node) -> int:
-    return Connection(node.url, None, timeout_s=TIMEOUT_S).ask_number("eth_blockNumber")
+    return Rpc(node.url, timeout_s=TIMEOUT_S).number("eth_blockNumber")
 
 
 @pytest.mark.parametrize(
@@ -161,67 +153,40 @@ def test_nobody_is_held_by_an_endpoint(make_node: Callable[..., Node], answer: A
 
 
 def test_nobody_is_held_in_a_tls_handshake_or_behind_it(
-    make_node: Callable[..., Node], tmp_path: Path
+    make_node: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     certificate, key = self_signed(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)
     # A ticket that comes after the answer makes the client's pool think that the connection was dropped.
     context.num_tickets = 0
-    session = DeadlineSession()
+    monkeypatch.setenv(CA_VARIABLE, str(certificate))
     good = make_node(well, context)
-    for _ in range(2):
-        answer = session.post(good.url, data=b"{}", verify=str(certificate), timeout=PATIENCE_S)
-        assert answer.content == BODY
+    rpc = Rpc(good.url, timeout_s=PATIENCE_S)
+    assert [rpc.number(BLOCK_NUMBER) for _ in range(2)] == [7, 7]
     assert good.connections == 1, "a connection is used again"
     for node in (make_node(trickle(HEAD), context), make_node(silent)):
-        url = node.url.replace("http:", "https:")
-        with pytest.raises(requests.RequestException):
-            session.post(url, data=b"{}", verify=str(certificate), timeout=TIMEOUT_S)
+        with pytest.raises(NoAnswer, match="timed out"):
+            Rpc(node.url.replace("http:", "https:"), timeout_s=TIMEOUT_S).ask(BLOCK_NUMBER)
 
 
 def test_an_exchange_after_one_that_took_too_long_is_fine(make_node: Callable[..., Node]) -> None:
-    slow, good = make_node(trickle(HEAD)), make_node(well)
-    session = DeadlineSession()
-    for _ in range(2):
-        with pytest.raises(requests.Timeout, match="no whole answer within"):
-            session.post(slow.url, data=b"{}", timeout=TIMEOUT_S)
-        assert session.post(good.url, data=b"{}", timeout=PATIENCE_S).content == BODY
-    assert (slow.connections, good.connections) == (2, 1)
-
-
-def test_a_forked_process_is_not_held_either(make_node: Callable[..., Node]) -> None:
-    slow = make_node(trickle(HEAD))
-
-    def ask_twice() -> None:
-        for _ in range(2):
-            with pytest.raises(requests.Timeout):
-                DeadlineSession().post(slow.url, data=b"{}", timeout=TIMEOUT_S)
-
-    ask_twice()
-    fork = multiprocessing.get_context("fork").Process(target=ask_twice)
-    fork.start()
-    fork.join()
-    assert fork.exitcode == 0
+    answers = [trickle(HEAD), well]
+    node = make_node(lambda connection, stop: answers.pop(0)(connection, stop))
+    endpoints = Endpoints([node.url])
+    with pytest.raises(TimedOut):
+        Rpc(endpoints, timeout_s=TIMEOUT_S).ask(BLOCK_NUMBER)
+    assert Rpc(endpoints, timeout_s=PATIENCE_S).number(BLOCK_NUMBER) == 7
+    assert node.connections == 2
 
 
 def test_threads_do_not_end_one_anothers_exchanges(make_node: Callable[..., Node]) -> None:
-    slow, good = make_node(trickle(HEAD)), make_node(well)
-    session = DeadlineSession()
-    failures: list[requests.Timeout] = []
-
-    def ask_the_slow_one() -> None:
-        try:
-            session.post(slow.url, data=b"{}", timeout=TIMEOUT_S)
-        except requests.Timeout as error:
-            failures.append(error)
-
-    thread = threading.Thread(target=ask_the_slow_one)
-    thread.start()
-    while thread.is_alive():
-        assert session.post(good.url, data=b"{}", timeout=PATIENCE_S).content == BODY
-    thread.join()
-    assert len(failures) == 1
+    slow, good = make_node(trickle(HEAD)), Rpc(make_node(well).url, timeout_s=PATIENCE_S)
+    with ThreadPoolExecutor() as threads:
+        asked = threads.submit(block_number, slow)
+        while not asked.done():
+            assert good.number(BLOCK_NUMBER) == 7
+    assert isinstance(asked.exception(), TimedOut)
 
 
 USELESS = {
@@ -235,7 +200,7 @@ USELESS = {
     "ids of two kinds": b'[{"id": 1, "result": "0x1"}, {"id": "a", "result": "0x1"}]',
 }
 TWO = b'[{"id": 1, "result": "0x7"}, {"id": 2, "result": "0x7"}]'
-BLOCK_NUMBER = RPCEndpoint("eth_blockNumber")
+BLOCK_NUMBER = "eth_blockNumber"
 
 
 @pytest.mark.parametrize("useless", USELESS.values(), ids=USELESS)
@@ -245,9 +210,9 @@ def test_what_one_endpoint_does_not_answer_another_does(
     bad = make_node(says(BODY, useless))
     for good_answer in (BODY, TWO):
         good = make_node(says(BODY, good_answer))
-        connection = Connection(Endpoints([bad.url, good.url]), DEPLOYMENT.chain_id, timeout_s=PATIENCE_S)
+        connection = Rpc(Endpoints([bad.url, good.url]), CHAIN_ID, timeout_s=PATIENCE_S)
         if good_answer == BODY:
-            assert connection.ask_number(BLOCK_NUMBER) == 7
+            assert connection.number(BLOCK_NUMBER) == 7
         else:
             assert len(connection.batch([(BLOCK_NUMBER, []), (BLOCK_NUMBER, [])])) == 2
 
@@ -255,9 +220,7 @@ def test_what_one_endpoint_does_not_answer_another_does(
 def test_what_all_endpoints_refuse_is_refused_in_few_words(make_node: Callable[..., Node]) -> None:
     refusals = [b'{"id": 1, "error": {"message": "%s"}}' % (word * 10_000) for word in (b"one ", b"two ")]
     nodes = [make_node(says(BODY, refusal)) for refusal in refusals]
-    connection = Connection(
-        Endpoints([node.url for node in nodes]), DEPLOYMENT.chain_id, timeout_s=PATIENCE_S
-    )
+    connection = Rpc(Endpoints([node.url for node in nodes]), CHAIN_ID, timeout_s=PATIENCE_S)
     with pytest.raises(ChainError, match="one one") as refused:
         connection.ask(BLOCK_NUMBER)
     assert len(str(refused.value)) < 400
@@ -267,32 +230,25 @@ def test_a_transaction_goes_to_every_endpoint(make_node: Callable[..., Node]) ->
     """One that swallows transactions, and is right in all else, would stop every round."""
     swallows, passes_on, is_away = make_node(well), make_node(well), make_node(silent)
     endpoints = Endpoints([swallows.url, is_away.url, passes_on.url])
-    endpoints.failed(1)
-    connection = Connection(endpoints, DEPLOYMENT.chain_id, timeout_s=PATIENCE_S)
+    endpoints.failed(endpoints.all[1])
+    connection = Rpc(endpoints, CHAIN_ID, timeout_s=PATIENCE_S)
     connection.ask(BLOCK_NUMBER)
     assert passes_on.connections == 0
     connection.ask("eth_sendRawTransaction", "0x00")
     assert (passes_on.connections, is_away.connections) == (1, 0)
 
 
-def test_an_answer_has_a_size(make_node: Callable[..., Node], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rpc_http, "MOST_ANSWER_BYTES", 2 * len(BODY))
+def test_an_answer_has_a_size(make_node: Callable[..., Node]) -> None:
+    def bounded(node: Node) -> Rpc:
+        return Rpc(Endpoints([node.url], most_bytes=2 * len(BODY)), timeout_s=PATIENCE_S)
+
     compressed = make_node(says(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n"))
     for node in (compressed, make_node(says(BODY + b" " * len(BODY) + b" "))):
-        with pytest.raises(ChainError):
-            block_number(node)
+        with pytest.raises(ChainError, match=r"compressed|more than"):
+            bounded(node).ask(BLOCK_NUMBER)
     # What is too much at once is asked for by halves.
-    node = make_node(says(TWO + b" " * len(BODY), b"[" + BODY + b"]"))
-    answers = Connection(node.url, None, timeout_s=PATIENCE_S).batch([(BLOCK_NUMBER, [])] * 2)
-    assert answers == ["0x7", "0x7"]
-
-
-def test_a_node_is_not_held_either(make_node: Callable[..., Node], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_rpc, "_TIMEOUT_S", TIMEOUT_S)
-    compressed = says(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n")
-    for answer in (trickle(b"H" * 10_000), trickle(HEAD), compressed):
-        with pytest.raises(ChainUnavailable):
-            node_rpc.JsonRpc(make_node(answer).url).number("eth_chainId")
+    node = make_node(says(TWO + b" " * len(BODY), BODY))
+    assert bounded(node).batch([(BLOCK_NUMBER, [])] * 2) == ["0x7", "0x7"]
 
 
 def test_a_redirect_is_not_followed(make_node: Callable[..., Node]) -> None:

@@ -1,0 +1,71 @@
+"""A deadline for a whole exchange, however slowly the other side speaks.
+
+The timeouts of HTTP libraries are for each silence, so that one byte every few seconds would hold a caller
+for ever. Here every step on a socket gets only the time that is left.
+"""
+
+import math
+import ssl
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+import httpcore
+
+_PIECE_BYTES = 1 << 14
+_ends_s = ContextVar("deadline", default=math.inf)
+
+
+@contextmanager
+def deadline(seconds: float) -> Iterator[None]:
+    """What this thread sends and receives in the block times out when so many seconds are over."""
+    token = _ends_s.set(time.monotonic() + seconds)
+    try:
+        yield
+    finally:
+        _ends_s.reset(token)
+
+
+class Sockets(httpcore.SyncBackend):
+    """httpcore's connections, under the deadline of whoever uses them."""
+
+    def connect_tcp(
+        self, host: str, port: int, timeout: float | None = None, *more: Any, **options: Any
+    ) -> httpcore.NetworkStream:
+        """A new connection."""
+        left_s = _left_s(timeout, httpcore.ConnectTimeout)
+        return _Stream(super().connect_tcp(host, port, left_s, *more, **options))
+
+
+class _Stream(httpcore.NetworkStream):
+    def __init__(self, stream: httpcore.NetworkStream) -> None:
+        self._stream = stream
+
+    def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
+        return self._stream.read(max_bytes, _left_s(timeout, httpcore.ReadTimeout))
+
+    def write(self, buffer: bytes, timeout: float | None = None) -> None:
+        for at in range(0, len(buffer), _PIECE_BYTES):
+            self._stream.write(buffer[at : at + _PIECE_BYTES], _left_s(timeout, httpcore.WriteTimeout))
+
+    def start_tls(
+        self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
+    ) -> httpcore.NetworkStream:
+        # Python's timeout of a handshake is for all of it.
+        left_s = _left_s(timeout, httpcore.ConnectTimeout)
+        return _Stream(self._stream.start_tls(ssl_context, server_hostname, left_s))
+
+    def close(self) -> None:
+        self._stream.close()
+
+    def get_extra_info(self, info: str) -> Any:
+        return self._stream.get_extra_info(info)
+
+
+def _left_s(timeout_s: float | None, over: type[httpcore.TimeoutException]) -> float | None:
+    left_s = min(_ends_s.get() - time.monotonic(), math.inf if timeout_s is None else timeout_s)
+    if left_s <= 0:
+        raise over("timed out")
+    return None if math.isinf(left_s) else left_s

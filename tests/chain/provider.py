@@ -1,0 +1,327 @@
+"""A JSON-RPC provider in front of a chain's node: with the habits of real ones, with faults, or with lies."""
+
+import json
+import math
+import ssl
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from email.utils import formatdate
+from enum import StrEnum
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, Literal
+
+import httpx
+
+KEY = "k3y5ecret0123456789abcdef"
+_SYSTEM_LOG = {"address": "0x" + "00" * 18 + "1010", "topics": ["0x" + "4d" * 32], "data": "0x"}
+
+Json = dict[str, Any]
+Alter = Callable[[Json, Any], Any]
+"""(request, honest result) → result."""
+
+
+class AnswerWithError(Exception):
+    """Raised by an alteration: the provider answers with a JSON-RPC error of that message."""
+
+
+@dataclass(frozen=True)
+class Habits:
+    """What a provider always does."""
+
+    most_log_blocks: float = math.inf
+    most_in_a_batch: float = math.inf
+    refuses_batches_by: Literal["one error", "the first", "each", "status"] = "one error"
+    lacks: tuple[str, ...] = ()
+    """Methods."""
+    knows_pending: bool = True
+    block_hash_filter: Literal["known", "refused", "ignored"] = "known"
+    logs_need_an_address: bool = False
+    long_extra_data: bool = False
+    system_log: Literal["none", "last", "first", "first, not counted"] = "none"
+    """Where a log is that the block's bloom filter lacks."""
+    requests_a_second: float = math.inf
+    retry_after: str | None = "1"
+    reverts_as: Literal["geth", "besu", "nethermind", "hardhat", "without data"] = "geth"
+    base_fee: Literal["usual", "zero", "none"] = "usual"
+    wants_key: bool = False
+    """``KEY`` must be in the path, and every error repeats it."""
+    clock_ahead_s: float = 0.0
+
+
+AWKWARD = Habits(
+    most_log_blocks=10,
+    most_in_a_batch=3,
+    lacks=("eth_maxPriorityFeePerGas",),
+    knows_pending=False,
+    block_hash_filter="refused",
+    long_extra_data=True,
+    system_log="first, not counted",
+    requests_a_second=200,
+    reverts_as="nethermind",
+    wants_key=True,
+)
+"""Many at once."""
+
+
+class Fault(StrEnum):
+    """What happens to a request the first time that it is asked at one height of the chain."""
+
+    SILENCE = "no answer until the client gives up"
+    LOST_REQUEST = "connection closed before the chain heard it"
+    LOST_ANSWER = "connection closed after the chain did it"
+    UNAVAILABLE = "HTTP 503"
+    TOO_MANY = "HTTP 429"
+    ERROR = "JSON-RPC error"
+    NULL = "null as the result"
+    GARBAGE = "an answer that is no JSON"
+    TRUNCATED = "an answer that breaks off"
+    FOREIGN = "JSON of another kind"
+    NO_LOGS = "logs left out"
+
+
+@dataclass(frozen=True)
+class _Reply:
+    """``body`` is bytes or JSON; of ``length`` bytes that are promised, fewer may come."""
+
+    body: Any
+    status: int = 200
+    retry_after: str | None = None
+    length: int | None = None
+
+
+@dataclass
+class Provider:
+    """Where it listens, and what it has counted: by method, what was asked and what it has let fail."""
+
+    target: str
+    habits: Habits
+    fault: Fault | None
+    alter: Alter | None
+    url: str = ""
+    exchanges: int = 0
+    asked: Counter[str] = field(default_factory=Counter)
+    failed: Counter[str] = field(default_factory=Counter)
+    released: threading.Event = field(default_factory=threading.Event)
+    # Plain http: loading certificates would take longer than most tests.
+    client: httpx.Client = field(
+        default_factory=lambda: httpx.Client(timeout=60, verify=False, trust_env=False)
+    )
+    _seen: set[tuple[str, str]] = field(default_factory=set)
+    _second: tuple[float, int] = (-math.inf, 0)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def reply(self, path: str, request: Any) -> _Reply | None:
+        """None: the connection is closed."""
+        is_batch = isinstance(request, list)
+        requests: list[Json] = request if is_batch else [request]
+        habits = self.habits
+        self.exchanges += 1
+        if habits.wants_key and KEY not in path:
+            return _Reply(self._error({}, -32000, f"invalid project id in {path}"), 401)
+        if is_batch and len(requests) > habits.most_in_a_batch:
+            return self._refusal_of_batch(requests)
+        if self._is_over_quota(len(requests)):
+            return _Reply(self._error({}, -32005, "request count exceeded"), 429, habits.retry_after)
+        self.asked.update(each["method"] for each in requests)
+
+        def answered(answer: Callable[[Json], Json]) -> _Reply:
+            return _Reply([*map(answer, requests)] if is_batch else answer(request))
+
+        match self.fault if self._fails(requests) else None:
+            case None:
+                return answered(self._answer)
+            case Fault.SILENCE:
+                self.released.wait()
+            case Fault.LOST_ANSWER:
+                answered(self._answer)
+            case Fault.UNAVAILABLE:
+                return _Reply(b"", 503)
+            case Fault.TOO_MANY:
+                return _Reply(b"", 429)
+            case Fault.ERROR:
+                return answered(lambda each: self._error(each, -32603, "internal error"))
+            case Fault.NULL:
+                return answered(lambda each: {"id": each["id"], "result": None})
+            case Fault.NO_LOGS:
+                return answered(lambda each: {"id": each["id"], "result": []})
+            case Fault.GARBAGE:
+                return _Reply(b"<html><body>Bad gateway</body></html>")
+            case Fault.TRUNCATED:
+                whole = json.dumps(answered(self._answer).body).encode()
+                return _Reply(whole[: len(whole) // 2], length=len(whole))
+            case Fault.FOREIGN:
+                return _Reply({"status": "ok"})
+        return None
+
+    def _fails(self, requests: list[Json]) -> bool:
+        method = requests[0]["method"]
+        if self.fault is None or (self.fault is Fault.NO_LOGS and method != "eth_getLogs"):
+            return False
+        asked = json.dumps([[each["method"], each["params"]] for each in requests]), self._head()
+        with self._lock:
+            is_new = asked not in self._seen
+            self._seen.add(asked)
+            self.failed.update([method] * is_new)
+        return is_new
+
+    def _is_over_quota(self, count: int) -> bool:
+        with self._lock:
+            began_s, used = self._second
+            if time.monotonic() >= began_s + 1:
+                began_s, used = time.monotonic(), 0
+            is_over = used + count > self.habits.requests_a_second
+            self._second = began_s, used if is_over else used + count
+        return is_over
+
+    def _refusal_of_batch(self, requests: list[Json]) -> _Reply:
+        match self.habits.refuses_batches_by:
+            case "one error":
+                return _Reply(self._error({}, -32600, "invalid request"))
+            case "the first":
+                return _Reply([self._error(requests[0], -32600, "batch too large")])
+            case "each":
+                return _Reply([self._error(each, 31, "batch request limit exceeded") for each in requests])
+            case "status":
+                return _Reply(b"<html>Payload Too Large</html>", 413)
+
+    def _answer(self, request: Json) -> Json:
+        try:
+            answer = self._forward(self._as_taken(request))
+            if "result" not in answer:
+                return answer | {"error": self._as_worded(answer["error"])}
+            result = self._as_given(request["method"], answer["result"])
+            return answer | {"result": self.alter(request, result) if self.alter else result}
+        except AnswerWithError as error:
+            return self._error(request, -32000, str(error))
+
+    def _as_taken(self, request: Json) -> Json:
+        habits, method, parameters = self.habits, request["method"], request["params"]
+        if method in habits.lacks:
+            raise AnswerWithError("Method not found")
+        if "pending" in parameters and not habits.knows_pending:
+            raise AnswerWithError("unknown block")
+        if method == "eth_sendRawTransaction" and habits.base_fee == "none" and parameters[0][:4] == "0x02":
+            raise AnswerWithError("transaction type not supported")
+        if method != "eth_getLogs":
+            return request
+        (wanted,) = parameters
+        if habits.logs_need_an_address and "address" not in wanted:
+            raise AnswerWithError("Please specify an address in your request")
+        if "blockHash" not in wanted:
+            if int(wanted["toBlock"], 16) - int(wanted["fromBlock"], 16) >= habits.most_log_blocks:
+                raise AnswerWithError(f"the range exceeds the limit of {habits.most_log_blocks}")
+        elif habits.block_hash_filter == "refused":
+            raise AnswerWithError("invalid filter")
+        elif habits.block_hash_filter == "ignored":
+            return request | {"params": [{}]}
+        return request
+
+    def _as_given(self, method: str, result: Any) -> Any:
+        habits = self.habits
+        if method == "eth_getBlockByNumber" and result:
+            if habits.long_extra_data:
+                result["extraData"] = "0x" + "ab" * 97
+            if habits.base_fee == "zero":
+                result["baseFeePerGas"] = "0x0"
+            elif habits.base_fee == "none":
+                del result["baseFeePerGas"]
+        if method == "eth_maxPriorityFeePerGas" and habits.base_fee == "zero":
+            return "0x0"
+        if method != "eth_getLogs" or not result or habits.system_log == "none":
+            return result
+        if habits.system_log == "last":
+            return [*result, _moved(result[-1]) | _SYSTEM_LOG]
+        return [result[0] | _SYSTEM_LOG, *(map(_moved, result) if habits.system_log == "first" else result)]
+
+    def _as_worded(self, error: Json) -> Json:
+        if error["code"] != 3:
+            return error
+        data = error.get("data", "0x")
+        return {
+            "geth": error,
+            "besu": {"code": -32000, "message": "Execution reverted", "data": data},
+            "nethermind": {"code": -32015, "message": "VM execution error", "data": f"Reverted {data}"},
+            "hardhat": {"code": -32603, "message": "Error: VM Exception", "data": {"data": data}},
+            "without data": {"code": -32000, "message": "execution reverted"},
+        }[self.habits.reverts_as]
+
+    def _error(self, request: Json, code: int, message: str) -> Json:
+        message += f" (project {KEY})" * self.habits.wants_key
+        return {"jsonrpc": "2.0", "id": request.get("id"), "error": {"code": code, "message": message}}
+
+    def _head(self) -> str:
+        return str(self._forward({"jsonrpc": "2.0", "id": 1, "method": "eth_blockNumber", "params": []}))
+
+    def _forward(self, request: Json) -> Json:
+        return dict(self.client.post(self.target, json=request).json())
+
+
+def _moved(log: Json) -> Json:
+    return log | {"logIndex": hex(int(log["logIndex"], 16) + 1)}
+
+
+@contextmanager
+def running_provider(
+    target: str,
+    habits: Habits | None = None,
+    *,
+    fault: Fault | None = None,
+    alter: Alter | None = None,
+    tls: ssl.SSLContext | None = None,
+) -> Iterator[Provider]:
+    """A provider in front of the node at ``target``."""
+    provider = Provider(target, habits or Habits(), fault, alter)
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        # An answer is two small writes; the second would wait for the client to confirm the first.
+        disable_nagle_algorithm = True
+
+        def handle(self) -> None:
+            # Who is answered may have hung up.
+            with suppress(OSError):
+                super().handle()
+
+        def do_POST(self) -> None:
+            reply = provider.reply(
+                self.path, json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            )
+            self.close_connection = reply is None or reply.length is not None
+            if reply is None:
+                return
+            body = reply.body if isinstance(reply.body, bytes) else json.dumps(reply.body).encode()
+            self.send_response_only(reply.status)
+            self.send_header("Date", formatdate(time.time() + provider.habits.clock_ahead_s, usegmt=True))
+            self.send_header("Content-Type", "application/json")
+            self.send_header("Content-Length", str(reply.length or len(body)))
+            if reply.retry_after:
+                self.send_header("Retry-After", reply.retry_after)
+            self.end_headers()
+            self.wfile.write(body)
+
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    if tls is not None:
+        server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+    path = f"/v3/{KEY}" * provider.habits.wants_key
+    provider.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}{path}"
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    try:
+        yield provider
+    finally:
+        provider.released.set()
+        server.shutdown()
+        thread.join()
+        server.server_close()
+        provider.client.close()
+
+
+@contextmanager
+def tampering_proxy(rpc_url: str, alter: Alter) -> Iterator[str]:
+    """The address of a provider that lies as ``alter`` says."""
+    with running_provider(rpc_url, alter=alter) as provider:
+        yield provider.url

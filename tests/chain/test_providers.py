@@ -1,0 +1,194 @@
+"""Providers with habits: hub, node and verifier read through each what they read from the chain itself."""
+
+import logging
+import time
+import traceback
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.orders import CreateTask
+from contracts.rpc import endpoint
+from contracts.rpc.client import Endpoints, Rpc
+from contracts.rpc.errors import CallRefused, ChainError, QuotaUsedUp, RpcRefused
+from contracts.rpc.provider_check import check_provider
+from contracts.rpc.reverts import revert_reason
+from contracts.verify.chain_source import ChainSource
+from contracts.views import calldata
+from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.ports import ExecuteOrder, Fees
+from orchestrator.witnesses.endpoint import open_witnesses
+from tests.chain.anvil import RICH_KEYS
+from tests.chain.provider import AWKWARD, KEY, AnswerWithError, Habits, running_provider
+from tests.chain.world import DEFAULT_TERMS, World
+from tier_global.chain_view import JsonRpcChainView
+from tier_global.errors import NodeRefusal
+
+HABITS = {
+    "many at once": replace(AWKWARD, requests_a_second=10_000),
+    "no batches": Habits(most_in_a_batch=0, refuses_batches_by="status", system_log="last"),
+    "as geth": Habits(most_in_a_batch=10, refuses_batches_by="the first", reverts_as="without data"),
+    "as a free plan": Habits(
+        most_in_a_batch=3, refuses_batches_by="each", block_hash_filter="ignored", system_log="first"
+    ),
+}
+
+
+def as_read(world: World, url: str) -> dict[str, object]:
+    """What the parties read; not the indices of logs, which a chain's own logs may move."""
+    at, reader = world.deployment, open_reader(url, world.deployment)
+    head, node = reader.head().number, JsonRpcChainView(url, at)
+    (witness,) = open_witnesses(Endpoints([url]), at, timeout_s=60)
+    with pytest.raises(NodeRefusal, match="no task 99"):
+        node.task(99)
+    return {
+        "hub": [(each.event, each.block_hash) for each in reader.events(at.block, head)],
+        "next block": (reader.is_due(1), reader.seats(1)),
+        "witness": witness.accounts(at.block, at.block + 15),
+        "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(world.nodes)))),
+        "verifier": ChainSource(url, at).task(1),
+    }
+
+
+@pytest.mark.parametrize("habits", HABITS.values(), ids=HABITS)
+def test_everybody_reads_the_same_through_it(played: World, habits: Habits) -> None:
+    with running_provider(played.anvil.rpc_url, habits) as provider:
+        assert as_read(played, provider.url) == as_read(played, played.anvil.rpc_url)
+        findings = check_provider(provider.url, played.deployment, for_hub=True)
+    # The tests' chain has been moved ahead in time.
+    assert [each for each in findings if each.status == "failed" and each.name != "clock"] == []
+
+
+@pytest.mark.parametrize("form", ["geth", "besu", "nethermind", "hardhat"])
+def test_a_revert_is_named_in_every_form(played: World, form: Any) -> None:
+    with running_provider(played.anvil.rpc_url, Habits(reverts_as=form)) as provider:
+        rpc, data = Rpc(provider.url), calldata("Lens", "taskOf", 99)
+        with pytest.raises(CallRefused, match="TaskUnknown"):
+            rpc.call(played.deployment.lens, data)
+        (refusal,) = rpc.estimates([{"to": played.deployment.lens, "data": "0x" + data.hex()}])
+    assert isinstance(refusal, CallRefused)
+
+
+def test_an_endpoints_own_error_is_no_revert_for_having_data() -> None:
+    """The outbox gives up for good what a contract refuses."""
+    for data in ("try again later", "0x" + "ab" * 32, {"see": "https://status.example"}):
+        assert revert_reason("eth_estimateGas", {"code": -32000, "message": "busy", "data": data}) is None
+
+
+@pytest.mark.parametrize(
+    "habits", [Habits(base_fee="none"), Habits(base_fee="zero"), AWKWARD], ids=["none", "zero", "no tip"]
+)
+def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp_path: Path) -> None:
+    key = tmp_path / "key"
+    key.touch(mode=0o600)
+    key.write_text(RICH_KEYS[1])
+    with played.anvil.undone(), running_provider(played.anvil.rpc_url, habits) as provider:
+        lane = open_lane(provider.url, played.deployment, key)
+        first = lane.sign(ExecuteOrder(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
+        assert lane.replacement(first, first.fees) == first
+        played.anvil.ask("evm_setAutomine", False)
+        lane.broadcast(first)
+        second = lane.replacement(first, Fees(2 * first.fees.most_wei, 2 * first.fees.tip_wei))
+        lane.broadcast(second)
+        played.anvil.mine()
+        receipt = lane.receipt(second.hash)
+        assert receipt is not None
+        assert receipt.succeeded
+
+
+def test_what_was_learned_is_kept_for_a_while(played: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    with running_provider(played.anvil.rpc_url, Habits(most_in_a_batch=2)) as provider:
+        for kept_s, exchanges in ((600, 2), (0, 3)):
+            monkeypatch.setattr(endpoint, "LEARNED_FOR_S", kept_s)
+            rpc = Rpc(provider.url)
+            rpc.headers(range(4))
+            before = provider.exchanges
+            rpc.headers(range(4))
+            assert provider.exchanges - before == exchanges
+
+
+def test_one_failure_does_not_turn_from_the_pending_block(played: World) -> None:
+    blocks: list[str] = []
+
+    def fail_once(request: dict[str, Any], result: Any) -> Any:
+        blocks.append(request["params"][1])
+        if len(blocks) == 1:
+            raise AnswerWithError("internal error")
+        return result
+
+    with running_provider(played.anvil.rpc_url, alter=fail_once) as provider:
+        Rpc(provider.url).call(played.deployment.tasks, calldata("Tasks", "taskCount"), "pending")
+    assert blocks == ["pending", "pending"]
+
+
+def test_a_short_quota_is_waited_for_and_nothing_is_asked_twice(played: World) -> None:
+    with running_provider(played.anvil.rpc_url, Habits(requests_a_second=5, retry_after=None)) as provider:
+        assert len(Rpc(provider.url).headers(range(10))) == 10
+    assert provider.asked == {"eth_getBlockByNumber": 10}
+
+
+def test_a_long_quota_is_said_at_once_and_the_provider_left_alone(played: World) -> None:
+    with running_provider(played.anvil.rpc_url, Habits(requests_a_second=0, retry_after="3600")) as provider:
+        rpc, began_s = Rpc(provider.url, timeout_s=600, patience_s=600), time.monotonic()
+        for _ in range(2):
+            with pytest.raises(
+                QuotaUsedUp, match=r"quota of .*127\.0\.0\.1.* for 3\d\d\d s; wait, get a larger"
+            ):
+                rpc.head()
+        assert provider.exchanges == 1
+        assert Rpc(Endpoints([provider.url, played.anvil.rpc_url]), timeout_s=7_200).head()
+        assert time.monotonic() - began_s < 300
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        *("http://{host}/v3/{key}", "http://{host}/?apikey={key}", "http://me:{key}@{host}/"),
+        *("http://127.0.0.1:1/v3/{key}", "https://{host}/{key}", "{host}/{key}", "http://{key}:1/x@{host}"),
+    ],
+)
+def test_a_key_in_the_address_is_never_shown(
+    played: World, address: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG)
+    with running_provider(played.anvil.rpc_url, Habits(wants_key=True, lacks=("eth_chainId",))) as provider:
+        url = address.format(host=provider.url.split("/")[2], key=KEY)
+        with pytest.raises(ChainError) as failure:
+            Rpc(Endpoints([url, url]), played.deployment.chain_id).head()
+        (finding,) = check_provider(url, played.deployment)
+    assert finding.status == "failed"
+    assert KEY not in "".join([*traceback.format_exception(failure.value), finding.sentence, caplog.text])
+
+
+def test_a_wrong_key_is_named_as_the_reason(played: World) -> None:
+    with (
+        running_provider(played.anvil.rpc_url, Habits(wants_key=True)) as provider,
+        pytest.raises(RpcRefused, match="check the key in its address"),
+    ):
+        Rpc(provider.url.replace(KEY, "another")).head()
+
+
+def test_the_check_says_what_a_provider_cannot_do(played: World) -> None:
+    def without_bloom(request: dict[str, Any], result: Any) -> Any:
+        return result | {"logsBloom": "0x00"} if request["method"] == "eth_getBlockByNumber" else result
+
+    def without_logs(request: dict[str, Any], result: Any) -> Any:
+        return [] if request["method"] == "eth_getLogs" else result
+
+    def not_ok(url: str, for_hub: bool = True, **changes: object) -> dict[str, str]:
+        found = check_provider(url, played.deployment.model_copy(update=changes), for_hub=for_hub)
+        return {each.name: each.status for each in found if each.status != "ok" and each.name != "clock"}
+
+    url = played.anvil.rpc_url
+    assert not_ok(url) == {}
+    assert not_ok(url, chain_id=1) == {"endpoint": "failed"}
+    assert not_ok(url, lens="0x" + "12" * 20) == {"contracts": "failed"}
+    with running_provider(url, HABITS["many at once"]) as provider:
+        assert not_ok(provider.url) == {"logs": "warning", "pending block": "warning"}
+    with running_provider(url, Habits(logs_need_an_address=True)) as provider:
+        assert (not_ok(provider.url), not_ok(provider.url, for_hub=False)) == ({"logs": "failed"}, {})
+    for alter in (without_bloom, without_logs):
+        with running_provider(url, alter=alter) as provider:
+            assert not_ok(provider.url) == {"logs": "failed"}
