@@ -112,6 +112,10 @@ test-network: setup ## the whole on hosts of their own (network namespaces, as r
 test-hostile: setup ## a running copy under attack by a stranger, a thief, a network and a hospital; says what it cost
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/hostile $(PYTEST_ARGS)
 
+.PHONY: test-surroundings
+test-surroundings: setup tests/surroundings/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
+	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/test_outgoing_http.py tests/surroundings $(PYTEST_ARGS)
+
 .PHONY: test-fast
 test-fast: setup ## unit and property tests only
 	$(BIN)/pytest tests/unit tests/property $(PYTEST_ARGS)

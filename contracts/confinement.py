@@ -221,6 +221,8 @@ def _ruleset(confinement: Confinement, version: int) -> int:
 
 def _paths(confinement: Confinement) -> Iterator[tuple[Path, int]]:
     yield from _there([*_PUBLIC, *interpreter_folders()], _READ)
+    # ``contracts.net.authorities``; never a folder, in which keys might lie.
+    yield from _there(filter(os.path.isfile, [os.environ.get("COLLEGIUM_CA_FILE", "")]), _READ)
     yield from _there(_DEVICES, _USE_DEVICE)
     if confinement.gpus:
         yield from ((path, _USE_DEVICE) for pattern in _GPU_DEVICES for path in Path("/dev").glob(pattern))

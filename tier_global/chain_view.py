@@ -37,6 +37,9 @@ class ChainView(Protocol):
     def node(self, address: str) -> NodeView:
         """One node."""
 
+    def clock_ahead_s(self) -> float:
+        """How far this machine's clock is ahead of the chain's; negative: behind it."""
+
 
 class JsonRpcChainView:
     """The chain through one RPC endpoint, which is asked again for ``patience_s`` when it gives no answer."""
@@ -76,6 +79,10 @@ class JsonRpcChainView:
 
     def node(self, address: str) -> NodeView:
         return self.read(NodeView, "Registry", "nodeOf", address)
+
+    def clock_ahead_s(self) -> float:
+        with asking_the_chain():
+            return self.rpc.clock_ahead_s()
 
     def read(self, kind: type[_T], contract: ContractName, function: str, *arguments: object) -> _T:
         """Any view, as ``kind``. Raises ChainUnavailable."""

@@ -16,6 +16,7 @@ from typing import Any
 
 import httpx
 
+from contracts.net.client import open_client
 from contracts.task import TaskSpec
 from tier_local.network import Network
 from tier_local.report import EvaluateReport, TrainReport
@@ -86,7 +87,7 @@ def _to_mlflow(
     """The task is an experiment, and the network's part in it one run, whichever process sends."""
     now_unix_ms = int(time.time() * 1000)
     api = f"{url.rstrip('/')}/api/2.0/mlflow/"
-    with httpx.Client(base_url=api, timeout=_MOST_SECONDS / 2) as client:
+    with open_client(api, timeout_s=_MOST_SECONDS / 2) as client:
 
         def post(path: str, **fields: Any) -> Any:
             return client.post(path, json=fields).raise_for_status().json()

@@ -5,6 +5,7 @@ import socket
 import ssl
 from datetime import UTC, datetime
 from functools import cache
+from pathlib import Path
 
 CA_VARIABLE = "COLLEGIUM_CA_FILE"
 
@@ -21,6 +22,15 @@ class UnusableAuthorities(OSError):
 def authorities() -> ssl.SSLContext:
     """What servers' certificates are checked by. Raises UnusableAuthorities."""
     return _context(os.environ.get(CA_VARIABLE, ""))
+
+
+def authorities_file() -> str | None:
+    """The same as one PEM file, for a library that takes nothing else; None: no file is named.
+
+    Raises UnusableAuthorities.
+    """
+    file = os.environ.get(CA_VARIABLE)
+    return _joined(file) if file else None
 
 
 def refusal_of(server: str, error: ssl.SSLCertVerificationError) -> str:
@@ -57,3 +67,14 @@ def _context(file: str) -> ssl.SSLContext:
             f"{CA_VARIABLE} on {socket.gethostname()} names {file}: {why}; name a PEM file that can be read"
         ) from error
     return context
+
+
+@cache
+def _joined(file: str) -> str:
+    """In memory, so that no end of this process leaves it behind."""
+    _context(file)
+    descriptor = os.memfd_create("authorities")
+    with open(descriptor, "wb", closefd=False) as joined:
+        for each in filter(None, (file, ssl.get_default_verify_paths().cafile)):
+            joined.write(Path(each).read_bytes() + b"\n")
+    return f"/proc/self/fd/{descriptor}"

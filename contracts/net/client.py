@@ -17,11 +17,10 @@ import httpx
 from contracts.hostile_text import shown
 from contracts.net.authorities import UnusableAuthorities, authorities, refusal_of
 from contracts.net.deadline import Sockets
-from contracts.net.proxies import proxy_for
+from contracts.net.proxies import PORTS, proxy_for
 
 UNCOMPRESSED = {"Accept-Encoding": "identity"}
 """What a request says, so that an honest server does not compress."""
-_PORTS = {"http": 80, "https": 443}
 _IDLE_S = 5.0
 _MOST_CONNECTIONS = 100
 _FAILURES = (httpcore.TimeoutException, httpcore.NetworkError, httpcore.ProtocolError, httpcore.ProxyError)
@@ -116,9 +115,9 @@ class _Body(httpx.SyncByteStream):
 
 
 def _route_to(url: httpx.URL) -> _Route:
-    if url.scheme not in _PORTS or not url.raw_host:
+    if url.scheme not in PORTS or not url.raw_host:
         raise httpx.UnsupportedProtocol("the address must begin with http:// or https:// and a host")
-    named = proxy_for(url.scheme, url.raw_host.decode(), url.port or _PORTS[url.scheme])
+    named = proxy_for(url.scheme, url.raw_host.decode(), url.port or PORTS[url.scheme])
     try:
         proxy, proxy_in_words = (None, None) if named is None else _proxy(*named)
         context = authorities() if url.scheme == "https" else None
@@ -136,7 +135,7 @@ def _proxy(variable: str, address: str) -> tuple[httpcore.Proxy, str]:
         proxy = httpx.Proxy(address)
     except (httpx.InvalidURL, ValueError):
         proxy = None
-    if proxy is None or proxy.url.scheme not in _PORTS:
+    if proxy is None or proxy.url.scheme not in PORTS:
         raise httpx.ProxyError(f"{where} names no HTTP proxy; write it as http://HOST:PORT")
     context = authorities() if proxy.url.scheme == "https" else None
     return (

@@ -2,10 +2,11 @@
 
 import ipaddress
 import os
-from collections.abc import Mapping
 from contextlib import suppress
+from urllib.parse import urlsplit
 from urllib.request import getproxies_environment, proxy_bypass_environment  # type: ignore[attr-defined]
 
+PORTS = {"http": 80, "https": 443}
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
@@ -20,9 +21,20 @@ def proxy_for(scheme: str, host: str, port: int) -> tuple[str, str] | None:
     return None
 
 
-def direct_to_loopback(*more_hosts: str, environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+def port_dialled_for(url: str) -> int | None:
+    """The port that a request to an address connects to: its proxy's, or its own. None: it is no address."""
+    server = urlsplit(url)
+    port = server.port or PORTS.get(server.scheme)
+    if port is None or (proxy := proxy_for(server.scheme, server.hostname or "", port)) is None:
+        return port
+    with suppress(ValueError):  # the request says what is wrong with it
+        return urlsplit(proxy[1]).port or PORTS.get(urlsplit(proxy[1]).scheme)
+    return None
+
+
+def direct_to_loopback(*more_hosts: str) -> dict[str, str]:
     """Variables that keep a library with a client of its own, Flower, from asking a proxy for loopback."""
-    before = environment.get("no_proxy", environment.get("NO_PROXY", ""))
+    before = os.environ.get("no_proxy", os.environ.get("NO_PROXY", ""))
     hosts = dict.fromkeys(filter(None, (*map(str.strip, before.split(",")), *_LOOPBACK, *more_hosts)))
     return dict.fromkeys(("no_proxy", "NO_PROXY"), "*" if "*" in hosts else ",".join(hosts))
 

@@ -37,7 +37,7 @@ _LONGEST_REST_S = 60.0
 """Whatever it said, a provider is asked again after this: somebody may have paid meanwhile."""
 _HEADERS = {"Content-Type": "application/json", "User-Agent": "collegium", **UNCOMPRESSED}
 _MAY_BE_NULL = frozenset(("eth_getBlockByNumber", "eth_getTransactionByHash", "eth_getTransactionReceipt"))
-"""Methods whose result is null for what the endpoint does not know; no other may be null."""
+"""Methods whose result is null for what the endpoint does not know; no other of ``eth_`` may be null."""
 _AWAY = (502, 503, 504)
 # Providers have no codes in common for these: -32005 is a quota here, and too many logs there.
 _OF_QUOTA = re.compile(
@@ -151,7 +151,8 @@ class Endpoint:
             found = by_id.get(number) or next((each for each in objects if each.get("error")), {})
             error, is_its_own = found.get("error"), number in by_id or not is_batch
             if error is None:
-                if found.get("result") is None and not ("result" in found and method in _MAY_BE_NULL):
+                may_be_null = method in _MAY_BE_NULL or not method.startswith("eth_")
+                if "result" not in found or (found["result"] is None and not may_be_null):
                     raise self._unanswered(method, response.status_code, is_batch)
                 answers.append(found["result"])
                 continue

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-import httpx
-
 from contracts.accounts import Account
 from contracts.api.client.api import Client
 from contracts.api.client.errors import HubError
+from contracts.rpc.client import Rpc
+from contracts.rpc.errors import ChainError
 from deploy.local.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
 from deploy.local.layout import Layout, write_secret
 from deploy.local.ports import free_ports
@@ -249,12 +249,7 @@ def _answers_rpc(rpc_url: str) -> bool:
 
 
 def _rpc(rpc_url: str, method: str, parameters: list[str]) -> object:
-    request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters}
     try:
-        answer = httpx.post(rpc_url, json=request, timeout=RPC_TIMEOUT_S).raise_for_status().json()
-    except httpx.HTTPError as error:
-        raise LauncherError(f"the chain does not answer {method}: {error}") from error
-    if "error" in answer:
-        raise LauncherError(f"the chain refuses {method}: {answer['error']}")
-    result: object = answer["result"]
-    return result
+        return Rpc(rpc_url, timeout_s=RPC_TIMEOUT_S).ask(method, *parameters)
+    except ChainError as error:
+        raise LauncherError(str(error)) from error

@@ -10,6 +10,7 @@ The server must show each write to the next read, as Amazon S3, MinIO and Ceph d
 """
 
 import hashlib
+import os
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
@@ -24,6 +25,8 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
+from contracts.net.authorities import authorities_file
+from contracts.net.proxies import direct_to_loopback
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
@@ -64,17 +67,16 @@ class BucketArtifactStore(ArtifactStore):
     Without a ``credentials_file`` the key is found as AWS's own tools find it. Bytes wait in ``space``.
     """
 
-    def __init__(
-        self, url: str, space: Space, *, credentials_file: Path | None = None, ca_file: Path | None = None
-    ) -> None:
+    def __init__(self, url: str, space: Space, *, credentials_file: Path | None = None) -> None:
         server, self._bucket = url.rstrip("/").rsplit("/", 1)
         self._name = f"the bucket {self._bucket} at {urlsplit(server).hostname}"
         self._space = replace(space, limit_bytes=min(space.limit_bytes, MOST_BYTES))
+        os.environ.update(direct_to_loopback())
         session = botocore.session.Session()
         if credentials_file is not None:
             session.set_config_variable("credentials_file", str(credentials_file))
         with self._errors():
-            verify = None if ca_file is None else str(ca_file)
+            verify = authorities_file()
             self._s3 = session.create_client("s3", endpoint_url=server, verify=verify, config=_CONFIG)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:

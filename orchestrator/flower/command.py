@@ -11,6 +11,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from contracts.net.proxies import direct_to_loopback
 from orchestrator.flower.ports import FlowerError
 
 _QUOTED_CHARACTERS = 300
@@ -56,6 +57,7 @@ def register_node(home: Path, connection: str, node: str, public_key: str) -> bo
 def _environment(home: Path) -> dict[str, str]:
     return {
         **os.environ,
+        **direct_to_loopback(),
         "FLWR_HOME": str(home),
         "FLWR_TELEMETRY_ENABLED": "0",
         "FLWR_DISABLE_UPDATE_CHECK": "1",

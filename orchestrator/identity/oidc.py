@@ -4,24 +4,26 @@ What the provider says is believed only over the addresses of its own discovery 
 the configured one. No redirect is followed, and every request has a deadline.
 """
 
+import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
 import httpx
-from authlib.common.errors import AuthlibBaseError
-from authlib.integrations.httpx_client import OAuth2Client
+from authlib.oauth2.rfc6749.parameters import prepare_grant_uri
+from authlib.oauth2.rfc7636 import create_s256_code_challenge
 from joserfc import jwt
 from joserfc.errors import JoseError
 from joserfc.jwk import KeySet
 from pydantic import BaseModel, ConfigDict, ValidationError
 
+from contracts.clocks import ALLOWED_S
+from contracts.net.client import open_client
 from orchestrator.common.errors import Unauthenticated, Unavailable
 from orchestrator.identity.single_sign_on import Attempt, Person
 
 _TIMEOUT_S = 10.0
-_CLOCKS_DIFFER_S = 60
 _MOST_TOKEN_CHARACTERS = 16_384
 _ALGORITHMS = ("RS256", "PS256", "ES256", "EdDSA")
 _SCOPES = "openid profile email"
@@ -49,13 +51,17 @@ class OidcProvider:
 
     def begin(self, attempt: Attempt, redirect_url: str) -> str:
         """Where the browser goes to sign in. Raises Unavailable."""
-        with self._session(redirect_url) as session:
-            url, _ = session.create_authorization_url(
-                self._discover().authorization_endpoint,
-                state=attempt.state,
-                nonce=attempt.nonce,
-                code_verifier=attempt.verifier,
-            )
+        url = prepare_grant_uri(
+            self._discover().authorization_endpoint,
+            client_id=self.client_id,
+            response_type="code",
+            redirect_uri=redirect_url,
+            scope=" ".join((_SCOPES, *self.scopes)),
+            state=attempt.state,
+            nonce=attempt.nonce,
+            code_challenge=create_s256_code_challenge(attempt.verifier),
+            code_challenge_method="S256",
+        )
         return str(url)
 
     def finish(self, attempt: Attempt, redirect_url: str, code: str, issuer: str | None) -> Person:
@@ -66,18 +72,10 @@ class OidcProvider:
         if issuer is not None and issuer != self.issuer:
             raise Unauthenticated("the answer comes from another identity provider")
         found = self._discover()
-        try:
-            with self._session(redirect_url) as session:
-                answer = session.fetch_token(
-                    found.token_endpoint,
-                    grant_type="authorization_code",
-                    code=code,
-                    code_verifier=attempt.verifier,
-                )
-        except AuthlibBaseError as error:
-            raise Unauthenticated("the identity provider does not confirm this sign-in; try again") from error
-        except (httpx.HTTPError, ValueError) as error:
-            raise Unavailable("the identity provider does not answer") from error
+        grant = {"code": code, "code_verifier": attempt.verifier, "redirect_uri": redirect_url}
+        answer = self._ask(found.token_endpoint, {"grant_type": "authorization_code", **grant})
+        if not isinstance(answer, dict) or "error" in answer:
+            raise Unauthenticated("the identity provider does not confirm this sign-in; try again")
         claims = self._claims(str(answer.get("id_token", "")), found, attempt.nonce)
         return Person(
             subject=str(claims["sub"]),
@@ -89,10 +87,10 @@ class OidcProvider:
         if len(id_token) > _MOST_TOKEN_CHARACTERS:
             raise Unauthenticated("the identity provider's token is too long")
         try:
-            keys = KeySet.import_key_set(self._get(found.jwks_uri))
+            keys = KeySet.import_key_set(self._ask(found.jwks_uri))
             token = jwt.decode(id_token, keys, algorithms=list(_ALGORITHMS))
             jwt.JWTClaimsRegistry(
-                leeway=_CLOCKS_DIFFER_S,
+                leeway=ALLOWED_S,
                 iss={"essential": True, "value": self.issuer},
                 aud={"essential": True, "value": self.client_id},
                 sub={"essential": True},
@@ -110,7 +108,7 @@ class OidcProvider:
     def _discover(self) -> _Discovery:
         try:
             found = _Discovery.model_validate(
-                self._get(self.issuer.rstrip("/") + "/.well-known/openid-configuration")
+                self._ask(self.issuer.rstrip("/") + "/.well-known/openid-configuration")
             )
         except ValidationError as error:
             raise Unavailable("the identity provider's description cannot be read") from error
@@ -121,25 +119,19 @@ class OidcProvider:
                 raise Unavailable("the identity provider's addresses are not https")
         return found
 
-    def _get(self, url: str) -> Any:
+    def _ask(self, url: str, form: dict[str, str] | None = None) -> Any:
+        """The JSON at an address, or the answer to a form, which may be a refusal."""
+        login = (self.client_id, self.client_secret) if form else None
         try:
-            response = httpx.get(url, timeout=_TIMEOUT_S, follow_redirects=False)
-            if response.status_code != httpx.codes.OK:
+            with open_client(timeout_s=_TIMEOUT_S) as client:
+                response = client.request("POST" if form else "GET", url, data=form, auth=login)
+            if response.status_code != httpx.codes.OK and not (form and response.is_client_error):
                 raise Unavailable(f"the identity provider answers {response.status_code}")
             return response.json()
         except (httpx.HTTPError, ValueError) as error:
+            # Strangers read the answer, and the reason names machines.
+            logging.getLogger(__name__).warning("the identity provider does not answer: %s", error)
             raise Unavailable("the identity provider does not answer") from error
-
-    def _session(self, redirect_url: str) -> OAuth2Client:
-        return OAuth2Client(
-            client_id=self.client_id,
-            client_secret=self.client_secret,
-            scope=" ".join((_SCOPES, *self.scopes)),
-            redirect_uri=redirect_url,
-            code_challenge_method="S256",
-            timeout=_TIMEOUT_S,
-            follow_redirects=False,
-        )
 
 
 def _texts(value: object) -> frozenset[str]:

@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 
 from sqlalchemy import select
 
+from contracts.clocks import NOTICED_S, difference_in_words
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Records, Unit
@@ -60,6 +61,7 @@ class WorkerLease:
     holder: str
     duration_s: int
     _lease: Lease | None = field(default=None, init=False)
+    _seen: tuple[tuple[int, int], int] | None = field(default=None, init=False)
     _is_told: bool = field(default=False, init=False)
     _memory: threading.Lock = field(default_factory=threading.Lock, init=False)
     """What was just taken is not forgotten by a thread that found the one before lost."""
@@ -74,7 +76,8 @@ class WorkerLease:
         with self.records.write() as unit:
             known = unit.get(Lease, ONLY_ROW)
             fence = None if held is None else held.fence
-            lease = claimed(known, self.holder, fence, now_unix_s, self.duration_s)
+            seen = known and self._by_own_clock(known, now_unix_s)
+            lease = claimed(seen, self.holder, fence, now_unix_s, self.duration_s)
             if lease is not None:
                 unit.merge(lease)
         if lease is None:
@@ -89,6 +92,16 @@ class WorkerLease:
         with self._memory:
             self._lease, self._is_told = lease, False
         return True
+
+    def _by_own_clock(self, known: Lease, now_unix_s: int) -> Lease:
+        """The lease, which ends ``duration_s`` after it was seen renewed, however far its clock is ahead."""
+        renewal = (known.fence, known.expires_unix_s)
+        if self._seen is None or self._seen[0] != renewal:
+            ahead_s = known.expires_unix_s - self.duration_s - now_unix_s
+            if ahead_s > NOTICED_S and (self._seen is None or self._seen[0][0] != known.fence):
+                logger.warning("%s", difference_in_words(self.holder, ahead_s, known.holder))
+            self._seen = renewal, now_unix_s + self.duration_s
+        return Lease(known.holder, known.fence, min(known.expires_unix_s, self._seen[1]))
 
     @contextmanager
     def seized(self) -> Iterator[None]:

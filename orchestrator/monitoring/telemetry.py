@@ -1,9 +1,12 @@
 """Traces over OTLP: off without ``COLLEGIUM_OTLP_ENDPOINT``; needs the extra ``telemetry``."""
 
+import os
 from typing import TYPE_CHECKING, Any
 
 from fastapi import FastAPI
 
+from contracts.net.authorities import authorities_file
+from contracts.net.proxies import direct_to_loopback
 from orchestrator.common.tracing import set_tracer
 from orchestrator.settings import Settings, SettingsError
 
@@ -33,9 +36,10 @@ def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
         raise SettingsError(
             "COLLEGIUM_OTLP_ENDPOINT is set, but collegium[telemetry] is not installed"
         ) from error
+    os.environ.update(direct_to_loopback())
     provider = TracerProvider(resource=Resource({"service.name": service}))
     endpoint = settings.otlp_endpoint.rstrip("/") + "/v1/traces"
-    provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint=endpoint)))
+    provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint, authorities_file())))
     set_tracer(provider.get_tracer(service))
     return provider
 

@@ -7,12 +7,11 @@ used, and an answer is read no further than its headers.
 """
 
 import asyncio
-import ssl
 from collections.abc import Callable, Mapping
-from functools import cache
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from contracts.net.authorities import UnusableAuthorities, authorities
 from orchestrator.common.errors import WebhookRefused
 from orchestrator.webhooks.addresses import Address, is_public, resolve
 from orchestrator.webhooks.ports import WebhookFailed
@@ -58,7 +57,7 @@ class HttpReceivers:
                 return await self._send(parsed, address, body, headers)
         except TimeoutError as error:
             raise WebhookFailed(f"no answer within {self._deadline_s:.0f} s") from error
-        except httpx.HTTPError as error:
+        except (httpx.HTTPError, UnusableAuthorities) as error:
             raise WebhookFailed(f"{type(error).__name__}: {error}") from error
 
     async def _send(self, url: "httpx.URL", address: Address, body: bytes, headers: Mapping[str, str]) -> int:
@@ -68,7 +67,7 @@ class HttpReceivers:
         # The connection goes to the address, the handshake and the certificate are about the name.
         extensions = {"sni_hostname": url.raw_host.decode("ascii")}
         async with httpx.AsyncClient(
-            verify=_authorities(), trust_env=False, follow_redirects=False, timeout=self._deadline_s
+            verify=authorities(), trust_env=False, follow_redirects=False, timeout=self._deadline_s
         ) as client:
             request = client.build_request(
                 "POST", url.copy_with(host=str(address)), content=body, headers=sent, extensions=extensions
@@ -113,11 +112,3 @@ class HttpReceivers:
 
     def _allows(self, address: Address) -> bool:
         return is_public(address) or (self._development and address.is_loopback)
-
-
-@cache
-def _authorities() -> ssl.SSLContext:
-    """Read once: it takes longer than all else of a delivery."""
-    import httpx
-
-    return httpx.create_ssl_context(trust_env=False)

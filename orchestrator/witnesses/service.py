@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from sqlalchemy import delete
 
+from contracts.clocks import NOTICED_S, difference_in_words
 from orchestrator.chain.ports import ChainError
 from orchestrator.common.clock import Clock
 from orchestrator.database import Records
@@ -32,6 +33,7 @@ class Witnesses:
     avoid: Callable[[Iterable[str]], None]
     _checked_unix_s: int | None = field(default=None, init=False)
     _agreed_to: int = field(default=-1, init=False)
+    _told_ahead_s: dict[str, float] = field(default_factory=dict, init=False)
     _told: dict[str, str | None] = field(default_factory=dict, init=False)
 
     def run_once(self) -> None:
@@ -73,6 +75,11 @@ class Witnesses:
         chain_id = None
         try:
             chain_id = witness.rpc.number("eth_chainId")
+            ahead_s = witness.rpc.clock_ahead_s()
+            if abs(ahead_s - self._told_ahead_s.get(witness.name, 0)) > NOTICED_S:
+                self._told_ahead_s[witness.name] = ahead_s
+                if abs(ahead_s) > NOTICED_S:
+                    logger.warning("%s", difference_in_words(f"the chain at the {witness.name}", ahead_s))
             return Sighting(witness.name, chain_id, witness.rpc.number("eth_blockNumber"))
         except ChainError as error:
             return Sighting(witness.name, chain_id, error=error)

@@ -282,8 +282,8 @@ def running_provider(
         disable_nagle_algorithm = True
 
         def handle(self) -> None:
-            # Who is answered may have hung up.
-            with suppress(OSError):
+            # Who is answered may have hung up, and the chain may not be there yet.
+            with suppress(OSError, httpx.TransportError):
                 super().handle()
 
         def do_POST(self) -> None:

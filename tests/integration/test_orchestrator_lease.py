@@ -50,6 +50,23 @@ def test_only_the_holder_acts_and_the_other_takes_over_when_it_is_silent(
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
 
 
+def test_a_dead_worker_whose_clock_was_ahead_is_named_and_not_waited_for(
+    rig: Rig, workers: tuple[Worker, Worker], caplog: pytest.LogCaptureFixture
+) -> None:
+    first, second = (worker.lease for worker in workers)
+    assert first is not None
+    assert second is not None
+    # While it lives, it keeps the lease.
+    for _ in range(4):
+        rig.clock.unix_s += 3_600 + LEASE_S - 1
+        assert first.hold()
+        rig.clock.unix_s -= 3_600
+        assert not second.hold()
+    rig.clock.unix_s += LEASE_S
+    assert second.hold()
+    assert caplog.text.count("the clock of first is 3600 s ahead of that of second") == 1
+
+
 def test_a_worker_that_slept_through_its_lease_writes_and_sends_nothing(
     rig: Rig, workers: tuple[Worker, Worker]
 ) -> None:

@@ -261,6 +261,9 @@ class SimRound:
         group = list(self.nodes).index(address) + 1
         return NodeView(address, self.nodes[address], group, admitted=True, admitted_unix_s=1)
 
+    def clock_ahead_s(self) -> float:
+        return 0.0
+
     def _proposal(self, node: str) -> ProposalView:
         tally = self.tallies.get(node, ProposalTally(node, Standing.NONE, 0))
         standing = Standing.REFUSED if self.tallies and node in self.refused else tally.standing

@@ -6,6 +6,7 @@ import httpx
 
 from contracts.api.client.session import Session, parsed
 from contracts.api.identity import ChallengeAnswer, TokenSecretAnswer
+from contracts.clocks import ALLOWED_S, difference_in_words
 from contracts.deployment import Deployment
 from contracts.errors import InvalidMessage
 from contracts.sign_in import SignIn, domain_of
@@ -13,7 +14,6 @@ from tier_global.errors import NodeRefusal
 from tier_global.keys import SigningKey
 
 _TIMEOUT_S = 20.0
-_CLOCKS_DIFFER_S = 300
 
 
 def sign_in(
@@ -35,8 +35,8 @@ def sign_in(
             raise NodeRefusal(
                 "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(asked.url)}"
             )
-        if abs(asked.issued_unix_s - time.time()) > _CLOCKS_DIFFER_S:
-            raise NodeRefusal("wrong_time", "the hub's clock and this one differ by more than five minutes")
+        if abs(ahead_s := time.time() - asked.issued_unix_s) > ALLOWED_S:
+            raise NodeRefusal("wrong_time", difference_in_words(f"the hub at {domain_of(url)}", ahead_s))
         try:
             message = SignIn(
                 url=url,

@@ -31,6 +31,7 @@ from flwr.supercore.retry import make_simple_http_retry_invoker
 from flwr.supercore.runtime import RuntimeHttpClient
 
 from contracts.confinement import Confinement, confine
+from contracts.net.proxies import direct_to_loopback
 from tier_global.flower.parent import die_with_parent
 
 POLL_S = 0.2
@@ -49,7 +50,8 @@ class FlowerApi:
     secret: bytes
 
     def for_tasks(self) -> RuntimeHttpClient:
-        """The API as it hands out tasks."""
+        """The API as it hands out tasks. From here on this process and its forks ask no proxy for it."""
+        os.environ.update(direct_to_loopback(self.address.rpartition(":")[0].strip("[]")))
         asks = SuperExecAuthHttpInterceptor(
             master_secret=self.secret, protected_methods={"/flwr.proto.Runtime/AcquireTask"}
         )

@@ -1,7 +1,9 @@
 """What a node checks before it works: the round on chain, its own role, the spec, the parent and the time."""
 
+import logging
 from collections.abc import Mapping, Sequence
 
+from contracts.clocks import NOTICED_S, difference_in_words
 from contracts.digests import sha256_digest
 from contracts.phase import Phase
 from contracts.task import TaskSpec
@@ -21,6 +23,8 @@ DELIVERY_MARGIN_SHARE = 0.2
 """The margin is at most this share of the time that is left, so that short phases keep time for the work."""
 _CHAIN_POLL_S = 0.3
 
+log = logging.getLogger("collegium.node")
+
 
 class NodeChecks:
     """The checks of one node against its own view of the chain. Each raises NodeRefusal with its code."""
@@ -29,6 +33,7 @@ class NodeChecks:
         self._address = address
         self._chain = chain
         self._clock = clock
+        self._is_clock_off = False
 
     def await_phase(self, request: Request, stage: Stage) -> RoundView:
         """The round, once it is in the stage's phase; waits up to HOLD_S while it is in the phase before."""
@@ -37,8 +42,7 @@ class NodeChecks:
         while True:
             facts = self._chain.round(request.task, request.round)
             if facts.phase == wanted:
-                if self._clock.now_unix_s() > facts.deadline_unix_s:
-                    raise NodeRefusal("too_late", f"the deadline of phase {wanted.label} has passed")
+                self.require_in_time(facts)
                 return facts
             if facts.phase is Phase.NONE or facts.phase > wanted:
                 raise NodeRefusal(
@@ -47,6 +51,11 @@ class NodeChecks:
             if facts.phase + 1 != wanted or self._clock.steady_s() >= patience_ends_s:
                 raise NodeRefusal("too_early", f"the round is still in phase {facts.phase.label}")
             self._clock.sleep(_CHAIN_POLL_S)
+
+    def require_in_time(self, facts: RoundView) -> None:
+        """Refuse what would come after the phase's deadline, by the chain's clock."""
+        if self._clock.now_unix_s() > self._deadline_here_unix_s(facts):
+            raise NodeRefusal("too_late", f"the deadline of phase {facts.phase.label} has passed")
 
     def require_signing_key(self, key_address: str) -> None:
         """Refuse to work with a key that is not this node's any more: what it signs, the chain refuses."""
@@ -91,6 +100,15 @@ class NodeChecks:
         return self._chain.task(task).rounds_played + 1
 
     def work_deadline_unix_s(self, facts: RoundView) -> float:
-        """When work must be done so that the answer still gets to the chain in time."""
-        left_s = facts.deadline_unix_s - self._clock.now_unix_s()
-        return facts.deadline_unix_s - min(DELIVERY_MARGIN_S, DELIVERY_MARGIN_SHARE * left_s)
+        """When, by this machine's clock, work must be done so that the answer gets to the chain in time."""
+        deadline_unix_s = self._deadline_here_unix_s(facts)
+        left_s = deadline_unix_s - self._clock.now_unix_s()
+        return deadline_unix_s - min(DELIVERY_MARGIN_S, DELIVERY_MARGIN_SHARE * left_s)
+
+    def _deadline_here_unix_s(self, facts: RoundView) -> float:
+        """What this machine's clock shows when the chain's shows the deadline."""
+        ahead_s = self._chain.clock_ahead_s()
+        was_off, self._is_clock_off = self._is_clock_off, abs(ahead_s) > NOTICED_S
+        if self._is_clock_off and not was_off:
+            log.warning("%s", difference_in_words("the chain", ahead_s))
+        return facts.deadline_unix_s + ahead_s

@@ -80,7 +80,6 @@ class RuledSigner:
         self._signer = signer
         self._domain = domain
         self._chain = chain
-        self._clock = clock
         self._record = record
         self._checks = NodeChecks(signer.node, chain, clock)
 
@@ -122,8 +121,7 @@ class RuledSigner:
         wanted = PHASE_OF[_stage(message)]
         if facts.phase is not wanted:
             raise NodeRefusal("wrong_phase", f"the round is in phase {facts.phase.label}, not {wanted.label}")
-        if self._clock.now_unix_s() > facts.deadline_unix_s:
-            raise NodeRefusal("too_late", f"the deadline of phase {wanted.label} has passed")
+        self._checks.require_in_time(facts)
         if message.context != facts.context:
             raise NodeRefusal("wrong_context", "the message's context is not the round's")
         if isinstance(message, Proposal):

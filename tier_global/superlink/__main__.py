@@ -20,11 +20,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from flwr.supercore.constant import TaskType
 
 from contracts.confinement import Confinement, ConfinementError, require_possible
+from contracts.net.proxies import port_dialled_for
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.tasks import FlowerApi, Work, do_tasks
 from tier_global.keys import write_private
@@ -32,7 +32,6 @@ from tier_global.logs import show_logs
 from tier_global.superlink import server_app
 from tier_global.superlink.conductor_process import conduct_run
 
-_PORTS = {"https": 443, "http": 80}
 _OWN_VARIABLES = "COLLEGIUM_"
 
 log = logging.getLogger("collegium.conductor")
@@ -128,8 +127,7 @@ def conductor_keeps(
     journal = environment.get(server_app.JOURNAL_VARIABLE)
     if journal:
         Path(journal).touch(mode=0o600)
-    hub = urlsplit(environment.get(server_app.URL_VARIABLE, ""))
-    hub_port = hub.port or _PORTS.get(hub.scheme)
+    hub_port = port_dialled_for(environment.get(server_app.URL_VARIABLE, ""))
     return Confinement(
         read=tuple(path for path in named if path.exists()),
         write=(conductors, *([Path(journal)] if journal else [])),

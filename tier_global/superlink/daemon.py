@@ -1,9 +1,10 @@
 """Flower's SuperLink as a process that ends with the one that started it (``__main__``).
 
-Three things are different. It listens on the loopback interface only, because whoever reaches it starts
+Four things are different. It listens on the loopback interface only, because whoever reaches it starts
 programs; nodes come through the proxy. It answers registered nodes only, before it reads what they send. And
 what a node announces is checked before anything of it is kept: Flower would take a node's message to another
-node for one of the hub's (see also ``pieces`` and ``letters``).
+node for one of the hub's (see also ``pieces`` and ``letters``). A node's clock may be ahead as far as it may
+be behind: Flower allows five seconds.
 """
 
 import argparse
@@ -13,9 +14,12 @@ import binascii
 import ipaddress
 import logging
 import sys
+import time
 from collections import Counter
+from datetime import datetime
 from http import HTTPStatus
 
+from flwr.common.constant import TIMESTAMP_HEADER
 from flwr.proto.fleet_pb2 import PushMessagesRequest
 from flwr.proto.message_pb2 import ConfirmMessageReceivedRequest
 from flwr.server.superlink.linkstate import LinkState, linkstate_factory
@@ -24,6 +28,7 @@ from flwr.supercore.object_store import object_store_factory
 from flwr.supercore.utils import get_flwr_home
 from flwr.superlink import extensions
 from flwr.superlink.cli import flower_superlink
+from flwr.superlink.routers.fleet import node_auth
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 from starlette.concurrency import run_in_threadpool
 from starlette.middleware import Middleware
@@ -32,6 +37,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from contracts.clocks import ALLOWED_S, NOTICED_S, difference_in_words
 from contracts.hostile_text import printable, shortened
 from tier_global.flower.parent import die_with_parent
 from tier_global.superlink.letters import Letters
@@ -62,24 +68,51 @@ class NodesOnly:
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
+        self._named_in_minute: dict[int, int] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer strangers, and pass on the others."""
         app = self._app
         if scope["type"] == "http" and scope["path"].startswith(_OF_NODES) and scope["path"] != _REGISTERS:
-            key = Request(scope).headers.get(FLEET_HTTP_PUBLIC_KEY_HEADER, "")
-            if not _is_registered(key, scope["app"].state.linkstate_factory.state()):
+            headers, state = Request(scope).headers, scope["app"].state.linkstate_factory.state()
+            node_id = _registered(headers.get(FLEET_HTTP_PUBLIC_KEY_HEADER, ""), state)
+            if node_id is None:
                 app = JSONResponse({"detail": "Invalid SuperNode authentication"}, HTTPStatus.UNAUTHORIZED)
+            elif abs(ahead_s := _ahead_s(headers.get(TIMESTAMP_HEADER, ""))) > NOTICED_S:
+                sentence = self._name_clock(node_id, ahead_s, state)
+                if abs(ahead_s) > ALLOWED_S:
+                    app = JSONResponse({"detail": sentence}, HTTPStatus.UNAUTHORIZED)
         await app(scope, receive, send)
 
+    def _name_clock(self, node_id: int, ahead_s: float, state: LinkState) -> str:
+        """Whose clock is off; the log has it once a minute. No signature was looked at yet."""
+        name = next((each.name for each in state.get_node_info(node_ids=[node_id])), "") or node_id
+        sentence, minute = (
+            difference_in_words("the hub", ahead_s, f"node {name}"),
+            int(time.monotonic() // 60),
+        )
+        if self._named_in_minute.get(node_id) != minute:
+            self._named_in_minute[node_id] = minute
+            logging.getLogger("flwr").warning("by a request in its name, %s", sentence)
+        return sentence
 
-def _is_registered(spelled_key: str, state: LinkState) -> bool:
+
+def _registered(spelled_key: str, state: LinkState) -> int | None:
+    """The node that has this key."""
     try:
         key = base64.b64decode(spelled_key, validate=True)
     except (binascii.Error, ValueError):
-        return False
+        return None
     # The proxy counts requests by the header: a key has one spelling.
-    return base64.b64encode(key).decode() == spelled_key and state.get_node_id_by_public_key(key) is not None
+    return state.get_node_id_by_public_key(key) if base64.b64encode(key).decode() == spelled_key else None
+
+
+def _ahead_s(signed_time: str) -> float:
+    """0 for what is no time: Flower refuses that."""
+    try:
+        return datetime.fromisoformat(signed_time).timestamp() - time.time()
+    except (ValueError, OverflowError):
+        return 0.0
 
 
 class AnswersOnly(BaseHTTPMiddleware):
@@ -181,6 +214,7 @@ def main() -> None:
         sys.exit("the SuperLink needs no database: it knows its nodes again, and conductors ask again")
     object_store_factory.InMemoryObjectStore = Pieces  # type: ignore[attr-defined]
     linkstate_factory.InMemoryLinkState = State  # type: ignore[attr-defined]
+    vars(node_auth).update(SYSTEM_TIME_TOLERANCE=ALLOWED_S, TIMESTAMP_TOLERANCE=0)
     State.folder = get_flwr_home() / "nodes"
     sys.argv[1:] = [*flowers_own, "--host", arguments.host]
     logging.getLogger("flwr").addFilter(FewWords())

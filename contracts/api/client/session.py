@@ -12,6 +12,7 @@ from pydantic_core import from_json
 
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.hostile_text import first_fault, shown
+from contracts.net.client import open_client
 
 TIMEOUT_S = 60.0
 TRIES = 3
@@ -41,13 +42,8 @@ class Session:
         transport: httpx.BaseTransport | None = None,
     ) -> None:
         self._tries = tries
-        self._http = httpx.Client(
-            base_url=url,
-            headers={} if token is None else {"Authorization": f"Bearer {token}"},
-            timeout=timeout_s,
-            follow_redirects=False,
-            transport=transport,
-        )
+        headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+        self._http = open_client(url, timeout_s=timeout_s, headers=headers, transport=transport)
 
     def __enter__(self) -> Self:
         return self
@@ -110,7 +106,7 @@ class Session:
             raise self._unreachable(error) from error
 
     def _unreachable(self, error: Exception) -> HubUnavailable:
-        return HubUnavailable(f"the orchestrator at {self._http.base_url} cannot be reached: {error}")
+        return HubUnavailable(f"the orchestrator cannot be reached: {error}")
 
 
 def parsed(model: type[Model], data: Any) -> Model:

@@ -2,6 +2,7 @@
 
 import httpx
 
+from contracts.net.client import open_client
 from contracts.verify.command import time_limit
 from contracts.verify.errors import BadInput, TimedOut
 from contracts.verify.watch.status import Status
@@ -32,10 +33,13 @@ class Webhook:
             try:
                 with (
                     time_limit(_TIMEOUT_S),
-                    httpx.stream("POST", self._url, json=body, timeout=_TIMEOUT_S) as response,
+                    open_client(timeout_s=_TIMEOUT_S) as client,
+                    client.stream("POST", self._url, json=body) as response,
                 ):
                     if not response.is_success:
                         return f"status {response.status_code}"
+            except httpx.TransportError as error:
+                return str(error)
             except (httpx.HTTPError, httpx.InvalidURL, TimedOut, OSError, ValueError) as error:
                 return type(error).__name__
             del status.unsent[0]

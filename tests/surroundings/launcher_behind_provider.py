@@ -1,0 +1,18 @@
+"""The launcher as a program, with a provider between the chain and everybody who asks it."""
+
+import sys
+from contextlib import ExitStack
+from functools import cache
+from unittest import mock
+
+from deploy.local.__main__ import main
+from deploy.local.system import HubAddresses
+from tests.chain.provider import AWKWARD, running_provider
+
+if __name__ == "__main__":
+    chain_url = HubAddresses.rpc_url.fget  # type: ignore[attr-defined]
+    with ExitStack() as stack:
+        provider_of = cache(lambda url: stack.enter_context(running_provider(url, AWKWARD)))
+        behind = property(lambda hub: provider_of(chain_url(hub)).url)
+        stack.enter_context(mock.patch.object(HubAddresses, "rpc_url", behind))
+        sys.exit(main())
