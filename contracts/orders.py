@@ -301,10 +301,11 @@ class Order(_Frozen):
 
     def require_current(self, now_unix_s: int) -> None:
         """Raises InvalidOrder: it has expired, or its expiry lies further ahead than the contract allows."""
+        until, now = time_text(self.expiry_unix_s), f"it is {time_text(now_unix_s)} now"
         if self.expiry_unix_s < now_unix_s:
-            raise InvalidOrder(f"the order expired at {time_text(self.expiry_unix_s)}")
+            raise InvalidOrder(f"the order expired at {until}; {now}")
         if self.expiry_unix_s > now_unix_s + LONGEST_VALIDITY_S:
-            raise InvalidOrder(f"the order holds until {time_text(self.expiry_unix_s)}: more than 30 days")
+            raise InvalidOrder(f"the order holds until {until}: more than 30 days; {now}")
 
     @property
     def digest(self) -> str:

@@ -50,7 +50,8 @@ class Endpoints:
                 if time.time() - next_unix_s > _MOST_LAG_S:
                     raise ChainError(
                         f"{last} has no block after {self.block}, and {host} has had one for more than "
-                        f"{_MOST_LAG_S // 60} minutes: ask another endpoint than {last}"
+                        f"{_MOST_LAG_S // 60} minutes: ask another endpoint than {last}, "
+                        "or correct this machine's clock if it is ahead"
                     )
         if confirmations:
             self.block -= confirmations

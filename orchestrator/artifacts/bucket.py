@@ -25,7 +25,7 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from contracts.net.authorities import authorities_file
+from contracts.net.authorities import UnusableAuthorities, authorities_file
 from contracts.net.proxies import direct_to_loopback
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
@@ -234,6 +234,8 @@ class BucketArtifactStore(ArtifactStore):
     def _errors(self) -> Iterator[None]:
         try:
             yield
+        except UnusableAuthorities as error:
+            raise Unavailable(str(error)) from error
         except (ClientError, BotoCoreError) as error:
             # By its code alone: the server's words may repeat the key's name.
             code = error.response["Error"]["Code"] if isinstance(error, ClientError) else type(error).__name__

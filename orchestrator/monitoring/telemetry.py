@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from fastapi import FastAPI
 
-from contracts.net.authorities import authorities_file
+from contracts.net.authorities import UnusableAuthorities, authorities_file
 from contracts.net.proxies import direct_to_loopback
 from orchestrator.common.tracing import set_tracer
 from orchestrator.settings import Settings, SettingsError
@@ -23,7 +23,7 @@ def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
     """Send this process's spans to the endpoint in the settings; None without one.
 
     Raises:
-        SettingsError: the extra is not installed.
+        SettingsError: the extra is not installed, or the file of authorities is wrong.
     """
     if settings.otlp_endpoint is None:
         return None
@@ -39,7 +39,10 @@ def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
     os.environ.update(direct_to_loopback())
     provider = TracerProvider(resource=Resource({"service.name": service}))
     endpoint = settings.otlp_endpoint.rstrip("/") + "/v1/traces"
-    provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint, authorities_file())))
+    try:
+        provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint, authorities_file())))
+    except UnusableAuthorities as error:
+        raise SettingsError(str(error)) from error
     set_tracer(provider.get_tracer(service))
     return provider
 

@@ -75,7 +75,8 @@ class Watcher:
                     )
             if (age_s := now_unix_s - status.block_time_unix_s) > self._watched.stale_s:
                 outage = (
-                    f"the newest confirmed block is {age_s} s old: the chain or the endpoint stands still"
+                    f"the newest confirmed block is {age_s} s old: the chain or the endpoint stands still, "
+                    "or this machine's clock is ahead"
                 )
         except Disagreement as found:
             wrong = found.wrong
