@@ -183,7 +183,7 @@ def confine(confinement: Confinement) -> None:
     """
     landlocked = require_possible()
     if os.geteuid() == 0:
-        _hide_other_processes()
+        hide_other_processes()
     ruleset = _ruleset(confinement, landlock_version()) if landlocked else None
     if confinement.user is not None:
         _become(confinement.user)
@@ -264,7 +264,7 @@ def _allow_path(ruleset: int, path: Path, rights: int) -> None:
         os.close(descriptor)
 
 
-def _hide_other_processes() -> None:
+def hide_other_processes() -> None:
     """Mount a /proc that shows a process only those that it may trace, which are those of its confinement.
 
     In a container root may not; then it sees other processes' command lines, as every user does.

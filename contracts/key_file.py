@@ -5,8 +5,10 @@ import re
 import stat
 from pathlib import Path
 
-_KEY = re.compile(rb"0x[0-9a-fA-F]{64}")
-_MOST_BYTES = 128
+from contracts.text_file import text_of
+
+_KEY = re.compile(r"0x[0-9a-fA-F]{64}")
+_MOST_BYTES = 256
 
 
 class ChainKeyError(ValueError):
@@ -32,21 +34,26 @@ def read_key(path: Path) -> str:
         # Opened once and judged by its descriptor, so that nobody can swap the file in between.
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as error:
-        raise InvalidKeyFile(f"key file {path}: {error.strerror}") from error
+        raise InvalidKeyFile(f"key file {path} cannot be read: {error.strerror}") from error
     try:
-        _require_private(path, os.fstat(descriptor))
-        line = os.read(descriptor, _MOST_BYTES).strip()
+        require_private(path, os.fstat(descriptor))
+        line = text_of(os.read(descriptor, _MOST_BYTES)).strip()
+    except OSError as error:
+        raise InvalidKeyFile(f"key file {path}: {error.strerror}") from error
     finally:
         os.close(descriptor)
     if _KEY.fullmatch(line) is None:
         raise InvalidKeyFile(f"key file {path} does not hold 0x and 64 hex digits")
-    return line.decode()
+    return line
 
 
-def _require_private(path: Path, status: os.stat_result) -> None:
+def require_private(path: Path, status: os.stat_result) -> None:
+    """Raise UnsafeKeyFile unless the file with this status is a plain one that only this user can use."""
     if not stat.S_ISREG(status.st_mode):
         raise UnsafeKeyFile(f"key file {path} is not a regular file")
     if status.st_uid != os.geteuid():
-        raise UnsafeKeyFile(f"key file {path} belongs to another user")
+        raise UnsafeKeyFile(f"key file {path} belongs to another user: run this as that user, or chown it")
     if stat.S_IMODE(status.st_mode) & 0o077:
-        raise UnsafeKeyFile(f"key file {path} can be read or changed by others; its mode must be 0600")
+        raise UnsafeKeyFile(
+            f"key file {path} can be read or changed by others; its mode must be 0600 (chmod 600)"
+        )

@@ -1,5 +1,6 @@
 """The terms of a task: what the council fixes, the chain holds, and every approval signs whole."""
 
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Annotated, ClassVar, Self
 
@@ -22,6 +23,30 @@ IDLE_S = 30 * DAY_S
 _YEAR_10000_UNIX_S = 253_402_300_800
 
 _PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
+
+
+USUAL_TERMS: dict[str, object] = {
+    "rounds": 10,
+    "proposers": 4,
+    "voters": 8,
+    "min_seats": 3,
+    "tolerance_micronats": 50_000,
+    "training_s": 14_400,
+    "committing_s": 7_200,
+    "revealing_s": 1_800,
+    "attesting_s": 3_600,
+    "appeal_s": 3 * DAY_S,
+    "notice_s": 3 * DAY_S,
+    "not_before_unix_s": 0,
+    "gate": ZERO_ADDRESS,
+}
+"""What ``collegium task create`` takes where nothing else is said."""
+
+
+def terms_in_words(pairs: Iterable[str]) -> dict[str, object]:
+    """Terms that a person gave as NAME=VALUE; ``Terms.parse`` says which are wrong."""
+    parts = (pair.partition("=") for pair in pairs)
+    return {name: int(value) if value.isdecimal() else value for name, _, value in parts}
 
 
 class InvalidTerms(ContractViolation):

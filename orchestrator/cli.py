@@ -9,6 +9,7 @@ from orchestrator.commands import (
     council,
     dashboard,
     enrolment,
+    models,
     node,
     projection,
     rounds,
@@ -45,6 +46,7 @@ app.add_typer(treasury.treasury, name="treasury")
 app.add_typer(enrolment.enrolment, name="enrolment")
 app.add_typer(node.node, name="node")
 app.add_typer(task.task, name="task")
+app.add_typer(models.models, name="models")
 app.add_typer(rounds.rounds, name="rounds")
 app.add_typer(sessions.sessions, name="sessions")
 app.add_typer(webhooks.webhooks, name="webhooks")

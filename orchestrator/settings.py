@@ -91,6 +91,8 @@ class Settings(BaseSettings):
     port: Annotated[int, Field(ge=0, le=65535)] = 8080
     public_url: str | None = None
     """The address by which nodes and people reach the hub; without it, host and port over plain http."""
+    ca_file: Path | None = None
+    """The certificate of the authority that signed the hub's, if that is a private one (PEM)."""
     worker_metrics_host: str = "127.0.0.1"
     worker_metrics_port: Annotated[int, Field(ge=1, le=65535)] | None = None
     """Where the worker answers Prometheus, without a token; nowhere when the port is not set."""

@@ -1,15 +1,12 @@
 """A node's signing key: one line of 0x and 64 hex digits in a file that only its owner can read."""
 
 import os
-import re
-import stat
 from pathlib import Path
 
-from contracts.files import write_whole
+from contracts import key_file
+from contracts.files import partial, write_whole
 from contracts.signatures import address_of, new_private_key
 from tier_global.errors import UnsafeKeyFile
-
-_KEY = re.compile(r"0x[0-9a-fA-F]{64}")
 
 
 class SigningKey:
@@ -37,16 +34,9 @@ def read_key(path: Path, wallet: str | None = None) -> SigningKey:
         UnsafeKeyFile: missing, readable by others, not the caller's own, or not a key.
     """
     try:
-        with path.open("rb") as file:
-            status = os.fstat(file.fileno())
-            text = file.read(200).decode("ascii", errors="replace").strip()
-    except OSError as error:
-        raise UnsafeKeyFile(f"the key file {path} cannot be read: {error.strerror}") from error
-    _check_private(path, status)
-    if _KEY.fullmatch(text) is None:
-        raise UnsafeKeyFile(f"the key file {path} does not hold one 32-byte key in hex")
-    try:
-        return SigningKey(text, wallet)
+        return SigningKey(key_file.read_key(path), wallet)
+    except key_file.ChainKeyError as error:
+        raise UnsafeKeyFile(str(error)) from error
     except ValueError:
         raise UnsafeKeyFile(f"the key file {path} holds a number that is no private key") from None
 
@@ -58,16 +48,11 @@ def require_private(path: Path) -> None:
         UnsafeKeyFile: it is so.
     """
     try:
-        _check_private(path, path.stat())
+        key_file.require_private(path, path.stat())
+    except key_file.ChainKeyError as error:
+        raise UnsafeKeyFile(str(error)) from error
     except OSError as error:
         raise UnsafeKeyFile(f"the key file {path} cannot be read: {error.strerror}") from error
-
-
-def _check_private(path: Path, status: os.stat_result) -> None:
-    if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-        raise UnsafeKeyFile(f"the key file {path} can be read by others: run chmod 600 on it")
-    if status.st_uid != os.geteuid():
-        raise UnsafeKeyFile(f"the key file {path} belongs to another user")
 
 
 def create_key(path: Path) -> SigningKey:
@@ -77,14 +62,15 @@ def create_key(path: Path) -> SigningKey:
         UnsafeKeyFile: the file exists already.
     """
     key = SigningKey(new_private_key())
+    beside = partial(path)
     try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        write_private(beside, key.reveal())
+        # Not a rename, which would overwrite; and no file is ever there without its key.
+        os.link(beside, path)
     except FileExistsError as error:
         raise UnsafeKeyFile(f"{path} exists already; a key is never overwritten") from error
-    with os.fdopen(descriptor, "w", encoding="ascii") as file:
-        file.write(key.reveal() + "\n")
-        file.flush()
-        os.fsync(file.fileno())
+    finally:
+        beside.unlink(missing_ok=True)
     return key
 
 

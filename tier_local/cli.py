@@ -1,6 +1,7 @@
 """The command line ``python -m tier_local``: arguments, signals, exit codes."""
 
 import argparse
+import json
 import logging
 import os
 import re
@@ -14,9 +15,15 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 
+from contracts.files import write_whole
+from contracts.owner import NotForThisUser, become_owner_of
 from tier_local import commands
 from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, Refused, RefusedBySite
 from tier_local.exchange import PARENT
+from tier_local.files import make_output_folder
+from tier_local.kit import Kit
+from tier_local.network import Network
+from tier_local.participant import serve
 from tier_local.report import PROGRESS_FILE, FailureReport, Progress
 
 DEFAULT_JOB_SECONDS = 3600.0
@@ -58,8 +65,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return ExitCode.DONE
 
 
-def _write_failure(out_folder: Path, error: InnerRoundError) -> None:
+def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
     """For the caller; whether or not it can be written, the exit code says what kind of failure it was."""
+    if out_folder is None:
+        return
     rule = error.rule.value if isinstance(error, Refused | RefusedBySite) else None
     site = error.site if isinstance(error, RefusedBySite) else None
     with suppress(OSError):
@@ -98,8 +107,22 @@ def _parser() -> argparse.ArgumentParser:
     policy.add_argument("--network", type=Path, required=True)
     policy.set_defaults(run=_network_policy)
 
-    for command in (genesis, train, evaluate, policy):
+    check = commands_.add_parser("check", help="write what `collegium node doctor` says of the hospitals")
+    check.add_argument("--network", type=Path, required=True)
+    check.add_argument("--spec", type=Path, help="a task to ask the hospitals about")
+    check.add_argument("--must-run", action="store_true", help="a server that does not answer is a fault")
+    check.set_defaults(run=_check)
+
+    server = commands_.add_parser("serve", help="be the network's server, as `collegium node start` does")
+    server.add_argument("--kit", type=Path, required=True)
+    server.set_defaults(run=_serve, out=None)
+
+    for command in (genesis, train, evaluate, policy, check):
         command.add_argument("--out", type=Path, required=True)
+    for command in (train, evaluate, check, server):
+        command.add_argument(
+            "--exit-with-parent", type=int, metavar="PID", help="end when the process PID, the caller, dies"
+        )
     return parser
 
 
@@ -115,9 +138,6 @@ def _add_job_arguments(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--purpose",
         help="what the job is for, in a word; asked again for the same, a deployed federation does it once",
-    )
-    command.add_argument(
-        "--exit-with-parent", type=int, metavar="PID", help="end when the process PID, which calls this, dies"
     )
 
 
@@ -204,6 +224,25 @@ def _followed(out_folder: Path) -> Iterator[None]:
     finally:
         ended.set()
         follower.join()
+
+
+def _check(options: argparse.Namespace) -> None:
+    from tier_local.network_checks import network_checks
+
+    network = Network.read(options.network)
+    spec = options.spec and commands.read_spec(options.spec)
+    out = options.out.resolve()
+    make_output_folder(out)
+    found = network_checks(network, spec, out, options.exit_with_parent, must_run=options.must_run)
+    write_whole(out / "checks.json", json.dumps([check.model_dump() for check in found]).encode())
+
+
+def _serve(options: argparse.Namespace) -> None:
+    try:
+        become_owner_of(options.kit)
+    except NotForThisUser as error:
+        raise BadInput(str(error)) from error
+    serve(Kit.at(options.kit), options.exit_with_parent)
 
 
 def _network_policy(options: argparse.Namespace) -> None:

@@ -11,11 +11,11 @@ from contracts.files import write_whole
 from contracts.manifest import Buffer, Manifest, Tensors
 from contracts.network_policy import NetworkPolicy
 from contracts.parent import adapter_of
-from contracts.task import TaskSpec
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import BadInput, ExitCode, JobFailed, RefusedBySite
 from tier_local.exchange import PARENT, JobKind, Outcome
 from tier_local.federation import run_deployed
-from tier_local.files import make_output_folder, mapped, mapped_copy, read_input
+from tier_local.files import make_output_folder, mapped, mapped_copy, read_edited
 from tier_local.job import LOG_FILE, JobRequest
 from tier_local.learning import model_cache as models
 from tier_local.network import Network
@@ -245,7 +245,7 @@ def read_spec(path: Path) -> TaskSpec:
         BadInput.
     """
     try:
-        return TaskSpec.parse(read_input(path, "the task spec"))
+        return TaskSpec.parse(read_edited(path, "the task spec", MAX_SPEC_BYTES).encode())
     except ContractViolation as error:
         raise BadInput(f"task spec {path}: {error}") from error
 

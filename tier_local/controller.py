@@ -23,6 +23,7 @@ from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.workflows.model_controller import ModelController
 
 from contracts.errors import ContractViolation
+from contracts.hostile_text import shown
 from contracts.manifest import Tensors
 from contracts.parent import adapter_of
 from contracts.task import TaskSpec
@@ -32,8 +33,10 @@ from tier_local.exchange import (
     OUTCOME_FILE,
     PARENT,
     RESULT_FILE,
+    WORK_OF,
     Assignment,
     JobFile,
+    Objection,
     OfferedFile,
     Outcome,
     assignment_meta,
@@ -90,6 +93,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
     def _ask_and_fold(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
         spec = TaskSpec.parse((inputs / job.spec_file).read_bytes())
+        if job.rehearses:
+            return Outcome(objections=tuple(self._objections(job, spec)))
         work = results / WORK_FOLDER
         work.mkdir()
         usable = _usable(job, self._ask(job, spec, inputs, work))
@@ -110,6 +115,22 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         return outcome.model_copy(
             update={"sites": tuple(sorted(usable.answers)), "sites_left_out": usable.left_out}
         )
+
+    def _objections(self, job: JobFile, spec: TaskSpec) -> Iterator[Objection]:
+        """What would keep each site from training, and from voting."""
+        stop = Signal(parent=self.abort_signal)
+        with _triggering(stop, job.answer_by_unix_s):
+            for kind in WORK_OF:
+                asked = job.model_copy(update={"kind": kind})
+                answers = self._announced(asked, _task(asked, spec, {}, only_asks=True), job.sites, stop)
+                said = {_site_of(answer): answer.meta for answer in answers}
+                self.cancel_all_tasks(fl_ctx=self.fl_ctx)
+                for site in job.sites:
+                    if site not in said:
+                        yield Objection(site=site, kind=kind, message=f"no answer: {KILLED}")
+                    elif (failure := failure_in(said[site])) is not None:
+                        rule = refused_rule_in(said[site])
+                        yield Objection(site=site, kind=kind, message=shown(failure[1]), rule=rule)
 
     def _ask(self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path) -> dict[str, SiteAnswer]:
         """The answers that are here, whole, by the time until which sites may answer."""
@@ -209,6 +230,7 @@ def _task(
         adapters=dict(adapters),
         approved_policy_digests=job.approved_policy_digests,
         only_asks=only_asks,
+        rehearses=job.rehearses,
     )
     # NVFlare wants parameters or metrics in every message.
     return FLModel(metrics={}, meta=assignment_meta(assignment))

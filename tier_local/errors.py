@@ -40,6 +40,10 @@ class BadInput(InnerRoundError):
     exit_code = ExitCode.BAD_INPUT
 
 
+class ModelMissing(BadInput):
+    """A task's base model is not in the cache."""
+
+
 class DeadlinePassed(InnerRoundError):
     """The deadline came before the result."""
 

@@ -24,6 +24,7 @@ from tier_local.report import LeftOut
 from tier_local.rules import Rule
 
 JobKind = Literal["train", "evaluate"]
+WORK_OF: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
 PARENT = "parent"
 """The parent's name among the adapters of an evaluate job."""
 
@@ -66,6 +67,8 @@ class JobFile(_File):
     """``parent`` and, in an evaluate job, the candidates: name → the pieces of the canonical file."""
     approved_policy_digests: dict[SiteName, Digest] = {}
     """The policies that the network approved the task with, of the sites for which it says one."""
+    rehearses: bool = False
+    """Whether the sites only say what would keep them from training and from voting."""
 
 
 class OfferedFile(_Part):
@@ -90,6 +93,8 @@ class Assignment(_Part):
     """As in the ``JobFile``; every hospital compares its own with the policy that it has."""
     only_asks: bool = False
     """Whether the hospital is to say no more than whether it would do this; it then has no adapters yet."""
+    rehearses: bool = False
+    """Whether it is to look at its base model too, and to read its records with it, before it says so."""
 
 
 class Sums(_Part):
@@ -176,9 +181,21 @@ class SiteFile(_File):
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
 """Environment variable of a hospital's processes: the folder in which ``NAME.json`` is its ``SiteFile``."""
 
+ASKED_TASK_FILE = "asked-task.json"
+"""In a hospital's state folder: the task that its network last rehearsed, for the hospital's own doctor."""
+
 JOB_FILE = "job.json"
 OUTCOME_FILE = "outcome.json"
 RESULT_FILE = "adapter.safetensors"
+
+
+class Objection(_Part):
+    """Why a hospital would not do a kind of work; ``rule`` is its policy's, where that refuses."""
+
+    site: SiteName
+    kind: JobKind
+    message: str
+    rule: Rule | None = None
 
 
 class Outcome(_File):
@@ -200,6 +217,8 @@ class Outcome(_File):
     sites: tuple[SiteName, ...] = ()
     """Those whose answers are in it."""
     sites_left_out: dict[SiteName, LeftOut] = {}
+    objections: tuple[Objection, ...] = ()
+    """In a rehearsal."""
 
 
 def site_file_of(site: str) -> SiteFile:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from contracts.files import partial
+from contracts.text_file import MOST_BYTES, read_text
 from tier_local.errors import BadInput
 
 _PIECE_BYTES = 1 << 20
@@ -33,6 +34,14 @@ def read_input(path: Path, what: str) -> bytes:
     """
     try:
         return path.read_bytes()
+    except OSError as error:
+        raise BadInput(f"cannot read {what} {path}: {error.strerror}") from error
+
+
+def read_edited(path: Path, what: str, most_bytes: int = MOST_BYTES) -> str:
+    """The text of a file that people edit, as ``contracts.text_file`` reads it. Raises BadInput."""
+    try:
+        return read_text(path, most_bytes)
     except OSError as error:
         raise BadInput(f"cannot read {what} {path}: {error.strerror}") from error
 

@@ -22,7 +22,7 @@ from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from tier_local import budgets, privacy, resources
 from tier_local.egress import Departure, EgressLog, Part, Release, Work, locked
-from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused
+from tier_local.errors import BadInput, InnerRoundError, JobFailed, ModelMissing, Refused
 from tier_local.learning.scoring import StratumSums
 from tier_local.network import SiteName
 from tier_local.policy import Policy, PrivacyFloor, Use, Wish, read_policy, refusals, require_not_stopped
@@ -141,9 +141,11 @@ class PolicyGuard:
         policy_file: Path,
         state_folder: Path,
         now_unix_s: Callable[[], float] = time.time,
+        *,
+        any_hour: bool = False,
     ) -> None:
         self._errand, self._policy_file, self._state_folder = errand, policy_file, state_folder
-        self._now_unix_s = now_unix_s
+        self._now_unix_s, self._any_hour = now_unix_s, any_hour
         self._spec: TaskSpec | None = None
         self._records = 0
         self._next_check_s = 0.0
@@ -260,7 +262,8 @@ class PolicyGuard:
             raise Refused(Rule.APPROVED, f"the policy is {policy.digest}, the network approved {approved}")
         wish = Wish.of(spec, self._errand.use, self._errand.data_folder)
         for refusal in refusals(policy, wish, self._now_unix_s()):
-            raise Refused(refusal.rule, refusal.detail)
+            if not (self._any_hour and refusal.rule is Rule.HOURS):
+                raise Refused(refusal.rule, refusal.detail)
         return policy
 
     def _time_after(self, log: EgressLog) -> int:
@@ -387,6 +390,8 @@ def _json_part(what: Any, body: dict[str, Any]) -> Part:
 
 def without_words(error: InnerRoundError) -> InnerRoundError:
     """What of an error may be said where nothing permits its words."""
+    if isinstance(error, ModelMissing):
+        return BadInput("the base model is missing; at the hospital run `collegium hospital fetch-model`")
     if isinstance(error, BadInput):
         return BadInput("the hospital's input is wrong; its own log says how")
     return JobFailed("the work failed at the hospital; its own log says how")

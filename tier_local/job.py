@@ -39,6 +39,8 @@ class JobRequest:
     exit_with_parent: int | None
     purpose: str
     """What the job is for, in the words of who asks; who asks again in the same words gets the same job."""
+    rehearses: bool = False
+    """As in the ``JobFile``; there are no adapters then."""
 
     def check_deadline(self) -> None:
         """Raise DeadlinePassed when there is no time left."""
@@ -70,5 +72,6 @@ class JobRequest:
             answer_by_unix_s=self.answer_by_unix_s or self.deadline_unix_s + _ABANDONED_SECONDS,
             adapters=files,
             approved_policy_digests=network.approved_policy_digests,
+            rehearses=self.rehearses,
         )
         return write_job_folder(parent, job, self.spec, self.adapters)

@@ -20,7 +20,7 @@ from cryptography.x509.oid import NameOID
 from contracts.files import write_whole
 from tier_local.errors import BadInput
 from tier_local.exchange import SiteFile
-from tier_local.files import make_output_folder, read_input
+from tier_local.files import make_output_folder, read_edited, read_input
 from tier_local.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 
 _Found = TypeVar("_Found")
@@ -28,8 +28,6 @@ _Found = TypeVar("_Found")
 SITE_FILES_FOLDER = "sites"
 MARK_OF_A_NODE = "@"
 """In the names of nodes, and in no site's."""
-RENEW_DAYS = 30
-"""A certificate that ends sooner should be renewed."""
 
 _ADMIN_ROLE = "lead"
 """The role of whoever submits jobs, here the network's node."""
@@ -65,6 +63,14 @@ class Role(StrEnum):
     ADMIN = "admin"
 
 
+_OF_THE_NODE = "on the node's machine run `collegium node renew`"
+RENEWAL = {
+    Role.SERVER: _OF_THE_NODE,
+    Role.ADMIN: _OF_THE_NODE,
+    Role.SITE: "at the hospital run `collegium hospital renew`",
+}
+"""How each gets a new certificate."""
+
 _STARTUP_FILE = {Role.SERVER: "fed_server.json", Role.SITE: "fed_client.json", Role.ADMIN: "fed_admin.json"}
 _LAUNCHER_CLASS = {
     Role.SERVER: "tier_local.launchers.ServerJobLauncher",
@@ -79,6 +85,7 @@ class Certificate:
 
     holder: str
     organization: str
+    valid_from: datetime
     valid_until: datetime
     public_key: bytes
 
@@ -101,6 +108,7 @@ class Certificate:
         return cls(
             holder=subject(NameOID.COMMON_NAME),
             organization=subject(NameOID.ORGANIZATION_NAME),
+            valid_from=found.not_valid_before_utc,
             valid_until=found.not_valid_after_utc,
             public_key=_encoded(found.public_key()),
         )
@@ -116,10 +124,6 @@ class Certificate:
         except ValueError as error:
             raise BadInput(f"{key_file} is no private key") from error
         return _encoded(key.public_key()) == self.public_key
-
-    def days_left(self, now: datetime) -> int:
-        """Whole days until it ends; negative when it has ended."""
-        return (self.valid_until - now).days
 
 
 @dataclass(frozen=True)
@@ -141,7 +145,7 @@ class Kit:
             (role for role, file in _STARTUP_FILE.items() if (folder / "startup" / file).is_file()), None
         )
         if role is None:
-            raise BadInput(f"{folder} is no startup kit; 'collegium local provision' makes one")
+            raise BadInput(f"{folder} is no startup kit; `collegium node init` makes a network's")
         kit = cls(folder.resolve(), role, "")
         return replace(kit, name=kit.certificate().holder)
 
@@ -224,6 +228,12 @@ class Kit:
         elif self.role is Role.SITE:
             _write_json(self.folder / "local" / "resources.json", self._site_resources())
 
+    def settle(self) -> None:
+        """Have a server that was carried to another folder keep its jobs there; NVFlare wants whole paths."""
+        if self.role is Role.SERVER:
+            file = self.folder / "local" / "resources.json"
+            _write_json(file, self._stored_here(json.loads(read_edited(file, "the server's settings"))))
+
     def set_up_site(self, site: SiteFile) -> None:
         """Say where the hospital's things are."""
         make_output_folder(self.site_files_folder)
@@ -234,18 +244,21 @@ class Kit:
         resources["class_allow_list"] = [CONTROLLER_CLASS]
         resources["servers"][0]["admin_timeout"] = _SERVER_PATIENCE_SECONDS
         resources["servers"][0]["check_engine_frequency"] = _LOOK_AT_JOB_SECONDS
-        # NVFlare's defaults lie in the system's temporary folder, the same for all servers of a machine.
-        resources["snapshot_persistor"]["args"]["storage"]["args"]["root_dir"] = str(
-            self.workspace / "snapshots"
-        )
         for component in resources["components"]:
-            if component["id"] == "job_manager":
-                component["args"]["uri_root"] = str(self.workspace / "jobs")
-            elif component["id"] == "job_scheduler":
+            if component["id"] == "job_scheduler":
                 component["path"] = _SCHEDULER_CLASS
                 component["args"] |= _SCHEDULE
             elif component["id"] == _LAUNCHER:
                 component["path"] = _LAUNCHER_CLASS[Role.SERVER]
+        return self._stored_here(resources)
+
+    def _stored_here(self, resources: dict[str, Any]) -> dict[str, Any]:
+        """NVFlare's defaults lie in the system's temporary folder, the same for all servers of a machine."""
+        snapshots = resources["snapshot_persistor"]["args"]["storage"]["args"]
+        snapshots["root_dir"] = str(self.workspace / "snapshots")
+        for component in resources["components"]:
+            if component["id"] == "job_manager":
+                component["args"]["uri_root"] = str(self.workspace / "jobs")
         return resources
 
     def _site_resources(self) -> Mapping[str, Any]:

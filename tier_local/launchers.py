@@ -3,6 +3,9 @@
 Named in the holder's own kit (``kit``), not in a job.
 """
 
+import shlex
+import sys
+from collections.abc import Callable
 from typing import Any
 
 from nvflare.apis.fl_constant import FLContextKey
@@ -15,6 +18,7 @@ MOST_JOBS = 8
 """Of a site at a time; an honest server schedules four, and one that has ended takes a moment."""
 
 _MODULE = "tier_local.job_process"
+_PATHS = (JobProcessArgs.WORKSPACE, JobProcessArgs.STARTUP_DIR, JobProcessArgs.APP_ROOT)
 
 
 class ServerJobLauncher(ServerProcessJobLauncher):  # type: ignore[misc] # NVFlare ships no types
@@ -22,8 +26,7 @@ class ServerJobLauncher(ServerProcessJobLauncher):  # type: ignore[misc] # NVFla
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """The command line."""
-        _name_module(fl_ctx, "server")
-        return str(super().get_command(job_meta, fl_ctx))
+        return _ours(super().get_command, job_meta, fl_ctx, "server")
 
 
 class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare ships no types
@@ -42,11 +45,14 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """The command line."""
-        _name_module(fl_ctx, "site")
-        return str(super().get_command(job_meta, fl_ctx))
+        return _ours(super().get_command, job_meta, fl_ctx, "site")
 
 
-def _name_module(fl_ctx: FLContext, role: str) -> None:
-    """NVFlare's own command, with another module in it."""
+def _ours(command_of: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext, role: str) -> str:
+    """NVFlare's own command, with another module in it. It is split as a shell would, so paths are quoted."""
     arguments = fl_ctx.get_prop(FLContextKey.JOB_PROCESS_ARGS)
     arguments[JobProcessArgs.EXE_MODULE] = ("-m", f"{_MODULE} {role}")
+    for name in arguments.keys() & _PATHS:
+        option, path = arguments[name]
+        arguments[name] = (option, shlex.quote(path))
+    return shlex.quote(sys.executable) + command_of(job_meta, fl_ctx).removeprefix(sys.executable)

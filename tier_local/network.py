@@ -7,7 +7,9 @@ from pydantic import BaseModel, ConfigDict, Field, StringConstraints, Validation
 
 from contracts.digests import Digest
 from contracts.hostile_text import first_fault
+from contracts.settings_file import InvalidSettings, below, read_settings
 from tier_local.errors import BadInput
+from tier_local.files import read_edited
 
 SITE_NAME_PATTERN = r"^[a-z][a-z0-9\-]{0,39}$"
 SiteName = Annotated[str, StringConstraints(pattern=SITE_NAME_PATTERN)]
@@ -42,29 +44,34 @@ class Site(BaseModel):
 
 
 class Network(BaseModel):
-    """A network of hospitals, and how its inner rounds run."""
+    """A network of hospitals, and how its inner rounds run: the table ``network`` of ``node.toml``."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
     name: Annotated[str, Field(min_length=1, max_length=100)]
+    """The network's name."""
     sites: Annotated[tuple[Site, ...], Field(min_length=1, max_length=100)]
+    """The hospitals. Each has a ``name``, and may have a ``policy_digest``: the one policy that the network
+    approves in its name."""
     environment: Literal["simulator", "poc", "production"] = "simulator"
-    """Where inner rounds run: in NVFlare's simulator or in a federation made for the round, both on this
-    machine, or in the deployed federation."""
-    model_cache: Path | None = None
-    """For sites on this machine."""
-    threads_per_site: Annotated[int, Field(ge=1, le=256)] = 1
-    """For sites on this machine."""
-    admin_kit: Path | None = None
-    """For the deployed federation: the startup kit with which the node submits jobs."""
-    least_sites: Annotated[int, Field(ge=1)] | None = None
-    """So many sites must answer in an inner round; all of them, when it is not said."""
-    answer_seconds: Annotated[float, Field(gt=0)] | None = None
-    """A site whose answer is not there so long after the round was asked for is left out."""
-    tracking: Annotated[str, StringConstraints(pattern=r"^(mlflow:https?://[^/]|tensorboard:.)")] | None = (
-        None
-    )
+    """Where inner rounds run. ``production``: at the hospitals. For trials on this machine, ``simulator`` or
+    ``poc``; each site then needs a ``data_folder``."""
+    admin_kit: Annotated[Path | None, Field(examples=["federation/admin"])] = None
+    """The folder with the key and certificate by which the node gives jobs to the network's server."""
+    least_sites: Annotated[int | None, Field(ge=1, examples=[2])] = None
+    """So many hospitals must answer in a round; all of them, when it is not said."""
+    answer_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
+    """A hospital whose answer is not there so long after the round was asked for is left out. It is needed
+    with ``least_sites``."""
+    tracking: Annotated[
+        str | None,
+        Field(pattern=r"^(mlflow:https?://[^/]|tensorboard:.)", examples=["tensorboard:state/curves"]),
+    ] = None
     """Where the network's own figures go: ``mlflow:http://HOST:PORT`` or ``tensorboard:FOLDER``."""
+    model_cache: Annotated[Path | None, Field(examples=["models"])] = None
+    """For trials on this machine: the folder of base models."""
+    threads_per_site: Annotated[int, Field(ge=1, le=256)] = 1
+    """For trials on this machine: the threads that each site computes with."""
 
     @model_validator(mode="after")
     def _site_names_are_unique_and_free(self) -> Self:
@@ -106,34 +113,27 @@ class Network(BaseModel):
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """The network in the file at ``path``; relative folders in it start at the file's own folder.
+        """The network in a node's settings (TOML), or in a file of its own (JSON) for a trial without a node.
+
+        Relative folders in it start at the file's own folder.
 
         Raises:
-            BadInput: the file is missing, not JSON, or not the schema; the message names the field.
+            BadInput: the file is missing or not the schema; the message names the field.
         """
         try:
-            network = cls.model_validate_json(path.read_bytes())
-        except OSError as error:
-            raise BadInput(f"cannot read the network file {path}: {error.strerror}") from error
+            if path.suffix == ".toml":
+                network = read_settings(cls, path, "network")
+            else:
+                network = cls.model_validate_json(read_edited(path, "the network file"))
+        except InvalidSettings as error:
+            raise BadInput(str(error)) from error
         except ValidationError as error:
             raise BadInput(f"network file {path}: {first_fault(error, 'the file')}") from error
         here = path.resolve().parent
-        sites = tuple(
-            site.model_copy(update=_below(here, site, "data_folder", "policy_file", "state_folder"))
-            for site in network.sites
+        sites = tuple(below(here, site) for site in network.sites)
+        return below(here, network).model_copy(
+            update={"sites": sites, "tracking": _tracking_below(here, network.tracking)}
         )
-        return network.model_copy(
-            update={
-                "sites": sites,
-                "tracking": _tracking_below(here, network.tracking),
-                **_below(here, network, "model_cache", "admin_kit"),
-            }
-        )
-
-
-def _below(here: Path, model: BaseModel, *names: str) -> dict[str, Path]:
-    """Those of a model's paths that are given; relative ones start at ``here``."""
-    return {name: here / path for name in names if (path := getattr(model, name)) is not None}
 
 
 def _tracking_below(here: Path, tracking: str | None) -> str | None:

@@ -22,7 +22,8 @@ from contracts.confinement import ConfinementError, require_possible
 from tier_local.environment import OF_A_SERVER, OF_A_SITE, federation_environment
 from tier_local.errors import BadInput, JobFailed
 from tier_local.exchange import SiteFile
-from tier_local.kit import RENEW_DAYS, Kit, Role
+from tier_local.kit import Kit, Role
+from tier_local.kit_checks import certificate_check
 from tier_local.processes import ProcessTree
 from tier_local.reach import make_workspace, reach_of, scratch_folder
 
@@ -43,30 +44,30 @@ class AlreadyRunning(BadInput):
     """Another process runs the same kit."""
 
 
-def serve(kit: Kit, exit_with_parent: int | None = None, user: str | None = None) -> None:
+def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
     """Run the kit's server or site here until SIGTERM, SIGINT or SIGHUP; then nothing of it lives.
 
     NVFlare is started again when it ended: a site's ends when a busy server does not answer its registration.
-    Its processes are confined, and those of another ``user``, if root says so.
 
     Raises:
-        BadInput: it is an admin's kit, the site's own file is missing, the kit runs already, or its processes
-            cannot be confined.
+        BadInput: it is an admin's kit, the site's own file is missing, the kit runs already, its certificate
+            is not valid, or its processes cannot be confined.
         JobFailed: NVFlare ended by itself as soon as it was started, so that somebody has to look.
     """
-    _require_servable(kit, user)
+    _require_servable(kit)
     # Not an Event: its lock may be held by the very wait that a handler interrupts.
     asked_to_stop: SimpleQueue[int] = SimpleQueue()
     for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signal_number, lambda number, _frame: asked_to_stop.put(number))
     with (kit.folder / _LOCK_FILE).open("a+b") as lock:
         _take(lock, kit)
+        kit.settle()
         watch = _CertificateWatch(kit)
         has_settled = False
         while True:
             started_s = time.monotonic()
             with ProcessTree.guard(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
-                exit_code = _run(kit, user, tree, watch, asked_to_stop)
+                exit_code = _run(kit, tree, watch, asked_to_stop)
             if exit_code is None:
                 return
             words = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
@@ -80,13 +81,12 @@ def serve(kit: Kit, exit_with_parent: int | None = None, user: str | None = None
 
 def _run(
     kit: Kit,
-    user: str | None,
     tree: ProcessTree,
     watch: "_CertificateWatch",
     asked_to_stop: "SimpleQueue[int]",
 ) -> int | None:
     """NVFlare's exit code when it ended by itself, None when this process was asked to stop."""
-    command, environment = confined_command(kit, user)
+    command, environment = confined_command(kit)
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     while not _has_come(asked_to_stop, _LOOK_SECONDS):
@@ -126,10 +126,8 @@ class _CertificateWatch:
         if monotonic_s < self._next_look_s:
             return
         self._next_look_s = monotonic_s + _DAY_SECONDS
-        if (days := self._kit.certificate().days_left(now)) < RENEW_DAYS:
-            sys.stderr.write(
-                f"the certificate of {self._kit.name} ends in {days} days; run 'collegium local renew'\n"
-            )
+        if (found := certificate_check(self._kit, now)).state != "ok":
+            sys.stderr.write(f"{self._kit.name}, {found.name}: {found.detail}\n")
 
 
 def running_process(kit: Kit) -> int | None:
@@ -166,22 +164,24 @@ def _take(lock: BinaryIO, kit: Kit) -> None:
     lock.flush()
 
 
-def _require_servable(kit: Kit, user: str | None) -> None:
+def _require_servable(kit: Kit) -> None:
     command_of(kit)
-    reach_of(kit, user)
+    reach_of(kit)
+    if (found := certificate_check(kit, datetime.now(UTC))).state == "failed":
+        raise BadInput(f"{kit.name}, {found.name}: {found.detail}")
     try:
         require_possible()
     except ConfinementError as error:
         raise BadInput(str(error)) from error
 
 
-def confined_command(kit: Kit, user: str | None = None) -> tuple[list[str], dict[str, str]]:
+def confined_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     """The command that serves the kit confined, and its environment; makes what it writes in.
 
     Raises:
-        BadInput: as ``command_of`` and ``environment_of``, or the kit is not the user's.
+        BadInput: as ``command_of`` and ``environment_of``.
     """
-    reach = reach_of(kit, user)
+    reach = reach_of(kit)
     make_workspace(kit, reach)
     scratch = str(scratch_folder(kit))
     environment = environment_of(kit) | {"TMPDIR": scratch, "HOME": scratch}

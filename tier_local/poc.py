@@ -29,7 +29,7 @@ from tier_local.job import LOG_FILE, JobRequest
 from tier_local.kit import Kit, Role
 from tier_local.participant import confined_command
 from tier_local.processes import ProcessTree
-from tier_local.provision import ADMIN_NAME, make_all
+from tier_local.provision import admin_name, make_all
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
 _PATIENCE_SECONDS = 60.0
@@ -57,9 +57,7 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
             kits = _make_kits(request, scratch)
             processes = _start(request, kits, tree)
             _wait_for_server(request, kits[_HOST], processes)
-            network = request.network.model_copy(
-                update={"admin_kit": kits[ADMIN_NAME.format(_PROJECT)].folder}
-            )
+            network = request.network.model_copy(update={"admin_kit": kits[admin_name(_PROJECT)].folder})
             deployed = replace(request, network=network)
 
             def run() -> tuple[Outcome, memoryview | None]:

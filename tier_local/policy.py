@@ -33,6 +33,7 @@ from contracts.hostile_text import first_fault
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
 from contracts.task.training import TrainerName
+from contracts.text_file import text_of
 from tier_local.errors import Refused
 from tier_local.network import SiteName
 from tier_local.rules import Rule
@@ -254,7 +255,7 @@ def read_policy(path: Path) -> Policy:
     """
     try:
         data = _read_safely(path)
-        return _parse(data)
+        return _parse(text_of(data))
     except OSError as error:
         raise Refused(Rule.POLICY_FILE, f"{path}: {error.strerror or error}") from error
     except ValueError as error:
@@ -311,7 +312,7 @@ def _require_own(status: os.stat_result, what: str) -> None:
         raise ValueError(f"others can write to {what}; chmod go-w")
 
 
-def _parse(data: bytes) -> Policy:
+def _parse(data: str) -> Policy:
     try:
         # Before the schema, which would take the last of two fields of one name.
         json.loads(data, object_pairs_hook=_without_doubles, parse_constant=_no_constant)

@@ -12,9 +12,9 @@ All of it is NVFlare's own (``nvflare cert`` and ``nvflare package``), run as co
 import json
 import re
 import shutil
-import tempfile
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -30,15 +30,12 @@ from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 CERTIFICATE_DAYS = 360
 REQUEST_FOLDER = "request"
 """Where in a kit lies what its certificate was asked for with."""
-ADMIN_NAME = "node@{}.local"
-"""The node's name in a federation that is made on one machine."""
 ANSWER_SUFFIX = ".signed.zip"
-_ANSWER_FILE = "answer" + ANSWER_SUFFIX
+ANSWER_FILE = "answer" + ANSWER_SUFFIX
 AUTHORITY_DAYS = 3650
 
 _PROFILE_FILE = "project_profile.yaml"
 _AUTHORITY_FILE = "ca.json"
-_ROOT_CERTIFICATE = "rootCA.pem"
 _REQUEST_FILE = "request.json"
 _KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
 _ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
@@ -76,23 +73,32 @@ def create_authority(folder: Path, network: str, server_host: str, server_port: 
     Raises:
         BadInput: there is one already, or NVFlare does not take a name or the address.
     """
-    make_output_folder(folder)
-    folder.chmod(0o700)
+    if folder.exists():
+        raise BadInput(f"{folder} holds an authority already")
     profile = {
-        "name": network,
+        "name": _plain(network),
         "scheme": "tcp",
         "connection_security": "mtls",
         "server": {"host": server_host, "fed_learn_port": server_port, "admin_port": server_port},
     }
-    if (folder / _ROOT_CERTIFICATE).exists():
-        raise BadInput(f"{folder} holds an authority already")
-    (folder / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
-    made = _nvflare(
-        folder,
-        *("cert", "init", "--profile", str(folder / _PROFILE_FILE), "-o", str(folder)),
-        *("--valid-days", str(AUTHORITY_DAYS)),
-    )
-    return Authority(folder, str(made["rootca_fingerprint_sha256"]))
+    with _beside(folder) as made:
+        (made / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
+        _nvflare(
+            made,
+            *("cert", "init", "--profile", str(made / _PROFILE_FILE), "-o", str(made)),
+            *("--valid-days", str(AUTHORITY_DAYS)),
+        )
+        made.rename(folder)
+    return Authority(folder, authority_fingerprint(folder))
+
+
+def server_of(authority: Path) -> tuple[str, int]:
+    """Host and port of the server of this authority's network. Raises BadInput where there is none."""
+    try:
+        server = json.loads((authority / _PROFILE_FILE).read_bytes())["server"]
+        return server["host"], server["fed_learn_port"]
+    except (OSError, ValueError, KeyError) as error:
+        raise _no_authority(authority) from error
 
 
 def authority_fingerprint(authority: Path) -> str:
@@ -104,7 +110,7 @@ def authority_fingerprint(authority: Path) -> str:
     try:
         return str(json.loads((authority / _AUTHORITY_FILE).read_bytes())["rootCA_fingerprint"])
     except (OSError, ValueError, KeyError) as error:
-        raise BadInput(f"{authority} holds no authority; 'collegium local authority' makes one") from error
+        raise _no_authority(authority) from error
 
 
 def request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
@@ -117,20 +123,22 @@ def request(folder: Path, network: str, name: str, role: Role, server_port: int 
         BadInput: one of the names is not taken.
     """
     if role is Role.SITE:
-        _check_site_name(name)
-    make_output_folder(folder)
-    folder.chmod(0o700)
+        check_site_name(name)
+    network = _plain(network)
     participant: dict[str, Any] = {"name": name, "org": network, "type": _KIND[role]}
     if role is Role.ADMIN:
         participant["role"] = "lead"
     if role is Role.SERVER:
         participant |= {"fed_learn_port": server_port, "admin_port": server_port}
-    described = folder / "participant.yaml"
-    described.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
-    made = _nvflare(
-        folder, "cert", "request", "--participant", str(described), "--out", str(folder), "--force"
-    )
-    return Path(made["request_zip"])
+    with _beside(folder) as made:
+        described = made / "participant.yaml"
+        described.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
+        said = _nvflare(
+            made, "cert", "request", "--participant", str(described), "--out", str(made), "--force"
+        )
+        shutil.rmtree(folder, ignore_errors=True)
+        made.rename(folder)
+    return folder / Path(said["request_zip"]).name
 
 
 def read_request(request_file: Path) -> Request:
@@ -143,7 +151,7 @@ def read_request(request_file: Path) -> Request:
         with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
             return Request.model_validate_json(file.read(_MOST_REQUEST_BYTES))
     except (OSError, KeyError, zipfile.BadZipFile, ValidationError) as error:
-        raise BadInput(f"{request_file} is no request of 'collegium local request'") from error
+        raise BadInput(f"{request_file} is no file that `collegium hospital init` made") from error
 
 
 def approve(
@@ -186,19 +194,16 @@ def _role_of(name: str, authority: Path) -> Role:
     Raises:
         BadInput: nobody may have this name, or there is no authority in the folder.
     """
-    try:
-        server = json.loads((authority / _PROFILE_FILE).read_bytes())["server"]["host"]
-    except (OSError, ValueError, KeyError) as error:
-        raise BadInput(f"{authority} holds no authority; 'collegium local authority' makes one") from error
-    if name == server:
+    if name == server_of(authority)[0]:
         return Role.SERVER
     if MARK_OF_A_NODE in name:
         return Role.ADMIN
-    _check_site_name(name)
+    check_site_name(name)
     return Role.SITE
 
 
-def _check_site_name(name: str) -> None:
+def check_site_name(name: str) -> None:
+    """Raise BadInput where no hospital may have this name."""
     if re.fullmatch(SITE_NAME_PATTERN, name) is None or name in RESERVED_SITE_NAMES:
         raise BadInput(f"a site cannot be named {name!r}: small letters, digits and '-', at most 40")
 
@@ -211,24 +216,33 @@ def install(request_folder: Path, answer_file: Path, authority_fingerprint: str,
     Raises:
         BadInput: the answer is by another authority, or not to this request.
     """
-    make_output_folder(kit_folder.parent)
-    with tempfile.TemporaryDirectory(prefix=".kit-", dir=kit_folder.parent) as scratch:
+    with _beside(kit_folder / "startup") as scratch:
         made = _nvflare(
             request_folder,
             *("package", str(answer_file), "--request-dir", str(request_folder)),
-            *("--workspace", scratch, "--fingerprint", authority_fingerprint),
+            *("--workspace", str(scratch), "--fingerprint", _spelt(authority_fingerprint)),
         )
-        packaged = Path(made["output_dir"])
+        packaged = Kit.at(Path(made["output_dir"]))
+        packaged.key_file.chmod(0o600)
         if (kit_folder / "startup").exists():
-            _replace_credentials(packaged, kit_folder)
+            _replace_credentials(packaged.folder, kit_folder)
         else:
-            kit_folder.mkdir(exist_ok=True)
-            for part in packaged.iterdir():
-                part.rename(kit_folder / part.name)
+            packaged.set_up()
+            # The folder that makes it a kit comes last: none is ever there with NVFlare's own permissions.
+            for part in sorted(packaged.folder.iterdir(), key=lambda part: part.name == "startup"):
+                shutil.rmtree(kit_folder / part.name, ignore_errors=True)
+                part.replace(kit_folder / part.name)
     kit = Kit.at(kit_folder)
-    kit.key_file.chmod(0o600)
-    kit.set_up()
+    kit.settle()
     return kit
+
+
+def issue(authority: Path, network: str, name: str, kit_folder: Path) -> Kit:
+    """Make or renew the kit of a participant on the authority's own machine. Raises BadInput."""
+    requested = kit_folder / REQUEST_FOLDER
+    asked = request(requested, network, name, _role_of(name, authority), server_of(authority)[1])
+    answer = approve(authority, asked, name, read_request(asked).public_key_sha256, requested / ANSWER_FILE)
+    return install(requested, answer, authority_fingerprint(authority), kit_folder)
 
 
 @dataclass(frozen=True)
@@ -246,17 +260,41 @@ def make_all(folder: Path, network: str, host: str, port: int, sites: Sequence[s
         BadInput: there is an authority already, or NVFlare does not take a name or the address.
     """
     authority = create_authority(folder / "authority", network, host, port)
-    roles = {host: Role.SERVER, **dict.fromkeys(sites, Role.SITE), ADMIN_NAME.format(network): Role.ADMIN}
-    places = {name: folder / (name if role is Role.SITE else role) for name, role in roles.items()}
-
-    kits = {}
-    for name, role in roles.items():
-        requested = places[name] / REQUEST_FOLDER
-        asked = request(requested, network, name, role, port)
-        key = read_request(asked).public_key_sha256
-        answer = approve(authority.folder, asked, name, key, requested / _ANSWER_FILE)
-        kits[name] = install(requested, answer, authority.fingerprint, places[name])
+    places = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
+    kits = {name: issue(authority.folder, network, name, folder / place) for name, place in places.items()}
     return MadeHere(authority, kits)
+
+
+def admin_name(network: str) -> str:
+    """The node's name in its network's federation."""
+    return f"node{MARK_OF_A_NODE}{_plain(network).replace('_', '-')}.local"
+
+
+@contextmanager
+def _beside(folder: Path) -> Iterator[Path]:
+    """A private folder that can take the place of ``folder`` in one step; else it is removed."""
+    make_output_folder(folder.parent)
+    made = folder.with_name(f".{folder.name}.new").absolute()
+    # What a killed process left.
+    shutil.rmtree(made, ignore_errors=True)
+    made.mkdir(mode=0o700)
+    try:
+        yield made
+    finally:
+        shutil.rmtree(made, ignore_errors=True)
+
+
+def _plain(network: str) -> str:
+    """A network's name as NVFlare takes it."""
+    return re.sub(r"[^a-z0-9]+", "_", network.lower()).strip("_")[:40]
+
+
+def _no_authority(folder: Path) -> BadInput:
+    return BadInput(f"the network's authority is not in {folder}: bring it back, or set authority_folder")
+
+
+def _spelt(fingerprint: str) -> str:
+    return "SHA256:" + ":".join(re.findall("..", _normal(fingerprint).upper()))
 
 
 def _replace_credentials(packaged: Path, kit_folder: Path) -> None:

@@ -4,14 +4,12 @@ They read the kit, and write in some folders of it only: in the kit stands also 
 read, which the next start believes.
 """
 
-import os
-import pwd
 import shutil
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from contracts.confinement import Confinement
-from tier_local.errors import BadInput
 from tier_local.exchange import SiteFile
 from tier_local.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE
@@ -21,20 +19,24 @@ _SHOWN_IN_KIT = ("progress.json", "process", "log.txt", "error_log.txt")
 """What is written in the workspace and looked for in the kit."""
 
 
-def reach_of(kit: Kit, user: str | None = None) -> Confinement:
-    """The kit, with a workspace to write in; a site's records, base models, policy and state folder.
+def reach_of(kit: Kit) -> Confinement:
+    """The kit, with a workspace to write in; and of a site what ``reach_of_site`` says.
 
     Raises:
-        BadInput: a site's own file is missing, or the kit is not the user's.
+        BadInput: a site's own file is missing.
     """
-    _require_owner(kit, user)
-    writes = [kit.workspace, scratch_folder(kit)]
-    if kit.role is not Role.SITE:
-        return Confinement(read=(kit.folder,), write=tuple(writes), user=user)
-    site = SiteFile.at(kit.site_files_folder, kit.name)
-    writes += [site.state_folder] if site.state_folder is not None else []
-    reads = (kit.folder, *(path for path in _read(site) if path.exists()))
-    return Confinement(read=reads, write=tuple(writes), gpus=True, user=user)
+    own = (
+        reach_of_site(SiteFile.at(kit.site_files_folder, kit.name))
+        if kit.role is Role.SITE
+        else Confinement()
+    )
+    return replace(own, read=(kit.folder, *own.read), write=(kit.workspace, scratch_folder(kit), *own.write))
+
+
+def reach_of_site(site: SiteFile) -> Confinement:
+    """A site's records, base models, policy and state folder."""
+    writes = () if site.state_folder is None else (site.state_folder,)
+    return Confinement(read=tuple(path for path in _read(site) if path.exists()), write=writes, gpus=True)
 
 
 def scratch_folder(kit: Kit) -> Path:
@@ -47,10 +49,7 @@ def make_workspace(kit: Kit, reach: Confinement) -> None:
     # What killed processes left.
     shutil.rmtree(scratch_folder(kit), ignore_errors=True)
     for folder in reach.write:
-        if not folder.exists():
-            folder.mkdir(mode=0o700, parents=True)
-            if reach.user is not None:
-                shutil.chown(folder, reach.user)
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for name in _READ_BY_NVFLARE:
         if (kit.folder / name).is_dir():
             _link_files(kit.workspace / name, kit.folder / name)
@@ -73,19 +72,6 @@ def _clear(path: Path) -> None:
         shutil.rmtree(path)
     else:
         path.unlink(missing_ok=True)
-
-
-def _require_owner(kit: Kit, user: str | None) -> None:
-    if user is None:
-        return
-    try:
-        wanted = pwd.getpwnam(user).pw_uid
-    except KeyError:
-        raise BadInput(f"there is no user {user}") from None
-    if os.geteuid() not in (0, wanted):
-        raise BadInput(f"only root can run the kit as {user}")
-    if kit.folder.stat().st_uid != wanted:
-        raise BadInput(f"{kit.folder} does not belong to {user}; run 'chown -R {user} {kit.folder}'")
 
 
 def _read(site: SiteFile) -> Iterator[Path]:

@@ -39,7 +39,8 @@ def draft(
         named = named_columns(column or ())
         layouts = {file: Layout.of(file, named) for file in map(RowFile.examine, files)}
         source = models.named(model, model_cache)
-        folder = models.folder_of(models.digest_from(source, model_cache), model_cache)
+        take = models.add if source.kind == "hub" else models.digest_from
+        folder = models.folder_of(take(source, model_cache), model_cache)
         # Late: transformers is needed for the tokenizer only, and bad files are refused before.
         do_without_torch()
         from tier_local.learning.encoding import load_tokenizer
@@ -50,7 +51,7 @@ def draft(
     finish(
         {"draft": str(out)},
         f"{out} is written; read it, and then: collegium task genesis --draft {out} "
-        f"--model-cache {model_cache} --out FOLDER",
+        f"--model-cache {model_cache} --out FOLDER; `collegium task create` can do that too",
         as_json,
     )
 

@@ -11,9 +11,9 @@ from typing import Any
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import ContractViolation
 from contracts.manifest import Manifest, TensorSpec
-from contracts.task import TaskSpec
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import BadInput
-from tier_local.files import read_input
+from tier_local.files import read_edited
 from tier_local.learning import model_cache as models
 
 
@@ -56,16 +56,16 @@ def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:
         spec = read_draft(path)
         return spec, models.folder_of(models.digest_from(spec.base_model.source, model_cache), model_cache)
     try:
-        spec = TaskSpec.parse(read_input(path, "the task"))
+        spec = TaskSpec.parse(read_edited(path, "the task", MAX_SPEC_BYTES).encode())
     except ContractViolation as error:
         raise BadInput(f"task {path}: {error}") from error
     return spec, models.find(spec.base_model, model_cache)
 
 
 def _document(path: Path) -> Any:
-    data = read_input(path, "the task")
+    data = read_edited(path, "the task", MAX_SPEC_BYTES)
     try:
-        return tomllib.loads(data.decode()) if path.suffix == ".toml" else json.loads(data)
+        return tomllib.loads(data) if path.suffix == ".toml" else json.loads(data)
     except ValueError as error:
         kind = "TOML" if path.suffix == ".toml" else "JSON"
         raise BadInput(f"{path}: not {kind}: {error}") from error

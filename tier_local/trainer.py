@@ -14,11 +14,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from contracts.errors import ContractViolation
+from contracts.files import write_whole
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.errors import BadInput, InnerRoundError, JobFailed
 from tier_local.exchange import (
+    ASKED_TASK_FILE,
     PARENT,
     Assignment,
     Meta,
@@ -38,6 +40,7 @@ from tier_local.resources import limit_to_free_memory, refusal_of, uses_gpu
 from tier_local.transfers import Wire, fetch_adapter, offer_adapter
 
 if TYPE_CHECKING:
+    from tier_local.learning.encoding import Encoded, Encoder
     from tier_local.learning.learner import Learner
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
@@ -78,17 +81,7 @@ class _Hospital:
             for name, offered in assignment.adapters.items()
         }
         self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
-        records = _records(site, assignment, self._spec)
-        # Late, so that bad records are reported without the seconds that these imports take.
-        # First, because a thread may be at it (job_process): whoever comes into transformers by another
-        # door meanwhile, finds it half made.
-        import tier_local.learning.learner  # noqa: F401
-        from tier_local.learning.encoding import Encoder, load_tokenizer
-
-        self._encoder = Encoder(load_tokenizer(self._model_folder), self._spec.data)
-        self._encoded = self._encoder.encode(records, guard.keep_going)
-        if assignment.kind == "train":
-            self._encoded = self._encoded.only(guard.learnable(self._encoded.answer_tokens))
+        self._encoder, self._encoded = _encoded(site, assignment, self._spec, self._model_folder, guard)
         guard.begin(len(self._encoded.examples))
         # Imports torch, which everything from here on needs.
         guard.limit_gpu()
@@ -203,6 +196,39 @@ def _records(site: SiteFile, assignment: Assignment, spec: TaskSpec) -> tuple[Re
     return read_records(site.data_folder / file_name, spec.data)
 
 
+def _encoded(
+    site: SiteFile, assignment: Assignment, spec: TaskSpec, model_folder: Path, guard: Guard
+) -> "tuple[Encoder, Encoded]":
+    """The records as the model gets them; for training, those that the policy lets it learn."""
+    records = _records(site, assignment, spec)
+    # Late, so that bad records are reported without the seconds that these imports take.
+    # First, because a thread may be at it (job_process): whoever comes into transformers by another
+    # door meanwhile, finds it half made.
+    import tier_local.learning.learner  # noqa: F401
+    from tier_local.learning.encoding import Encoder, load_tokenizer
+
+    encoder = Encoder(load_tokenizer(model_folder), spec.data)
+    encoded = encoder.encode(records, guard.keep_going)
+    if assignment.kind == "train":
+        encoded = encoded.only(guard.learnable(encoded.answer_tokens))
+    return encoder, encoded
+
+
+def rehearse(site: SiteFile, assignment: Assignment, guard: Guard) -> "Encoded":
+    """Do all that comes before the base model is loaded. Raises what would keep the site from the work."""
+    spec = _admitted_spec(assignment, guard)
+    _, encoded = _encoded(site, assignment, spec, model_cache.find(spec.base_model, site.model_cache), guard)
+    guard.count(len(encoded.examples))
+    return encoded
+
+
+def _keep_for_the_doctor(site: SiteFile, assignment: Assignment) -> None:
+    if site.state_folder is not None:
+        site.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        spec = TaskSpec.parse(assignment.spec.encode())
+        write_whole(site.state_folder / ASKED_TASK_FILE, spec.canonical_bytes())
+
+
 def _would_work(site: SiteFile, assignment: Assignment, guard: Guard) -> None:
     """Raise what would keep the site from the work, as far as that shows before it."""
     spec = _admitted_spec(assignment, guard)
@@ -220,9 +246,13 @@ def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
         # Nothing of the hospital's was touched, and this says nothing but that.
         return failure_meta(error)
     guard = guard_of(
-        _errand(site, assignment), site.policy_file, site.state_folder, is_embedded=site.is_embedded
+        errand_of(site, assignment), site.policy_file, site.state_folder, is_embedded=site.is_embedded
     )
     try:
+        if assignment.rehearses:
+            _keep_for_the_doctor(site, assignment)
+            rehearse(site, assignment, guard)
+            return reply_meta(Reply())
         if assignment.only_asks:
             _would_work(site, assignment, guard)
             return reply_meta(Reply())
@@ -243,7 +273,8 @@ def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
         return failure_meta(guard.words_for(refusal_of(error) or failure_of("the work", error)))
 
 
-def _errand(site: SiteFile, assignment: Assignment) -> Errand:
+def errand_of(site: SiteFile, assignment: Assignment) -> Errand:
+    """What the site's guard must know of an assignment."""
     return Errand(
         site=site.site,
         use=assignment.kind,

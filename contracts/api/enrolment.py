@@ -6,7 +6,7 @@ from contracts.api.base import Answer, Name
 from contracts.digests import Digest
 from contracts.messages import Enrolment
 
-EnrolmentStatus = Literal["pending", "approved", "refused"]
+EnrolmentStatus = Literal["pending", "approved", "refused", "ended"]
 
 
 class InviteAnswer(Answer):
@@ -33,7 +33,7 @@ class EnrolmentAnswer(Answer):
 
 
 class EnrolmentApproval(Answer):
-    """The approved enrolment, and the order that the council is to sign; null if the node is admitted."""
+    """The enrolment, and the order that the council is to sign; null if the chain has it so already."""
 
     enrolment: EnrolmentAnswer
     order: Digest | None

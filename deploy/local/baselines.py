@@ -37,7 +37,7 @@ def _train(commands: Commands, layout: Layout, name: str, inner_rounds: int) -> 
             f"alone-{name}",
             [
                 *(sys.executable, "-m", "tier_local", "train", "--exit-with-parent", str(os.getpid())),
-                *("--spec", layout.spec, "--network", layout.network(name) / "network.json"),
+                *("--spec", layout.spec, "--network", layout.node_settings(name)),
                 *("--parent", parent, "--out", out),
             ],
             timeout_s=INNER_ROUND_TIMEOUT_S,

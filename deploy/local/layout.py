@@ -131,9 +131,11 @@ class Layout:
         """Where the startup kits of a network's participants lie, when its federation is deployed."""
         return self.network(name) / "federation"
 
-    def invite(self, name: str) -> Path:
-        """What the council lets the network in with."""
-        return self.network(name) / "invite"
+    def node_settings(self, name: str) -> Path:
+        return self.network(name) / "node.toml"
+
+    def hospital_settings(self, network: str, hospital: str) -> Path:
+        return self.network(network) / hospital / "hospital.toml"
 
     def signer_socket(self, name: str) -> Path:
         """Where the process that holds the node's key is asked for signatures."""

@@ -24,12 +24,12 @@ from deploy.local.baselines import train_alone
 from deploy.local.commands import Commands
 from deploy.local.council import THRESHOLD, agreed, found_council, start_council
 from deploy.local.enrolment import enrol_networks
-from deploy.local.federations import start_federations
+from deploy.local.federations import start_hospitals
 from deploy.local.hospitals import HOSPITALS, write_policies
 from deploy.local.hosts import Hosts
 from deploy.local.layout import Layout, write_json
 from deploy.local.money import make_funder, pay_in, wait_for_payout
-from deploy.local.networks import INNER_COMMAND, POISONING_COMMAND, NetworkNode, approve_task, prepare_network
+from deploy.local.networks import POISONING_COMMAND, NetworkNode, approve_task, new_nodes
 from deploy.local.own_data import DEMO_MODEL
 from deploy.local.profile import HOSPITALS_PER_NETWORK, LEAST_PHASE_S, Inner, Profile
 from deploy.local.proxy import proxy_command, start_proxy
@@ -52,10 +52,9 @@ from deploy.local.system import (
     make_account,
     orchestrator_environment,
     start_chain,
+    start_nodes,
     start_orchestrator,
-    start_signers,
     start_superlink,
-    start_supernodes,
 )
 from deploy.local.test_set import BASE, TRAINED, Measured, TestSet
 from deploy.local.watch import RoundWatcher
@@ -146,15 +145,13 @@ class MainJob:
         proxy = proxy_command(self._layout, self.addresses)
         self._console.print("preparing hospital data and the first adapter")
         self._stopwatch.time("prepare", self._prepare)
-        if self._options.inner is Inner.DEPLOYED:
-            self._console.print(
-                f"starting each network's federation, of a server and {len(HOSPITALS)} hospitals"
-            )
-            self._stopwatch.time("federations", self._start_federations)
         self._console.print(
             "starting the chain, the orchestrator, the council, Flower and the networks' nodes"
         )
         nodes = self._stopwatch.time("start", lambda: self._start(proxy))
+        if self._options.inner is Inner.DEPLOYED:
+            self._console.print(f"starting the {len(HOSPITALS)} hospitals of each network")
+            self._stopwatch.time("federations", self._start_hospitals)
         self.say_where_the_dashboard_is()
         task = self._stopwatch.time("task", lambda: self._create_task(nodes))
         rounds, measured = self._stopwatch.time("rounds", lambda: self._follow_rounds(task))
@@ -248,43 +245,33 @@ class MainJob:
             environment=MAY_ASK_A_HUB,
         )
 
-    def _start_federations(self) -> None:
-        start_federations(
-            self._supervisor,
-            self._commands,
-            self._layout,
-            self._hosts,
-            self._profile.networks,
-            self._options.model_cache,
+    def _start_hospitals(self) -> None:
+        start_hospitals(
+            self._supervisor, self._layout, self._hosts, self._profile.networks, self._options.model_cache
         )
 
     def _start(self, proxy: list[str | Path]) -> list[NetworkNode]:
-        layout, addresses, commands = self._layout, self.addresses, self._commands
+        layout, addresses, names = self._layout, self.addresses, self._profile.networks
         start_chain(self._supervisor, layout, addresses)
         self._collegium("migrate")
         self._deploy_contracts()
-        nodes = [
-            prepare_network(
-                commands,
-                layout,
-                addresses,
-                self._hosts.network(name),
-                name,
-                model_cache=self._options.model_cache,
-                inner=self._options.inner,
-                inner_command=self._options.inner_commands.get(name, INNER_COMMAND),
-            )
-            for name in self._profile.networks
-        ]
         self._collegium("tokens", "bootstrap")
         start_orchestrator(self._supervisor, layout, addresses, self._hub)
         start_council(self._supervisor, layout, addresses)
-        enrol_networks(self._supervisor, commands, layout, addresses, self._hosts, self._hub, nodes)
+        new = new_nodes(
+            layout,
+            addresses,
+            self._hosts,
+            names,
+            model_cache=self._options.model_cache,
+            inner=self._options.inner,
+            inner_commands=self._options.inner_commands,
+        )
+        nodes = enrol_networks(self._supervisor, layout, addresses, self._hub, new)
         start_superlink(self._supervisor, layout, addresses)
         start_proxy(self._supervisor, addresses, proxy)
         self._collegium("enrolment", "register-flower-keys")
-        start_signers(self._supervisor, layout, self._profile.networks, self._hosts)
-        start_supernodes(self._supervisor, layout, addresses, self._profile.networks, self._hosts)
+        start_nodes(self._supervisor, layout, names, self._hosts)
         return nodes
 
     def _deploy_contracts(self) -> None:
@@ -305,11 +292,11 @@ class MainJob:
         write_json(layout.task / "terms.json", chosen)
         with agreed(layout, CreateTask(terms=terms)):
             created = self._collegium(
-                *("task", "create", "--spec", str(layout.spec), "--genesis", str(layout.genesis)),
+                *("task", "create", "--folder", str(layout.task)),
                 *("--terms", str(layout.task / "terms.json"), "--wait"),
             )
         task = int(created["task"])
-        approve_task(self._commands, layout, self.addresses, self._hosts, nodes, task)
+        approve_task(self._commands, layout, self._hosts, nodes, task)
         if self._options.money:
             self._supervisor.wait_for(
                 lambda: len(self._hub.task(task).approved) == len(nodes), "the approvals", COMMAND_TIMEOUT_S

@@ -1,23 +1,20 @@
 """The hospital networks of a local run: their own files, their keys, their nodes."""
 
-import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from deploy.local.commands import Commands
-from deploy.local.federations import ADMIN, server_certificate
-from deploy.local.flower_key import make_flower_key
 from deploy.local.hospitals import HOSPITALS, THREADS_PER_HOSPITAL, policy_file
-from deploy.local.hosts import Host, Hosts
-from deploy.local.layout import Layout, write_json
+from deploy.local.hosts import Hosts
+from deploy.local.layout import Layout
+from deploy.local.ports import free_ports
 from deploy.local.profile import Inner
-from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.system import BIN, HubAddresses
+from deploy.network.node_setup import NewNode
 from tier_local.policy import read_policy
 
-INNER_COMMAND = (sys.executable, "-m", "tier_local")
 POISONING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "poison")
 BREAKING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "break")
 COMMAND_TIMEOUT_S = 60.0
@@ -29,66 +26,47 @@ class NetworkNode:
 
     name: str
     address: str
-    flower_key: Path
-    """The public key that its SuperNode is known by."""
-    certificate: Path | None
-    """Of its federation's server, where it is deployed."""
+    enrolment: int
 
 
-def prepare_network(
-    commands: Commands,
-    layout: Layout,
-    hub: HubAddresses,
-    host: Host,
-    name: str,
-    *,
-    model_cache: Path,
-    inner: Inner,
-    inner_command: Sequence[str] = INNER_COMMAND,
-) -> NetworkNode:
-    """Write a network's own file over its hospitals, and make its node's keys and settings."""
-    network_file = layout.network(name) / "network.json"
-    write_json(network_file, _network(layout, name, model_cache, inner))
-    flower_key_file = layout.network(name) / "flower"
-    flower_key = make_flower_key(flower_key_file)
-    envelope = commands.run_json(
-        f"node-init-{name}",
-        [
-            *(BIN / "collegium", "node", "init", "--json"),
-            *("--folder", layout.network(name)),
-            *("--rpc-url", hub.rpc_url, "--deployment", layout.deployment),
-            *("--network", network_file, "--signer-socket", layout.signer_socket(name)),
-            *("--superlink-certificates", SuperLinkTls(layout.superlink_tls).root_certificate),
-            *("--flower-key", flower_key_file),
-            *("--inner-command", shlex.join(inner_command)),
-        ],
-        timeout_s=COMMAND_TIMEOUT_S,
-        host=host,
-    )
-    return NetworkNode(
-        name=name,
-        address=envelope["data"]["address"],
-        flower_key=flower_key,
-        certificate=server_certificate(layout, name) if inner is Inner.DEPLOYED else None,
-    )
-
-
-def approve_task(
-    commands: Commands,
+def new_nodes(
     layout: Layout,
     hub: HubAddresses,
     hosts: Hosts,
-    nodes: Sequence[NetworkNode],
-    task: int,
+    names: Sequence[str],
+    *,
+    model_cache: Path,
+    inner: Inner,
+    inner_commands: Mapping[str, Sequence[str]],
+) -> dict[str, NewNode]:
+    """What each network would tell ``collegium node init``; the hospitals' policies must be there."""
+    ports = iter(free_ports(2 * len(names)))
+    return {
+        name: NewNode(
+            rpc_url=hub.rpc_url,
+            network=_network(layout, name, model_cache, inner),
+            server=(hosts.network(name).address, next(ports)) if inner is Inner.DEPLOYED else None,
+            more={
+                "superlink_url": f"https://{hub.proxy}",
+                "supernode_port": next(ports),
+                "inner_command": inner_commands.get(name),
+            },
+        )
+        for name in names
+    }
+
+
+def approve_task(
+    commands: Commands, layout: Layout, hosts: Hosts, nodes: Sequence[NetworkNode], task: int
 ) -> None:
     """Each network's node signs its approval of the task and hands it to the orchestrator."""
     for node in nodes:
         commands.run(
             f"node-approve-{node.name}",
             [
-                *(BIN / "collegium", "node", "approve", "--yes"),
-                *("--config", layout.network(node.name) / "node.json", "--task", str(task)),
-                *("--orchestrator-url", hub.orchestrator_url),
+                # The doctor would take as long as a round: all hospitals share this machine.
+                *(BIN / "collegium", "node", "approve", "--yes", "--no-doctor"),
+                *("--config", layout.node_settings(node.name), "--task", str(task)),
             ],
             timeout_s=COMMAND_TIMEOUT_S,
             host=hosts.network(node.name),
@@ -96,31 +74,24 @@ def approve_task(
 
 
 def _network(layout: Layout, name: str, model_cache: Path, inner: Inner) -> dict[str, object]:
+    policies = {hospital: policy_file(layout, name, hospital) for hospital in HOSPITALS}
     if inner is Inner.DEPLOYED:
         return {
-            "name": name,
-            "environment": "production",
-            "admin_kit": str(layout.federation(name) / ADMIN),
             "sites": [
-                {
-                    "name": hospital,
-                    "policy_digest": read_policy(policy_file(layout, name, hospital)).digest,
-                }
-                for hospital in HOSPITALS
-            ],
+                {"name": site, "policy_digest": read_policy(file).digest} for site, file in policies.items()
+            ]
         }
     return {
-        "name": name,
         "environment": "simulator",
-        "model_cache": str(model_cache),
+        "model_cache": model_cache,
         "threads_per_site": THREADS_PER_HOSPITAL,
         "sites": [
             {
-                "name": hospital,
-                "data_folder": str(layout.data / name / hospital),
-                "policy_file": str(policy_file(layout, name, hospital)),
-                "state_folder": str(policy_file(layout, name, hospital).with_name("state")),
+                "name": site,
+                "data_folder": layout.data / name / site,
+                "policy_file": file,
+                "state_folder": file.parent.with_name("state"),
             }
-            for hospital in HOSPITALS
+            for site, file in policies.items()
         ],
     }

@@ -21,6 +21,7 @@ from contracts.manifest import FloatArray, adapter_digest
 from contracts.parent import adapter_of
 from contracts.task import TaskSpec
 from deploy.local.layout import write_json
+from tier_local.network import Network
 from tier_local.processes import follow_parent
 
 SCALES = {"poison": -5.0, "break": 1e30}
@@ -77,7 +78,7 @@ def _claim_harm(arguments: argparse.Namespace) -> None:
     report = {
         "kind": "evaluate",
         "task_digest": spec.digest,
-        "network": json.loads(arguments.network.read_text())["name"],
+        "network": Network.read(arguments.network).name,
         "parent_digest": adapter_digest(arguments.parent.read_bytes()),
         "candidates": {name: adapter_digest(Path(file).read_bytes()) for name, file in names_and_files},
         # Beside a better parent the node would look for one poison, and spare the other proposals.

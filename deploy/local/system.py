@@ -17,6 +17,7 @@ from deploy.local.layout import Layout, write_secret
 from deploy.local.ports import free_ports
 from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.supervisor import LauncherError, Supervisor
+from tier_global.node.config import NodeConfig
 
 BIN = Path(sys.executable).parent
 EVM_BIN = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin"
@@ -126,43 +127,20 @@ def start_superlink(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -
     )
 
 
-def start_signers(supervisor: Supervisor, layout: Layout, network_names: Sequence[str], hosts: Hosts) -> None:
-    """For each network the process that holds its node's signing key."""
-    for name in network_names:
-        supervisor.launch(
-            f"signer-{name}",
-            [BIN / "collegium", "node", "signer", "--config", layout.network(name) / "node.json"],
-            host=hosts.network(name),
-        )
-    supervisor.wait_for(
-        lambda: all(layout.signer_socket(name).is_socket() for name in network_names),
-        "the signers to be ready",
-        READY_TIMEOUT_S,
-    )
-
-
-def start_supernodes(
-    supervisor: Supervisor, layout: Layout, hub: HubAddresses, network_names: Sequence[str], hosts: Hosts
-) -> None:
-    """One SuperNode for each network, each with its own folder, key and port."""
-    node_ports = free_ports(len(network_names))
-    for name, port in zip(network_names, node_ports, strict=True):
-        supervisor.launch(
-            f"supernode-{name}",
-            [
-                *(BIN / "collegium", "node", "start"),
-                *("--config", layout.network(name) / "node.json"),
-                *("--superlink", hub.proxy, "--port", str(port)),
-            ],
-            host=hosts.network(name),
-        )
+def start_nodes(supervisor: Supervisor, layout: Layout, network_names: Sequence[str], hosts: Hosts) -> None:
+    """For each network its signer, its SuperNode and, where it is deployed, its server."""
+    settings = {name: NodeConfig.load(layout.node_settings(name)) for name in network_names}
+    for name, config in settings.items():
+        command: list[str | Path] = [BIN / "collegium", "node", "start", "--config", config.file]
+        supervisor.launch(f"node-{name}", command, host=hosts.network(name))
     supervisor.wait_for(
         # The API of a SuperNode is for its own host alone.
         lambda: all(
-            hosts.network(name).accepts_connections(port, LOOPBACK_ADDRESS)
-            for name, port in zip(network_names, node_ports, strict=True)
+            layout.signer_socket(name).is_socket()
+            and hosts.network(name).accepts_connections(config.supernode_port, LOOPBACK_ADDRESS)
+            for name, config in settings.items()
         ),
-        "the SuperNodes to be ready",
+        "the nodes to be ready",
         READY_TIMEOUT_S,
     )
 

@@ -40,7 +40,7 @@ _WORDS = {
     ),
     AbsenceReason.CHAIN_UNAVAILABLE: (
         "its node cannot read the chain",
-        "Its operator checks rpc_url in its node.json.",
+        "Its operator checks rpc_url in its node.toml.",
     ),
     AbsenceReason.WRONG_KEY: (
         "its node signs with another key than the chain knows",

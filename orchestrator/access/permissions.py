@@ -76,6 +76,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     # How networks come in.
     "invite_network": _ADMIN,
     "approve_enrolment": _ADMIN,
+    "end_enrolment": _ADMIN,
     "refuse_enrolment": _ADMIN,
     "get_enrolment": ("admin", "auditor"),
     "list_enrolments": ("admin", "auditor"),

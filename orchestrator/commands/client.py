@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from contracts.text_file import read_text
 from orchestrator.commands.output import bad_input
 
 if TYPE_CHECKING:
@@ -23,10 +24,10 @@ def open_hub(url: UrlOption, token_file: TokenFileOption) -> "Client":
     from contracts.api.client.api import Client
 
     try:
-        token = token_file.read_text().strip()
-    except (OSError, UnicodeDecodeError) as error:
+        token = read_text(token_file).strip()
+    except OSError as error:
         raise bad_input(
-            f"the token file {token_file} cannot be read ({error}); "
+            f"the token file {token_file} cannot be read ({error.strerror}); "
             "`collegium tokens bootstrap` writes the first ones",
             "bad_token_file",
         ) from error

@@ -39,6 +39,7 @@ council = Commands(no_args_is_help=True, help="The council: k of n people sign e
 
 FileArgument = Annotated[Path, typer.Argument(help="An order file.")]
 DigestArgument = Annotated[str, typer.Argument(help="The order's digest.")]
+YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask.")]
 OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 
@@ -82,7 +83,7 @@ def show(
     as_json: JsonOption = False,
 ) -> Answer:
     """Say in plain words what an order does; no hub is needed."""
-    found = _checked(file, deployment)
+    found = _checked(_read(file), deployment)
     order = found.order
     if typed_data and not as_json:
         typer.echo(json.dumps(order.typed_data(), indent=2))
@@ -97,21 +98,29 @@ def sign(
     key_file: Annotated[Path | None, typer.Option(help="Your key.")] = None,
     member: Annotated[str | None, typer.Option(help="Or: the address of your wallet.")] = None,
     signature: Annotated[str | None, typer.Option(help="What the wallet made of the typed data.")] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    yes: YesOption = False,
 ) -> Answer:
     """Show an order, ask, and add your signature to its file; no hub is needed."""
-    found = _checked(file, deployment)
+    found = _checked(_read(file), deployment)
     if key_file is None and member and signature:
         return _written(file, found.with_signature(inputs.address_in(member), signature.lower()))
     if key_file is None or member or signature:
         raise bad_input("give either --key-file, or --member and --signature", "bad_usage")
-    private_key = inputs.key_in(key_file)
-    say(_words(found))
-    if not yes:
-        say("A signature cannot be taken back. Type yes to sign:")
-        if sys.stdin.readline().strip().lower() != "yes":
-            raise CommandError("nothing was signed", code="not_confirmed", exit_code=ExitCode.REFUSED)
-    return _written(file, found.signed(private_key))
+    return _written(file, _signed(found, key_file, yes))
+
+
+@council.answering("approve")
+def approve(
+    digest: DigestArgument,
+    deployment: DeploymentOption,
+    key_file: Annotated[Path, typer.Option(help="Your key.")],
+    api: Hub,
+    yes: YesOption = False,
+    wait_s: Wait = None,
+) -> Answer:
+    """Fetch, sign and submit in one step."""
+    signed = _signed(_checked(_fetched(api, digest), deployment), key_file, yes)
+    return answer_of_order(api, api.submit_order(signed), wait_s)
 
 
 @council.answering("send")
@@ -143,10 +152,7 @@ def list_orders(
 @council.answering("fetch")
 def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> Answer:
     """Write an order of the hub into a file, if it has the digest that you ask for."""
-    found = api.order(digest).file
-    if found.order.digest != digest:
-        raise CommandError(f"the hub gave another order, {found.order.digest}", code="wrong_bytes")
-    return _written(out, found)
+    return _written(out, _fetched(api, digest))
 
 
 @council.answering("submit")
@@ -179,8 +185,24 @@ def _read(file: Path) -> "OrderFile":
     return OrderFile.parse(inputs.read_file(file))
 
 
-def _checked(file: Path, deployment: Path) -> "OrderFile":
-    found = _read(file)
+def _fetched(api: Hub, digest: str) -> "OrderFile":
+    found = api.order(digest).file
+    if found.order.digest != digest:
+        raise CommandError(f"the hub gave another order, {found.order.digest}", code="wrong_bytes")
+    return found
+
+
+def _signed(found: "OrderFile", key_file: Path, yes: bool) -> "OrderFile":
+    private_key = inputs.key_in(key_file)
+    say(_words(found))
+    if not yes:
+        say("A signature cannot be taken back. Type yes to sign:")
+        if sys.stdin.readline().strip().lower() != "yes":
+            raise CommandError("nothing was signed", code="not_confirmed", exit_code=ExitCode.REFUSED)
+    return found.signed(private_key)
+
+
+def _checked(found: "OrderFile", deployment: Path) -> "OrderFile":
     found.order.require_for(inputs.deployment_in(deployment))
     # The chain looks at the expiry only when the order comes: one dated far ahead could be kept for years.
     found.order.require_current(int(time.time()))

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from orchestrator.commands.client import Hub
+from orchestrator.commands.inputs import deployment_in, read_file
 from orchestrator.commands.output import (
     Answer,
     CommandError,
@@ -36,9 +37,17 @@ def invite(
     lasts_h: Annotated[int, typer.Option(min=1, max=720, help="For how many hours it is good.")] = 72,
 ) -> Answer:
     """Make an invite for one network; give the file to it by a way that others do not read."""
+    from contracts.invite import Invite
+
     if out.exists():
         raise bad_input(f"{out} exists already; an invite goes into a new file", "bad_file")
-    made = write_secret(lambda: api.invite_network(name, group=group, lasts_s=lasts_h * _HOUR_S), out)
+    hub = settings_or_error()
+    if hub.public_url is None:
+        raise bad_input("the invite names the hub's address: set COLLEGIUM_PUBLIC_URL", "bad_settings")
+    ca = read_file(hub.ca_file).decode() if hub.ca_file else None
+    letter = Invite.without_secret(name, hub.public_url, ca, deployment_in(hub.deployment_file))
+    lasts_s = lasts_h * _HOUR_S
+    made = write_secret(lambda: api.invite_network(name, group=group, lasts_s=lasts_s), out, letter.text_with)
     return Answer(made, f"{out} holds the invite of {name}, good for {lasts_h} hours")
 
 
@@ -65,6 +74,14 @@ def refuse(
     """Say no to a statement; the network needs another invite to come again."""
     refused = api.refuse_enrolment(number, reason)
     return Answer({"enrolment": number, "status": refused.status}, f"enrolment {number} is refused")
+
+
+@enrolment.answering("end")
+def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> Answer:
+    """End an approved enrolment: draft the order that dismisses its node. The name is free again."""
+    if (order := api.end_enrolment(number).order) is None:
+        return Answer({"order": None}, f"enrolment {number} is ended; its node is not admitted")
+    return answer_of_order(api, api.order(order), wait_s)
 
 
 @enrolment.answering("register-flower-keys")

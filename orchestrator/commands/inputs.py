@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from contracts.key_file import read_key
+from contracts.text_file import read_text
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
 
 if TYPE_CHECKING:
@@ -33,12 +34,9 @@ def file_errors(file: Path) -> Iterator[None]:
 
 
 def read_file(file: Path, most_bytes: int = 1 << 20) -> bytes:
-    """A small file's bytes. Raises CommandError."""
-    with file_errors(file), file.open("rb") as opened:
-        data = opened.read(most_bytes + 1)
-    if len(data) > most_bytes:
-        raise bad_input(f"{file} has more than {most_bytes} bytes", "bad_file")
-    return data
+    """A small text file's bytes, as UTF-8. Raises CommandError."""
+    with file_errors(file):
+        return read_text(file, most_bytes).encode()
 
 
 def object_in(file: Path) -> dict[str, object]:

@@ -1,5 +1,8 @@
-"""``collegium task …``: draft the council's orders that create, pause, unpause and cancel tasks."""
+"""``collegium task …``: list tasks, and draft the orders that create, pause, unpause and cancel them."""
 
+import subprocess
+import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
@@ -7,7 +10,7 @@ import typer
 
 from orchestrator.commands.client import Hub
 from orchestrator.commands.inputs import TaskOption, file_errors, object_in, read_file
-from orchestrator.commands.output import Answer, Commands, answering, bad_input
+from orchestrator.commands.output import Answer, Commands, answering, bad_input, listed
 from orchestrator.commands.plugins import SharedGroup
 from orchestrator.commands.waiting import Wait, answer_of_order
 
@@ -18,30 +21,51 @@ task = Commands(
 
 @task.answering("create")
 def create(
-    spec: Annotated[Path, typer.Option(help="The task spec (JSON).")],
-    genesis: Annotated[
-        Path, typer.Option(help="The adapter that the first round starts from (safetensors).")
-    ],
-    terms: Annotated[Path, typer.Option(help="The terms on chain (JSON): rounds, seats, durations, …")],
     api: Hub,
+    folder: Annotated[Path, typer.Option(help="With task.json and adapter.safetensors.")],
+    draft: Annotated[Path | None, typer.Option(help="First make them of this, as `genesis` does.")] = None,
+    model_cache: Annotated[Path, typer.Option(help="With --draft: the base models.")] = Path("models"),
+    terms: Annotated[Path | None, typer.Option(help="Terms (JSON) that differ from the usual ones.")] = None,
+    term: Annotated[list[str] | None, typer.Option(help="One such as NAME=VALUE: rounds=3.")] = None,
     name: Annotated[str | None, typer.Option(help="A display name; else the spec's.")] = None,
     wait_s: Wait = None,
 ) -> Answer:
     """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
     from contracts.digests import sha256_digest
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
-    from contracts.terms import Terms
+    from contracts.terms import USUAL_TERMS, Terms, terms_in_words
 
+    chosen = USUAL_TERMS | (object_in(terms) if terms else {}) | terms_in_words(term or ())
+    spec, genesis = folder / "task.json", folder / "adapter.safetensors"
+    if draft is not None:
+        if find_spec("peft") is None:
+            raise bad_input("--draft needs the base model: install collegium[hospital] here", "bad_usage")
+        options = ("--draft", draft, "--model-cache", model_cache, "--out", folder)
+        if subprocess.call([sys.executable, "-P", "-m", "tier_local", "genesis", *options]) != 0:
+            raise bad_input(f"{draft} gives no task, for the reason above", "bad_draft")
     parsed = TaskSpec.parse(read_file(spec, MAX_SPEC_BYTES))
     with file_errors(genesis):
         if sha256_digest(genesis.read_bytes()) != parsed.genesis_digest:
             message = f"{genesis} does not have the digest that the spec names, {parsed.genesis_digest}"
             raise bad_input(message, "digest_mismatch")
     digests = {"spec_digest": parsed.digest, "genesis_digest": parsed.genesis_digest}
-    whole = Terms.parse(object_in(terms) | digests)
+    whole = Terms.parse(chosen | digests)
     api.upload_bytes(parsed.digest, parsed.canonical_bytes())
     api.upload(parsed.genesis_digest, genesis)
     return answer_of_order(api, api.create_task(name=name or parsed.name, terms=whole), wait_s)
+
+
+@task.answering("list")
+def list_tasks(api: Hub) -> Answer:
+    """List the tasks, and how far they are."""
+    return listed(
+        api.tasks(),
+        lambda each: (
+            f"{each.task}  {each.name or '-'}: {each.status}, {each.rounds_played} of {each.terms.rounds} "
+            f"rounds, {len(each.approved)} nodes approve"
+        ),
+        "there is no task yet",
+    )
 
 
 @task.command("cancel", help="Draft the order to end a task for good, after its open round if there is one.")

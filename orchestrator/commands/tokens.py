@@ -93,13 +93,15 @@ def revoke(number: NumberOption, api: Hub) -> Answer:
 
 
 def write_secret(
-    make: "Callable[[], TokenSecretAnswer | WebhookMade | InviteAnswer]", out: Path
+    make: "Callable[[], TokenSecretAnswer | WebhookMade | InviteAnswer]",
+    out: Path,
+    text: Callable[[str], str] = str,
 ) -> dict[str, Any]:
-    """Have the hub make a secret, and put it into a private file; the rest of the answer."""
+    """Have the hub make a secret, and put its ``text`` into a private file; the rest of the answer."""
     # The file is opened first: a secret that cannot be kept would be lost.
     with file_errors(out), private_file(out) as file:
         made = make()
-        file.write(made.secret + "\n")
+        file.write(text(made.secret) + "\n")
     return {**made.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
 
 

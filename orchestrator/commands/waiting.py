@@ -50,7 +50,7 @@ def answer_of_order(api: "Client", order: "OrderAnswer", wait_s: float | None) -
         CommandError: it is refused or expired (exit code 3), or not executed in time (4).
     """
     if order.status == "waiting":
-        say(f"members sign it: collegium council fetch {order.order} --out FILE, then sign and submit")
+        say(f"members sign it: collegium council approve {order.order} --key-file FILE")
     if wait_s is not None:
         deadline_s = monotonic() + wait_s
         while order.status in ("waiting", "sending"):

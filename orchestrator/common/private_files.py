@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TextIO
 
 from contracts.files import written_whole
+from contracts.text_file import text_of
 
 _MOST_BYTES = 1 << 16
 
@@ -26,11 +27,9 @@ def read_private(path: Path) -> str:
     try:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            text = file.read(_MOST_BYTES).decode("utf-8").strip()
+            text = text_of(file.read(_MOST_BYTES)).strip()
     except OSError as error:
         raise PrivateFileError(f"{path} cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError:
-        raise PrivateFileError(f"{path} is no text") from None
     if mode & (stat.S_IRWXG | stat.S_IRWXO):
         raise PrivateFileError(f"{path} can be read by others: run chmod 600 on it")
     if not text:

@@ -6,7 +6,7 @@ from typing import Literal
 
 from contracts.api.council import CouncilAnswer, OrderAnswer
 from contracts.deployment import Deployment
-from contracts.orders import Action, Admit, Cancel, CreateTask, Order, OrderFile, Pause, Unpause
+from contracts.orders import Action, Admit, Cancel, CreateTask, Dismiss, Order, OrderFile, Pause, Unpause
 from contracts.terms import DAY_S, Terms
 from orchestrator.artifacts.checks import check_stored_task
 from orchestrator.artifacts.ports import ArtifactStore
@@ -95,6 +95,13 @@ class OrderService:
         expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_LASTS_S
         order = Order.draft(action, self.deployment, expiry_unix_s=expiry_unix_s)
         return self._answer(unit, self._add(unit, order, MOST_ORDERS).digest)
+
+    def dismiss(self, unit: Unit, node: str) -> str | None:
+        """The order that dismisses a node; None if it is not in. Raises Conflict while it comes in."""
+        known, last = unit[ProjectionRepository].node(node), self._last_about(unit, node)
+        if last is not None and last.status in ("waiting", "sending"):
+            raise Conflict(f"order {last.order} would admit the node; discard it first")
+        return self.draft(unit, Dismiss(node=node)).order if known and known.admitted else None
 
     def name_node(self, unit: Unit, node: str, name: str) -> None:
         """Give a node its display name. Raises Conflict: another one has it."""

@@ -41,7 +41,7 @@ def check_statement(
         Unacceptable: it names another network or invite.
         UnprovenSignature: the node's account did not sign it for this registry, nor has its contract
             ``accepted`` it.
-        Conflict: account, signing key, Flower key or certificate are in an enrolment that was not refused.
+        Conflict: account, signing key, Flower key or certificate are in an enrolment that stands.
     """
     if statement.invite != invite.digest:
         raise Unacceptable("the statement was signed for another invite", code="foreign_invite")
@@ -58,7 +58,10 @@ def check_statement(
         refusal=f"the account {statement.node} did not sign this statement",
     )
     for other in others:
-        if other.status != "refused" and (taken := _shared_key(other.statement, statement)) is not None:
+        if (
+            other.status in ("pending", "approved")
+            and (taken := _shared_key(other.statement, statement)) is not None
+        ):
             raise Conflict(f"enrolment {other.id} has the same {taken}", code="key_taken")
 
 

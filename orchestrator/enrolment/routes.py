@@ -85,6 +85,12 @@ def approve_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Ca
     return services[EnrolmentService].approve(enrolment)
 
 
+@router.post("/{enrolment}/end", operation_id="end_enrolment", status_code=HTTPStatus.ACCEPTED)
+def end_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller) -> EnrolmentApproval:
+    """Draft the council's order that dismisses the node; the network may come again with another invite."""
+    return services[EnrolmentService].end(enrolment)
+
+
 @router.post("/{enrolment}/refusal", operation_id="refuse_enrolment")
 def refuse_enrolment(
     enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesOfApp, _: Caller

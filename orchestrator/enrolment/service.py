@@ -121,6 +121,20 @@ class EnrolmentService:
             order = None if stands(unit, action) else self.orders.draft(unit, action).order
             return EnrolmentApproval(enrolment=_answer(record), order=order)
 
+    def end(self, enrolment: int) -> EnrolmentApproval:
+        """Free the network's name and keys, and draft the node's dismissal. Raises NotFound, Conflict."""
+        with self.records.write() as unit:
+            record = _record(unit, enrolment)
+            if record.status not in ("approved", "ended"):
+                raise Conflict(f"enrolment {record.id} is {record.status}, not approved")
+            if record.status == "approved":
+                record.status, record.changed_unix_s = "ended", self.clock.now_unix_s()
+                self.orders.name_node(
+                    unit, record.node, f"{record.statement['network'][:70]} ended {record.id}"
+                )
+            order = self.orders.dismiss(unit, record.node)
+            return EnrolmentApproval(enrolment=_answer(record), order=order)
+
     def refuse(self, enrolment: int, reason: str) -> EnrolmentAnswer:
         """Say no; the statement is kept, and its keys may come again with another invite.
 

@@ -143,12 +143,12 @@ def test_a_wrong_draft_says_what_there_is(world: World) -> None:
 
 
 def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    Path("spec").write_bytes(make_spec(DEFAULT_TERMS.genesis_digest).canonical_bytes())
-    Path("genesis").write_bytes(GENESIS)
+    Path("task.json").write_bytes(make_spec(DEFAULT_TERMS.genesis_digest).canonical_bytes())
+    Path("adapter.safetensors").write_bytes(GENESIS)
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json(exclude={"spec_digest", "genesis_digest"}))
     for role, token in hub.tokens.items():
         Path(role).write_text(token)
-    create = "task create --spec spec --genesis genesis --terms terms --token-file admin"
+    create = "task create --folder . --terms terms --term rounds=7 --token-file admin"
     with serving(hub) as url:
         monkeypatch.setenv("COLLEGIUM_URL", url)
         monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")
@@ -158,11 +158,15 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         with hub.records.read() as unit:
             assert is_named(unit, DEFAULT_TERMS.genesis_digest), "it is kept while the order waits"
         assert [each["order"] for each in done("council list --status waiting")["items"]] == [digest]
-        for member in "ac":
-            done(f"council fetch {digest} --out {member}.json")
-            done(f"council sign {member}.json --key-file {member} --yes")
+        fails(f"{create} --term round=7", 2, "terms.round")
+        done(f"council fetch {digest} --out a.json")
+        done("council sign a.json --key-file a --yes")
         fails("council submit a.json --wait --timeout-s 0", 4, digest)
-        assert done("council submit c.json --wait")["task"] == done(create)["task"] == 1
+        fails(f"council approve {digest} --key-file c", 3, "nothing was signed")
+        approved = done(f"council approve {digest} --key-file c --wait", "yes\n")
+        assert approved["task"] == done(create)["task"] == 1
+        assert ": active, 0 of 7 rounds" in typed("task list").stderr
+        assert done("models list")["items"] == []
         fails("task unpause --task 1 --token-file admin", 3, "not paused")
         cancel = OrderAnswer.model_validate(done("task cancel --task 1 --token-file admin"))
         assert cancel.file.order.action == Cancel(task=1)
@@ -170,6 +174,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         assert len(done("council list")["items"]) == 1
         monkeypatch.setattr(Client, "order", lambda *_: cancel.model_copy(update={"order": digest}))
         fails(f"council fetch {digest} --out swapped", 1, "another order")
+        fails(f"council approve {digest} --key-file a --yes", 1, "another order")
         assert not Path("swapped").exists()
 
 

@@ -153,7 +153,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert sum("signed: Create a task" in log for log in logs) >= 2
 
     # The processes that hold the nodes' keys signed what the nodes sent.
-    logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("signer-*.log")]
+    logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("node-*.log")]
     assert sum("proposal signed" in log for log in logs) == PROPOSERS
 
     artifact = rounds[-1]["aggregate"].removeprefix("0x")

@@ -16,6 +16,7 @@ from tests.faults.hub import Hub, eventually
 from tests.faults.scene import Scene
 from tests.integration.flower_rig import FlowerRig
 from tests.integration.orchestrator_rig import NETWORKS, Network
+from tests.node_settings import set_settings
 from tier_global.flower.bundle import APP_FOLDER, installed_bundle
 
 NODES = NETWORKS[:2]
@@ -37,7 +38,7 @@ class Consortium:
 
     def start_node(self, network: Network) -> None:
         """Start a network's node."""
-        self.rig.start_node(network.name, self.folder_of(network) / "node.json")
+        self.rig.start_node(network.name, self.folder_of(network) / "node.toml")
 
     def folder_of(self, network: Network) -> Path:
         """What a network's node has on disk."""
@@ -45,7 +46,7 @@ class Consortium:
 
     def jobs(self, network: Network) -> list[str]:
         """The inner jobs that a node has run, oldest first."""
-        file = self.folder_of(network) / "hospitals" / "network.json.jobs"
+        file = self.folder_of(network) / "hospitals" / "node.toml.jobs"
         return [json.loads(line)["job"] for line in file.read_text().splitlines()] if file.exists() else []
 
     def revive(self) -> None:
@@ -128,17 +129,14 @@ def write_node(everything: Consortium, network: Network) -> None:
     key_file.touch(mode=0o600)
     key_file.write_text("0x" + network.key.hex())
     (folder / "hospitals").mkdir()
-    (folder / "network.json").write_text(
-        json.dumps({"name": network.name, "seconds": JOB_S, "state_folder": "hospitals"})
-    )
     config = {
         "address": network.address,
         "key_file": "node.key",
         "rpc_url": everything.hub.chain.anvil.rpc_url,
         "deployment_file": str(everything.hub.settings.deployment_file),
         "state_folder": "state",
-        "network_file": "network.json",
+        "network": {"name": network.name, "seconds": JOB_S, "state_folder": "hospitals"},
         "inner_command": [sys.executable, str(INNER_DOUBLE)],
         "allowed_bundles": [installed_bundle()],
     }
-    (folder / "node.json").write_text(json.dumps(config))
+    set_settings(folder / "node.toml", **config)

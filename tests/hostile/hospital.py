@@ -7,9 +7,9 @@ import time
 
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from deploy.local.federations import ADMIN
 from deploy.local.hospitals import HOSPITALS
 from deploy.local.profile import NETWORK_NAMES
+from deploy.network.node_setup import ADMIN
 from tests.hostile.attempts import Tally
 from tests.hostile.running_copy import RunningCopy
 from tests.integration.federation import another_kit, own_listener
@@ -49,7 +49,7 @@ def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
 
 def _running_job(copy: RunningCopy) -> tuple[str, str]:
     """A network that is at work on a round, and the number of its job."""
-    kits = {name: Kit.at(copy.layout.federation(name) / ADMIN) for name in NETWORK_NAMES}
+    kits = {name: Kit.at(copy.layout.network(name) / ADMIN) for name in NETWORK_NAMES}
     sessions = {name: new_secure_session(kit.name, str(kit.folder)) for name, kit in kits.items()}
     give_up_s = time.monotonic() + _WORK_S
     try:

@@ -65,7 +65,7 @@ class RunningCopy:
 
     def node(self, network: str) -> NodeConfig:
         """A network's node."""
-        return NodeConfig.load(self.layout.network(network) / "node.json")
+        return NodeConfig.load(self.layout.node_settings(network))
 
     def key(self, network: str) -> SigningKey:
         """The key that a network's node signs with."""

@@ -6,7 +6,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,29 +14,20 @@ from pathlib import Path
 from typing import Any
 
 from nvflare.fuel.flare_api.flare_api import new_secure_session
-from typer.testing import CliRunner
 
 from tests.integration.flower_rig import free_port
-from tests.integration.local_world import REPOSITORY, LocalWorld
+from tests.integration.local_world import COMMAND, REPOSITORY, LocalWorld
 from tests.unit.local_policies import policy_fields
-from tier_local.deployment_cli import app
+from tier_local.admin_session import connected_sites
 from tier_local.exchange import SiteFile
-from tier_local.kit import Kit, Role
+from tier_local.hospital import Hospital
+from tier_local.kit import Kit
 from tier_local.participant import LOG_FILE
-from tier_local.provision import approve, authority_fingerprint, install, read_request, request
+from tier_local.provision import authority_fingerprint, issue, make_all
 from tier_local.report import Progress
 
 NETWORK = "aurora"
 SITES = ("hospital-1", "hospital-2")
-_SERVE = """
-import sys
-from pathlib import Path
-from tier_local.kit import Kit, Role
-from tier_local.participant import LOG_FILE
-from tier_local.provision import approve, authority_fingerprint, install, read_request, request
-from tier_local.participant import serve
-serve(Kit.at(Path(sys.argv[1])), exit_with_parent=int(sys.argv[2]))
-"""
 
 
 @dataclass
@@ -94,7 +84,7 @@ class Federation:
         """Serve one kit."""
         kit = self.kits[name]
         self.processes[name] = subprocess.Popen(
-            [sys.executable, "-c", _SERVE, str(kit.folder), str(os.getpid())],
+            [*COMMAND, "serve", "--kit", str(kit.folder), "--exit-with-parent", str(os.getpid())],
             cwd=REPOSITORY,
             stderr=(kit.folder / "serve.log").open("ab"),
         )
@@ -128,11 +118,8 @@ class Federation:
             return client.connect_ex(self.kits["server"].server_address()) == 0
 
     def connected_sites(self) -> list[str]:
-        """The sites that are connected with the server now, as ``collegium local status`` says."""
-        shown = CliRunner().invoke(app, ["status", str(self.admin.folder), "--json"])
-        assert shown.exit_code == 0, shown.output
-        sites: list[str] = json.loads(shown.stdout)["data"]["sites"]
-        return sites
+        """The sites that are connected with the server now."""
+        return list(connected_sites(self.admin))
 
     def progress_of(self, site: str) -> Progress | None:
         """How far a hospital's last job is; None before its first."""
@@ -202,20 +189,23 @@ def provision(
     threads: int = 1,
     server_host: str = "localhost",
 ) -> Federation:
-    """Make all kits with ``collegium local provision``."""
+    """Make all kits on this machine, and tell each hospital's where its things are."""
     folder = world.folder / "federation"
-    arguments = ["provision", "--folder", str(folder), "--network", NETWORK]
-    for site in sites:
-        arguments += ["--site", f"{site}={world.hospital(_number(site))}"]
-        arguments += ["--policy", f"{site}={write_policy(world, site)}"]
-    arguments += ["--server-host", server_host, "--server-port", str(free_port())]
-    arguments += ["--model-cache", str(world.model_cache), "--threads", str(threads), "--json"]
-    done = CliRunner().invoke(app, arguments)
-    assert done.exit_code == 0, done.output
+    make_all(folder, NETWORK, server_host, free_port(), sites)
     kits = {name: Kit.at(folder / name) for name in ("server", *sites, "admin")}
-    assert sorted(json.loads(done.stdout)["data"]["kits"].values()) == sorted(
-        str(kit.folder) for kit in kits.values()
-    )
+    for site in sites:
+        hospital = Hospital(
+            name=site,
+            network=NETWORK,
+            authority=authority_fingerprint(folder / "authority"),
+            data_folder=world.hospital(_number(site)),
+            model_cache=world.model_cache,
+            policy_file=write_policy(world, site),
+            state_folder=folder / site / "state",
+            kit=folder / site,
+            threads=threads,
+        )
+        kits[site].set_up_site(hospital.site_file())
     return Federation(world, kits, {}, sites)
 
 
@@ -245,12 +235,7 @@ def allow_code_at_the_server(server: Kit) -> None:
 
 def another_kit(folder: Path, network: str, site: str) -> Kit:
     """One more hospital's kit, by the authority of the federation that was provisioned in ``folder``."""
-    asked = request(folder / site / "request", network, site, Role.SITE)
-    answer = folder / f"{site}.signed.zip"
-    approve(folder / "authority", asked, site, read_request(asked).public_key_sha256, answer)
-    return install(
-        folder / site / "request", answer, authority_fingerprint(folder / "authority"), folder / site
-    )
+    return issue(folder / "authority", network, site, folder / site)
 
 
 def own_listener(kit: Kit) -> int:

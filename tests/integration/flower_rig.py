@@ -16,6 +16,7 @@ import httpx
 import psutil
 
 from deploy.local.proxy import ProxySettings
+from tests.node_settings import set_settings
 from tier_global.flower.bundle import APP_FOLDER
 
 BINARIES = Path(sys.executable).parent
@@ -133,15 +134,9 @@ class FlowerRig:
 
     def start_node(self, name: str, config: Path) -> None:
         """Start a node by its own command."""
-        command = "from tier_global.commands.cli import app; app()"
-        self._start(
-            name,
-            [
-                *(sys.executable, "-c", command, "start", "--config", str(config)),
-                *("--superlink", f"127.0.0.1:{self._dialled_port}", "--port", str(free_port())),
-            ],
-            {},
-        )
+        link = f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self._dialled_port}"
+        set_settings(config, hub_url=link, supernode_port=free_port())
+        self._start(name, [sys.executable, "-m", "tier_global.commands", "start", "--config", config], {})
 
     def has_ended(self, name: str) -> bool:
         """Whether a daemon is gone that nobody killed here."""

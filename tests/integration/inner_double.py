@@ -1,13 +1,13 @@
 """A stand-in for ``python -m tier_local``: the same command line and files, with arithmetic for a model.
 
 Every network pulls an adapter towards the same hidden target; a network's loss is the adapter's distance from
-it. So an honest proposal improves the aggregate, and one that runs away spoils it. ``network.json`` may hold:
+it. So an honest proposal improves the aggregate, and one that runs away spoils it. The network may hold:
 
     name, seconds (how long a job takes), fail (exit code of every job), away (train in the wrong direction),
     hang (never end, ignore SIGTERM), policy (digest of its one hospital's policy)
 
-Each job appends a line to ``<network.json>.jobs``, in the ``state_folder`` that the file may name, so that a
-test can count them.
+Each job appends a line to ``<the network's file>.jobs``,
+in the ``state_folder`` that the file may name, so that a test can count them.
 """
 
 import argparse
@@ -16,6 +16,7 @@ import os
 import signal
 import sys
 import time
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +32,8 @@ STEP = 0.5
 
 def main() -> int:
     arguments = _arguments()
-    network = json.loads(arguments.network.read_text())
+    text = arguments.network.read_text()
+    network = tomllib.loads(text)["network"] if arguments.network.suffix == ".toml" else json.loads(text)
     if arguments.job == "network-policy":
         arguments.out.mkdir(parents=True, exist_ok=True)
         policy = NetworkPolicy(sites={"hospital-1": network.get("policy", ZERO_DIGEST)})

@@ -12,8 +12,6 @@ from pathlib import Path
 
 import psutil
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
@@ -26,7 +24,9 @@ from tests.chain.world import GENESIS, MANIFEST, World
 from tests.integration.certificates import self_signed
 from tests.integration.flower_rig import SUPERLINK, FlowerRig, until
 from tests.integration.hub_double import TOKEN_TEXT, HubDouble
+from tests.node_settings import set_settings
 from tier_global.flower.bundle import installed_bundle
+from tier_global.flower.key import create_flower_key, public_flower_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.status import read_status
 
@@ -103,19 +103,18 @@ class Consortium:
 
     def jobs(self, node: str) -> list[str]:
         """The inner jobs that a node has run, oldest first."""
-        file = self.node_folder(node) / "hospitals" / "network.json.jobs"
+        file = self.node_folder(node) / "hospitals" / "node.toml.jobs"
         return [json.loads(line)["job"] for line in file.read_text().splitlines()] if file.exists() else []
 
     def configure(self, node: str, **network: object) -> None:
-        """Write a node's network file, which tells the inner double what to do."""
+        """Write a node's table `network`, which tells the inner double what to do."""
         state_folder = self.node_folder(node) / "hospitals"
         state_folder.mkdir(exist_ok=True)
-        (self.node_folder(node) / "network.json").write_text(
-            json.dumps({"name": node, "state_folder": state_folder.name, **network})
-        )
+        table = {"name": node, "state_folder": state_folder.name, **network}
+        set_settings(self.node_folder(node) / "node.toml", network=table)
 
     def start_node(self, node: str) -> None:
-        self.rig.start_node(node, self.node_folder(node) / "node.json")
+        self.rig.start_node(node, self.node_folder(node) / "node.toml")
 
     def open_round(self) -> int:
         """Create a task of which all nodes approve, and request its first round; the task's number."""
@@ -185,12 +184,11 @@ def write_node(consortium: Consortium, node: str, name: str = "", **settings: ob
         "rpc_url": consortium.world.anvil.rpc_url,
         "deployment_file": str(consortium.folder / "deployment.json"),
         "state_folder": "state",
-        "network_file": "network.json",
         "inner_command": [sys.executable, str(Path(__file__).with_name("inner_double.py"))],
         "allowed_bundles": [installed_bundle()],
         **settings,
     }
-    (folder / "node.json").write_text(json.dumps(config))
+    set_settings(folder / "node.toml", **config)
 
 
 def test_a_round_runs_to_its_end(consortium: Consortium) -> None:
@@ -328,7 +326,7 @@ def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
     assert said.count("REPLY: obeyed") == 1
     assert said.count(f"REPLY: a bundle came with SHA-256 {hostile}") == NODES
     for node in consortium.world.nodes:
-        status = read_status(NodeConfig.load(consortium.node_folder(node) / "node.json"))
+        status = read_status(NodeConfig.load(consortium.node_folder(node) / "node.toml"))
         assert status.allowed_bundles == (installed_bundle(),)
         assert [(refused.digest, refused.messages) for refused in status.refused_bundles] == [(hostile, 1)]
         assert f"refused: a bundle came with SHA-256 {hostile}" in rig.log_of(node)
@@ -389,9 +387,7 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         # The thief has the node's account key and the other's Flower key. Nobody knows the stranger's.
         for name, account in (("honest", node), ("thief", node), ("stranger", other)):
             key_file = str(tmp_path / name)
-            write_node(
-                consortium, account, name, superlink_certificates=str(tls[0]), flower_key_file=key_file
-            )
+            write_node(consortium, account, name, hub_ca_file=str(tls[0]), flower_key_file=key_file)
             consortium.start_node(name)
         until(lambda: "SuperNode ID" in rig.log_of("honest"), ANSWER_TIMEOUT_S, "the honest node")
         until(lambda: "SuperNode ID" in rig.log_of("thief"), ANSWER_TIMEOUT_S, "the thief")
@@ -415,7 +411,5 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
 
 def make_flower_key(file: Path) -> str:
     """A key as ssh-keygen -t ecdsa -b 384 makes it; the public key, as a network's statement has it."""
-    key = ec.generate_private_key(ec.SECP384R1())
-    file.touch(mode=0o600)
-    file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()))
-    return key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
+    create_flower_key(file)
+    return public_flower_key(file).decode()

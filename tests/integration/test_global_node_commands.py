@@ -16,6 +16,7 @@ import pytest
 from eth_account import Account
 from typer.testing import CliRunner
 
+from contracts.digests import sha256_digest
 from contracts.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
 from contracts.orders import Admit
 from contracts.phase import Phase
@@ -24,11 +25,13 @@ from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.world import Script, World, usual_adapter
 from tests.integration.flower_rig import until
 from tests.integration.hub_double import TOKEN_TEXT, HubDouble
+from tests.node_settings import set_settings
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.commands.cli import app
 from tier_global.errors import ChainUnavailable, NodeRefusal
+from tier_global.flower.bundle import installed_bundle
 from tier_global.hub_client import HttpHub
-from tier_global.keys import write_private
+from tier_global.keys import create_key, write_private
 from tier_global.node.assembly import open_record
 from tier_global.node.config import NodeConfig
 from tier_global.node.record import StoredAttestation, StoredProposal, StoredVote
@@ -57,20 +60,21 @@ def deployment_file(world: World, tmp_path: Path) -> Path:
     return path
 
 
-def init(folder: Path, world: World, deployment_file: Path, *more: str) -> "dict[str, str]":
-    network = folder.parent / "network.json"
+def init(folder: Path, world: World, deployment_file: Path, address: str | None = None) -> "dict[str, str]":
+    """A node's key and settings; `collegium node init` is tried with the real hub."""
+    folder.mkdir()
+    address = address or create_key(folder / "node.key").address
     site = {"name": "hospital-1", "data_folder": "records"}
-    network.write_text(json.dumps({"name": "aurora", "sites": [site], "model_cache": "models"}))
-    result = run.invoke(
-        app,
-        [
-            *("init", "--json", "--folder", str(folder), "--rpc-url", world.anvil.rpc_url),
-            *("--deployment", str(deployment_file), "--network", str(network), *more),
-        ],
+    set_settings(
+        folder / "node.toml",
+        address=address,
+        rpc_url=world.anvil.rpc_url,
+        hub_url="http://127.0.0.1:9",
+        deployment_file=str(deployment_file),
+        allowed_bundles=[installed_bundle()],
+        network={"name": "aurora", "sites": [site], "model_cache": "models"},
     )
-    assert result.exit_code == 0, result.output
-    data: dict[str, str] = json.loads(result.stdout)["data"]
-    return data
+    return {"address": address}
 
 
 # The chain view
@@ -125,54 +129,6 @@ def test_a_contract_that_is_not_there_is_said_so(world: World) -> None:
         JsonRpcChainView(world.anvil.rpc_url, elsewhere).round(1, 1)
 
 
-# node init
-
-
-def test_init_makes_a_private_key_and_a_configuration(
-    world: World, deployment_file: Path, tmp_path: Path
-) -> None:
-    data = init(tmp_path / "node", world, deployment_file)
-
-    key_file = tmp_path / "node" / "node.key"
-    assert stat.S_IMODE(key_file.stat().st_mode) == 0o600
-    assert Account.from_key(key_file.read_text().strip()).address == data["address"] == data["signer"]
-    config = json.loads((tmp_path / "node" / "node.json").read_text())
-    assert config["address"] == data["address"]
-    assert config["inner_command"][-2:] == ["-m", "tier_local"]
-    assert config["allowed_bundles"] == [run.invoke(app, ["bundle"]).stdout.strip()]
-    assert key_file.read_text().strip() not in json.dumps(data) + json.dumps(config)
-
-
-def test_init_overwrites_nothing(world: World, deployment_file: Path, tmp_path: Path) -> None:
-    init(tmp_path / "node", world, deployment_file)
-    key = (tmp_path / "node" / "node.key").read_text()
-
-    arguments = ["--rpc-url", "http://x", "--deployment", str(deployment_file), "--network", "network.json"]
-    result = run.invoke(app, ["init", "--json", "--folder", str(tmp_path / "node"), *arguments])
-
-    assert result.exit_code == 3
-    assert json.loads(result.stdout)["ok"] is False
-    assert (tmp_path / "node" / "node.key").read_text() == key
-
-
-def test_init_takes_a_signers_socket(deployment_file: Path, tmp_path: Path) -> None:
-    arguments = ["--rpc-url", "http://x", "--deployment", str(deployment_file), "--network", "network.json"]
-    socket_file = tmp_path / "signer" / "socket"
-    arguments += ["--folder", str(tmp_path / "node"), "--signer-socket", str(socket_file)]
-    assert run.invoke(app, ["init", *arguments]).exit_code == 0
-    config = json.loads((tmp_path / "node" / "node.json").read_text())
-    assert config["signer_socket"] == str(socket_file)
-
-
-def test_init_names_a_bad_address(deployment_file: Path, tmp_path: Path) -> None:
-    arguments = ["--rpc-url", "http://x", "--deployment", str(deployment_file), "--network", "network.json"]
-    result = run.invoke(app, ["init", "--folder", str(tmp_path / "node"), "--address", "0x12", *arguments])
-
-    assert result.exit_code == 2
-    assert "address" in result.stderr
-    assert not (tmp_path / "node" / "node.key").exists()
-
-
 # node approve
 
 
@@ -184,11 +140,12 @@ def token_file(tmp_path: Path) -> Path:
 
 
 def approve(config: Path, task: int, url: str, token_file: Path) -> "tuple[int, str]":
+    set_settings(config, hub_url=url)
     result = run.invoke(
         app,
         [
-            *("approve", "--yes", "--config", str(config), "--task", str(task)),
-            *("--orchestrator-url", url, "--token-file", str(token_file)),
+            *("approve", "--yes", "--no-doctor", "--config", str(config), "--task", str(task)),
+            *("--token-file", str(token_file)),
         ],
     )
     return result.exit_code, result.stderr
@@ -199,7 +156,7 @@ def test_an_approval_gets_to_the_chain(
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
     task = world.create_task(gate=ZERO_ADDRESS)
-    config = tmp_path / "node" / "node.json"
+    config = tmp_path / "node" / "node.toml"
     with HubDouble(world).serving() as url:
         code, said = approve(config, task, url, token_file)
         assert (code, "knows 0x0000" in said) == (3, True), said
@@ -219,7 +176,7 @@ def test_a_spec_that_is_not_the_one_on_chain_is_not_approved(
     world.artifact_path(spec_digest).write_bytes(b'{"schema": "another"}')
 
     with HubDouble(world).serving() as url:
-        code, said = approve(tmp_path / "node" / "node.json", task, url, token_file)
+        code, said = approve(tmp_path / "node" / "node.toml", task, url, token_file)
 
     assert code == 3
     assert "other bytes" in said
@@ -232,7 +189,7 @@ def test_a_task_that_was_never_created_is_not_approved(
     node = init(tmp_path / "node", world, deployment_file)["address"]
     world.order(Admit(node=node, signer=node, group=9))
     with HubDouble(world).serving() as url:
-        code, said = approve(tmp_path / "node" / "node.json", 99, url, token_file)
+        code, said = approve(tmp_path / "node" / "node.toml", 99, url, token_file)
     assert (code, "there is no task 99 on chain" in said) == (3, True), said
 
 
@@ -245,7 +202,7 @@ class Operator:
     def __init__(self, world: World, folder: Path, deployment_file: Path, token_file: Path) -> None:
         self.world = world
         self.folder = folder
-        self.config = folder / "node.json"
+        self.config = folder / "node.toml"
         self.token_file = token_file
         self.url = ""
         self.node = init(folder, world, deployment_file)["address"]
@@ -253,10 +210,11 @@ class Operator:
 
     def say(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
         """The exit code, and what was said."""
+        set_settings(self.config, hub_url=self.url)
         result = run.invoke(
             app,
             [
-                *(command, "--config", str(self.config), "--orchestrator-url", self.url),
+                *(command, "--config", str(self.config), *["--no-doctor"] * (command == "approve")),
                 *("--token-file", str(self.token_file), *more),
             ],
             input=typed,
@@ -281,6 +239,43 @@ def test_an_approval_is_taken_back(operator: Operator) -> None:
     assert operator.say("approve", "--task", str(task))[0] == 0
     assert operator.say("revoke", "--task", str(task))[0] == 0
     assert operator.node not in world.lens.functions.taskOf(task).call().approved
+
+
+def test_a_node_leaves_all_tasks_but_not_in_a_round(operator: Operator) -> None:
+    world = operator.world
+    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+    tasks = [world.create_task(gate=ZERO_ADDRESS) for _ in range(2)]
+    for task in tasks:
+        assert operator.say("approve", "--task", str(task))[0] == 0
+    assert operator.say("leave")[0] == 0
+    assert not any(operator.node in chain.task(task).approved for task in tasks)
+
+    seated = chain.round(tasks[0], world.open_round(tasks[0])).proposers[0]
+    set_settings(operator.config, address=seated)
+    write_private(operator.folder / "node.key", world.nodes[seated].key)
+    code, said = operator.say("leave")
+    assert (code, "has a seat in the open round" in said) == (3, True), said
+    assert all(seated in chain.task(task).approved for task in tasks)
+
+
+def test_the_adapter_that_the_chain_names_comes_home(
+    operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, out = operator.world, tmp_path / "at home"
+    task = world.create_task(gate=ZERO_ADDRESS)
+    # The double of the hub has no sign-in.
+    monkeypatch.setattr("tier_global.commands.hub_link.token_of", lambda *_: TOKEN_TEXT)
+    config = set_settings(operator.config, hub_url=operator.url)
+    fetch = ["fetch", "--config", str(config), "--task", str(task), "--out", str(out)]
+    assert "is final yet" in run.invoke(app, fetch).stderr
+    world.play_round(task)
+
+    assert run.invoke(app, fetch).exit_code == 0
+    facts = JsonRpcChainView(world.anvil.rpc_url, world.deployment).task(task)
+    assert sha256_digest((out / "task.json").read_bytes()) == facts.terms.spec_digest
+    assert sha256_digest((out / "adapter.safetensors").read_bytes()) == facts.parent_digest
+    world.artifact_path(facts.parent_digest).write_bytes(b"another adapter")
+    assert "other bytes" in run.invoke(app, fetch).stderr
 
 
 def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -313,12 +308,12 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
         assert result.exit_code == code, result.output
         return result.output
 
-    assert "--payer-key-file" in say(2, "revoke", "--task", task)
+    assert "127.0.0.1:9" in say(1, "revoke", "--task", task)
     assert "--spec-file" in say(2, "approve", "--task", task, *paid)
     assert "is not the spec" in say(3, "approve", "--task", task, *paid, "--spec-file", token_file)
-    say(0, "approve", "--task", task, *paid, "--spec-file", spec_file)
+    say(0, "approve", "--no-doctor", "--task", task, *paid, "--spec-file", spec_file)
     assert operator.node in chain.task(task).approved
-    say(0, "revoke", "--task", task, *paid, "--orchestrator-url", "http://127.0.0.1:9")
+    say(0, "revoke", "--task", task, *paid)
     assert operator.node not in chain.task(task).approved
     say(0, "rotate", "--new-key-file", tmp_path / "new.key", *paid)
     assert operator.facts().signer == Account.from_key((tmp_path / "new.key").read_text().strip()).address
@@ -360,8 +355,7 @@ def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> Non
     code, said = operator.say("approve", "--task", task)
     assert (code, "as this node's signing key" in said) == (3, True), said
     old_key_file = operator.folder / "node.key"
-    settings = json.loads(operator.config.read_text()) | {"key_file": str(new_key_file)}
-    operator.config.write_text(json.dumps(settings))
+    set_settings(operator.config, key_file=str(new_key_file))
     assert operator.say("approve", "--task", task)[0] == 0
     code, said = operator.say("rotate", "--new-key-file", str(old_key_file))
     assert (code, "--owner-key-file" in said) == (3, True), said
@@ -380,7 +374,7 @@ def test_a_wrong_token_is_refused(
     token_file.write_text("another")
 
     with HubDouble(world).serving() as url:
-        code, said = approve(tmp_path / "node" / "node.json", task, url, token_file)
+        code, said = approve(tmp_path / "node" / "node.toml", task, url, token_file)
 
     assert code == 3
     assert "another" not in said
@@ -397,13 +391,13 @@ def test_a_node_hands_in_every_answer_without_the_hub(
         world.create_task(gate=ZERO_ADDRESS),
     )
     node = chain.round(task, world.open_round(task)).proposers[0]
-    init(tmp_path / "node", world, deployment_file, "--address", node)
+    init(tmp_path / "node", world, deployment_file, node)
     config, key_file, rich = (
-        tmp_path / "node" / "node.json",
+        tmp_path / "node" / "node.toml",
         tmp_path / "node" / "node.key",
         tmp_path / "payer",
     )
-    key_file.write_text(world.nodes[node].key)
+    write_private(key_file, world.nodes[node].key)
     write_private(rich, RICH_KEYS[0])
     own = frozenset({node})
     others = Script(silent_proposers=own, unopened=own, silent_voters=own, silent_attesters=own)
@@ -450,7 +444,7 @@ def test_a_node_hands_in_every_answer_without_the_hub(
 
 def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, tmp_path: Path) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    config = str(tmp_path / "node" / "node.json")
+    config = str(tmp_path / "node" / "node.toml")
 
     before = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
     world.order(Admit(node=node, signer=node, group=9))
@@ -477,9 +471,7 @@ def test_start_refuses_a_key_that_others_can_read(
     init(tmp_path / "node", world, deployment_file)
     (tmp_path / "node" / "node.key").chmod(0o644)
 
-    result = run.invoke(
-        app, ["start", "--config", str(tmp_path / "node" / "node.json"), "--superlink", "127.0.0.1:1"]
-    )
+    result = run.invoke(app, ["start", "--config", str(tmp_path / "node" / "node.toml")])
 
     assert result.exit_code == 2
     assert "chmod 600" in result.stderr
@@ -488,9 +480,9 @@ def test_start_refuses_a_key_that_others_can_read(
 def test_start_refuses_a_port_that_is_taken(world: World, deployment_file: Path, tmp_path: Path) -> None:
     init(tmp_path / "node", world, deployment_file)
     with socket.create_server(("127.0.0.1", 0)) as other:
-        port = str(other.getsockname()[1])
-        config = str(tmp_path / "node" / "node.json")
-        result = run.invoke(app, ["start", "--config", config, "--superlink", "127.0.0.1:1", "--port", port])
+        port = other.getsockname()[1]
+        config = set_settings(tmp_path / "node" / "node.toml", supernode_port=port)
+        result = run.invoke(app, ["start", "--config", str(config)])
 
     assert result.exit_code == 2
     assert f"port {port}" in result.stderr
@@ -507,12 +499,10 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
     facts = JsonRpcChainView(world.anvil.rpc_url, world.deployment).round(task, number)
     node = facts.proposers[0]
     init(tmp_path / "node", world, deployment_file)
-    config = tmp_path / "node" / "node.json"
+    config = tmp_path / "node" / "node.toml"
     (tmp_path / "node" / "node.key").write_text(world.nodes[node].key)
     path = tmp_path / "signer" / "socket"
-    config.write_text(
-        json.dumps(json.loads(config.read_text()) | {"address": node, "signer_socket": "../signer/socket"})
-    )
+    set_settings(config, address=node, signer_socket="../signer/socket")
     fields = {
         "node": node,
         "task": task,

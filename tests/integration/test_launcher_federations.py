@@ -9,13 +9,18 @@ import psutil
 import pytest
 
 from deploy.local import toy_data
-from deploy.local.commands import Commands
-from deploy.local.federations import start_federations
+from deploy.local.federations import start_hospitals
 from deploy.local.hospitals import HOSPITALS, write_policies
 from deploy.local.hosts import Hosts
 from deploy.local.layout import Layout
 from deploy.local.supervisor import DaemonDied, Supervisor
 from deploy.local.system import common_environment
+from deploy.network.node_setup import AUTHORITY, SERVER
+from tests.integration.flower_rig import free_port
+from tests.integration.local_world import COMMAND
+from tests.node_settings import set_settings
+from tests.unit.test_global_node_files import CONFIG
+from tier_local.provision import make_all
 
 NETWORK = "east"
 
@@ -51,8 +56,17 @@ def processes_of(kit: Path) -> list[psutil.Process]:
 def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
     layout: Layout, supervisor: Supervisor
 ) -> None:
-    commands = Commands(layout.logs, common_environment())
-    start_federations(supervisor, commands, layout, Hosts(), [NETWORK], layout.folder / "models")
+    make_all(layout.federation(NETWORK), NETWORK, "127.0.0.1", free_port(), [])
+    network = {"name": NETWORK, "environment": "production", "admin_kit": "admin"}
+    sites = [{"name": name} for name in HOSPITALS]
+    set_settings(
+        layout.node_settings(NETWORK),
+        **CONFIG,
+        authority_folder=str(AUTHORITY),
+        network=network | {"sites": sites},
+    )
+    supervisor.launch("east-server", [*COMMAND, "serve", "--kit", layout.network(NETWORK) / SERVER])
+    start_hospitals(supervisor, layout, Hosts(), [NETWORK], layout.folder / "models")
     assert list(supervisor.processes()) == ["east-server", *(f"east-{name}" for name in HOSPITALS)]
     supervisor.check()
 

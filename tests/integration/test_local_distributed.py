@@ -1,4 +1,4 @@
-"""Kits made the distributed way, by commands: participants keep their keys, and both borders compare."""
+"""A hospital's kit, made by commands: it keeps its key, and both borders compare a fingerprint."""
 
 import json
 from pathlib import Path
@@ -6,19 +6,25 @@ from typing import Any
 
 import pytest
 from click.testing import Result
+from typer import Typer
 from typer.testing import CliRunner
 
-from tests.integration.flower_rig import free_port
-from tests.unit.local_policies import policy_fields
-from tier_local.deployment_cli import app
+from deploy.network import hospital_cli, node_cli
+from tests.node_settings import set_settings
+from tests.unit.test_global_node_files import CONFIG
+from tier_local import provision
+from tier_local.errors import BadInput
 from tier_local.exchange import SiteFile
-from tier_local.kit import Kit, Role
+from tier_local.hospital import Hospital, ready_kit
+from tier_local.kit import Role
 
 NOBODYS = "SHA256:" + ":".join(["00"] * 32)
+NETWORK = "St. Aurora-North"
+"""NVFlare takes no such name."""
 
 
-def command(*arguments: object) -> Result:
-    return CliRunner().invoke(app, [*map(str, arguments), "--json"])
+def command(app: Typer, *arguments: object) -> Result:
+    return CliRunner().invoke(app, [*map(str, arguments), "--json"], catch_exceptions=False)
 
 
 def data_of(done: Result) -> dict[str, Any]:
@@ -34,72 +40,73 @@ def words_of(refused: Result) -> str:
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
-    """The authority's folder, and its fingerprint as told over the telephone."""
-    folder = tmp_path_factory.mktemp("coordinator") / "authority"
-    arguments = ["authority", "--folder", folder, "--network", "aurora", "--server-host", "localhost"]
-    made = data_of(command(*arguments, "--server-port", free_port()))
-    return folder, str(made["fingerprint"])
+def node(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The settings of a node that has an authority."""
+    folder = tmp_path_factory.mktemp("node")
+    provision.create_authority(folder / "authority", NETWORK, "localhost", 8102)
+    sites = [{"name": "hospital-1"}, {"name": "hospital-2"}]
+    network = {"name": NETWORK, "environment": "production", "admin_kit": "admin", "sites": sites}
+    return set_settings(folder / "node.toml", **CONFIG, authority_folder="authority", network=network)
 
 
-def test_a_site_gets_its_kit_from_an_authority_elsewhere(authority: tuple[Path, str], tmp_path: Path) -> None:
-    folder, fingerprint = authority
-    kit = tmp_path / "kit"
-    asked = data_of(
-        command("request", "--kit", kit, "--network", "aurora", "--name", "hospital-1", "--role", "site")
+def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:
+    return command(
+        node_cli.app, "certify", name, "--request", request, "--fingerprint", fingerprint, "--config", node
     )
-    answer = tmp_path / "hospital-1.signed.zip"
-    approve = ["approve", asked["request"], "--authority", folder, "--out", answer]
-    approve += ["--name", "hospital-1", "--fingerprint"]
-    assert "ask the requester again" in words_of(command(*approve, NOBODYS))
-    assert not answer.exists()
-    data_of(command(*approve, asked["fingerprint"]))
 
-    policy_file = tmp_path / "policy" / "policy.json"
-    policy_file.parent.mkdir(mode=0o700)
-    policy_file.write_text(json.dumps(policy_fields(tmp_path)))
-    policy_file.chmod(0o600)
-    install = [
-        "install",
-        answer,
-        "--kit",
-        kit,
-        "--data-folder",
-        tmp_path,
-        "--model-cache",
-        tmp_path / "models",
-    ]
-    install += ["--policy-file", policy_file, "--state-folder", tmp_path / "state", "--fingerprint"]
-    assert "nvflare package" in words_of(command(*install, NOBODYS))
-    assert not (kit / "startup").exists()
-    made = data_of(command(*install, fingerprint))
-    assert (made["role"], made["name"]) == (Role.SITE, "hospital-1")
-    assert Kit.at(kit).certificate().organization == "aurora"
-    assert SiteFile.at(Kit.at(kit).site_files_folder, "hospital-1").policy_file == policy_file
+
+def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> None:
+    authority = provision.authority_fingerprint(node.with_name("authority"))
+    init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
+    assert "--data-folder is missing" in words_of(command(hospital_cli.app, *init))
+    init += ["--data-folder", tmp_path, "--authority"]
+    assert "authority" in words_of(command(hospital_cli.app, *init, "12:34"))
+    asked = data_of(command(hospital_cli.app, *init, NOBODYS))
+    assert data_of(command(hospital_cli.app, *init, authority)) == asked
+    file = Path(asked["config"])
+    with pytest.raises(BadInput, match="has no certificate yet"):
+        ready_kit(Hospital.read(file), file)
+
+    assert "ask the requester again" in words_of(certify(node, "hospital-1", asked["request"], NOBODYS))
+    answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["answer"]
+    Path(answer).rename(asked["answer"])
+    with pytest.raises(BadInput, match="is not the answer of the authority"):
+        ready_kit(Hospital.read(file), file)
+    hospital = Hospital.read(set_settings(file, authority=authority.lower().removeprefix("sha256:")))
+    assert not hospital.has_kit
+    kit = ready_kit(hospital, file)
+    assert (kit.role, kit.name, kit.server_address()) == (Role.SITE, "hospital-1", ("localhost", 8102))
+    assert SiteFile.at(kit.site_files_folder, "hospital-1").policy_file == Path(asked["policy"])
+    assert json.loads((kit.folder / "local" / "resources.json").read_bytes())["allow_log_streaming"] is False
+
+    old_key = kit.key_file.read_bytes()
+    again = data_of(command(hospital_cli.app, "renew", "--config", file))
+    assert ready_kit(hospital, file).key_file.read_bytes() == old_key
+    answer = data_of(certify(node, "hospital-1", again["request"], again["fingerprint"]))["answer"]
+    Path(answer).rename(again["answer"])
+    assert ready_kit(hospital, file).key_file.read_bytes() != old_key
+    assert kit.certificate().matches(kit.key_file)
 
 
 @pytest.mark.parametrize(
-    ("name", "role"), [("hospital-2", "site"), ("localhost", "site"), ("one@aurora.example", "admin")]
+    ("name", "role"),
+    [("hospital-2", Role.SITE), ("localhost", Role.SITE), ("one@aurora.example", Role.ADMIN)],
 )
-def test_nobody_is_approved_as_another(
-    authority: tuple[Path, str], tmp_path: Path, name: str, role: str
-) -> None:
+def test_nobody_is_certified_as_another(node: Path, tmp_path: Path, name: str, role: Role) -> None:
     """A hospital whose request says that it is its neighbour, or the server, or a node."""
-    asked = data_of(
-        command("request", "--kit", tmp_path, "--network", "aurora", "--name", name, "--role", role)
+    request = provision.request(tmp_path / "request", NETWORK, name, role)
+    key = provision.read_request(request).public_key_sha256
+    assert f"asks to be the {role} {name}, not hospital-1" in words_of(
+        certify(node, "hospital-1", request, key)
     )
-    approve = ["approve", asked["request"], "--authority", authority[0], "--out", tmp_path / "a.signed.zip"]
-    approve += ["--name", "hospital-1", "--fingerprint", asked["fingerprint"]]
-    assert f"asks to be the {role} {name}, not hospital-1" in words_of(command(*approve))
+    if name != "hospital-2":
+        assert "is not among the sites" in words_of(certify(node, name, request, key))
 
 
-def test_what_is_no_request_is_not_approved(authority: tuple[Path, str], tmp_path: Path) -> None:
-    folder, fingerprint = authority
-    none = tmp_path / "none.request.zip"
-    none.write_bytes(b"not a zip")
-    approve = ["approve", none, "--authority", folder, "--name", "hospital-1"]
-    approve += ["--fingerprint", fingerprint, "--out"]
-    assert "is no request" in words_of(command(*approve, tmp_path / "none.signed.zip"))
-    assert "to end with .signed.zip" in words_of(command(*approve, tmp_path / "none.zip"))
-    again = ["authority", "--folder", folder, "--network", "aurora", "--server-host", "localhost"]
-    assert "holds an authority already" in words_of(command(*again, "--server-port", "8102"))
+def test_what_is_no_request_is_not_certified(node: Path, tmp_path: Path) -> None:
+    (tmp_path / "none.zip").write_bytes(b"not a zip")
+    assert "the request is no file that" in words_of(
+        certify(node, "hospital-1", tmp_path / "none.zip", NOBODYS)
+    )
+    with pytest.raises(BadInput, match="holds an authority already"):
+        provision.create_authority(node.with_name("authority"), NETWORK, "localhost", 8102)

@@ -12,11 +12,11 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
 
 from contracts.network_policy import NetworkPolicy
 from tests.integration.federation import (
@@ -31,16 +31,16 @@ from tests.integration.federation import (
 from tests.integration.flower_rig import free_port
 from tests.integration.local_world import REPOSITORY, LocalWorld, make_world, run, start
 from tests.integration.willing_hospital import ATTACKS, FORGED
-from tier_local.deployment_cli import app
 from tier_local.egress import Departure, check_log, read_rows
 from tier_local.errors import BadInput
 from tier_local.exchange import JobFile
 from tier_local.job_folder import write_job_folder
 from tier_local.kit import Kit
+from tier_local.kit_checks import server_checks
 from tier_local.messages import is_judged
 from tier_local.participant import LOG_FILE, AlreadyRunning, running_process, serve
 from tier_local.policy import read_policy
-from tier_local.provision import approve, authority_fingerprint, install, read_request, request
+from tier_local.provision import approve, authority_fingerprint, install, make_all, read_request, request
 
 DEADLINE_SECONDS = 300.0
 MOST_SERVER_BYTES = 256 << 20
@@ -323,27 +323,19 @@ def test_all_processes_of_nvflare_are_confined(federation: Federation) -> None:
             assert {"NoNewPrivs:\t1", "Seccomp:\t2"} <= set(status), name
 
 
-def test_preflight_finds_the_server_and_its_certificate(federation: Federation) -> None:
-    for name in ("server", "hospital-1", "admin"):
-        done = CliRunner().invoke(app, ["preflight", str(federation.kits[name].folder), "--free-mib", "1"])
-        assert done.exit_code == 0, done.output
-    assert "its certificate is the network's" in done.output
-    shown = CliRunner().invoke(app, ["status", str(federation.kits["server"].folder), "--json"])
-    assert json.loads(shown.stdout)["data"]["process"] == federation.processes["server"].pid
+def test_the_doctors_find_the_server_and_its_certificate(federation: Federation) -> None:
+    for name in ("hospital-1", "admin"):
+        found = server_checks(federation.kits[name], datetime.now(UTC), must_run=True)
+        assert [(check.name, check.state) for check in found] == [
+            ("server", "ok"),
+            ("certificate of the server", "ok"),
+        ]
 
 
 def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path: Path) -> None:
     """The admin's kit of a federation whose server was never started."""
     folder = tmp_path / "other"
-    made = CliRunner().invoke(
-        app,
-        [
-            *("provision", "--folder", str(folder), "--network", "boreas", "--server-port", str(free_port())),
-            *("--site", f"hospital-1={world.hospital(1)}", "--model-cache", str(world.model_cache)),
-            *("--policy", f"hospital-1={tmp_path / 'policy.json'}"),
-        ],
-    )
-    assert made.exit_code == 0, made.output
+    make_all(folder, "boreas", "localhost", free_port(), [])
     network = tmp_path / "network.json"
     fields = {"name": "boreas", "environment": "production", "sites": [{"name": "hospital-1"}]}
     network.write_text(json.dumps(fields | {"admin_kit": str(folder / "admin")}))
@@ -396,12 +388,6 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     assert renewed.matches(kit.key_file)
     assert not before.matches(kit.key_file)
     assert Kit.at(kit.folder) == kit
-    again = CliRunner().invoke(
-        app, ["renew", str(kit.folder), "--authority", str(folder / "authority"), "--days", "500", "--json"]
-    )
-    assert again.exit_code == 0, again.output
-    assert kit.certificate().valid_until > renewed.valid_until
-    assert kit.certificate().matches(kit.key_file)
 
 
 def test_a_hostile_hospital_is_refused_and_ends_no_round(

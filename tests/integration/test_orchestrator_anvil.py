@@ -246,12 +246,11 @@ def refused_wallets(hub: Hub, task: int, terms_digest: str) -> list[str]:
 
 def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     spec = task_spec()
-    (tmp_path / "spec.json").write_bytes(spec.canonical_bytes())
-    (tmp_path / "genesis.safetensors").write_bytes(GENESIS)
+    (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    (tmp_path / "adapter.safetensors").write_bytes(GENESIS)
     (tmp_path / "terms.json").write_text(json.dumps(TERMS))
     created = hub.command(
-        *("task", "create", "--spec", str(tmp_path / "spec.json")),
-        *("--genesis", str(tmp_path / "genesis.safetensors")),
+        *("task", "create", "--folder", str(tmp_path)),
         *("--terms", str(tmp_path / "terms.json")),
     )
     hub.sign(created)

@@ -24,6 +24,7 @@ from orchestrator.identity.sessions import SessionService
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
 from tests.integration.orchestrator_rig import NETWORKS
 from tests.integration.orchestrator_server import serving
+from tests.node_settings import set_settings
 from tier_global.commands import sign_in as node_side
 from tier_global.flower.bundle import installed_bundle
 
@@ -231,12 +232,11 @@ def node_config(rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPa
         "rpc_url": "http://127.0.0.1:9",
         "deployment_file": "deployment.json",
         "state_folder": "state",
-        "network_file": "network.json",
+        "hub_url": url,
         "inner_command": ["true"],
         "allowed_bundles": [installed_bundle()],
     }
-    (folder / "node.json").write_text(json.dumps(settings))
-    return folder / "node.json"
+    return set_settings(folder / "node.toml", **settings)
 
 
 def write_key(config: Path, key: bytes) -> str:
@@ -254,8 +254,6 @@ def test_a_node_signs_in(rig: Rig, terminal: Terminal, node_config: Path, tmp_pa
         "login",
         "--config",
         str(node_config),
-        "--orchestrator-url",
-        terminal.url,
         "--out",
         str(out),
     )

@@ -17,13 +17,16 @@ from typer.testing import CliRunner, Result
 
 from contracts.accounts import Account
 from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.invite import Invite
 from contracts.messages import Domain, Enrolment
 from deploy.local.ports import free_ports
+from deploy.network.node_cli import app as node_app
 from orchestrator.cli import app as hub_app
 from orchestrator.enrolment.service import invite_digest
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
-from tier_global.commands.cli import app as node_app
+from tests.node_settings import set_settings
+from tier_global.flower.key import create_flower_key, public_flower_key
 
 DEADLINE_S = 30.0
 FLOWER_KEY = "ecdsa-sha2-nistp384 " + "A" * 180
@@ -287,50 +290,42 @@ def test_both_sides_by_their_commands(
     rig: Rig, hub_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "deployment.json").write_bytes(DEPLOYMENT.to_json())
-    (tmp_path / "network.json").write_text("{}")
+    for name, value in {"PUBLIC_URL": hub_url, "DEPLOYMENT_FILE": tmp_path / "deployment.json"}.items():
+        monkeypatch.setenv(f"COLLEGIUM_{name}", str(value))
+    # The chain is a double without an endpoint.
+    monkeypatch.setattr("deploy.network.node_setup.council_of", lambda *_: "the council")
     node, invite_file = tmp_path / "node", tmp_path / "invite"
-    made = run.invoke(
-        node_app,
-        [
-            *("init", "--json", "--folder", str(node), "--rpc-url", "http://127.0.0.1:1"),
-            *("--deployment", str(tmp_path / "deployment.json"), "--network", str(tmp_path / "network.json")),
-        ],
-    )
-    account = json.loads(made.stdout)["data"]["address"]
-    subprocess.run(
-        [
-            *("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=aurora"),
-            *("-days", "1", "-keyout", str(tmp_path / "tls.key"), "-out", str(tmp_path / "tls.pem")),
-        ],
-        check=True,
-        capture_output=True,
-    )
-    fingerprint = subprocess.run(
-        ["openssl", "x509", "-in", str(tmp_path / "tls.pem"), "-noout", "-fingerprint", "-sha256"],
-        check=True,
-        capture_output=True,
-        text=True,
-    ).stdout.partition("=")[2]
-    (tmp_path / "flower.pub").write_text(f"{FLOWER_KEY} somebody@somewhere\n")
-
     invited = ask_hub(
         hub_url, rig, tmp_path, "invite", "--name", "aurora", "--group", "1", "--out", str(invite_file)
     )
     assert invited.exit_code == 0, invited.output
-    secret = invite_file.read_text().strip()
-    assert secret not in invited.output
+    invite = Invite.parse(invite_file.read_text())
+    assert invite.secret not in invited.output
     assert stat.S_IMODE(invite_file.stat().st_mode) == 0o600
 
-    enrolling = [
-        *("enrol", "--json", "--config", str(node / "node.json"), "--name", "aurora"),
-        *("--invite-file", str(invite_file), "--orchestrator-url", hub_url),
-        *("--flower-key", str(tmp_path / "flower.pub"), "--certificate", str(tmp_path / "tls.pem")),
-    ]
-    enrolled = run.invoke(node_app, enrolling)
-    assert enrolled.exit_code == 0, enrolled.output
-    assert secret not in enrolled.output
+    init = ["init", "--json", "--folder", str(node), "--rpc-url", "http://127.0.0.1:1", "--site", "one"]
+    init += ["--server-host", "localhost", "--invite"]
+    other = tmp_path / "other"
+    other.write_text(invite.text_with("collegium_invite_guessed"))
+    for file, code in ((tmp_path / "none", 2), (tmp_path / "deployment.json", 2), (other, 3)):
+        assert run.invoke(node_app, [*init, str(file)]).exit_code == code
+    # A hub without TLS knows no Flower keys.
+    create_flower_key(node / "flower.key")
+    set_settings(node / "node.toml", flower_key_file="flower.key", superlink_url="https://127.0.0.1:1")
+    flower_key = public_flower_key(node / "flower.key").decode()
+    made = run.invoke(node_app, [*init, str(invite_file)])
+    assert made.exit_code == 0, made.output
+    assert invite.secret not in made.output
+    account = json.loads(made.stdout)["data"]["address"]
+    certificate = node / "federation" / "server" / "startup" / "server.crt"
+    fingerprint = subprocess.run(
+        ["openssl", "x509", "-in", certificate, "-noout", "-fingerprint", "-sha256"],
+        check=True,
+        capture_output=True,
+        text=True,
+    ).stdout.partition("=")[2]
     kept = rig.get("/v1/enrolments/1")["statement"]
-    assert (kept["node"], kept["signer"], kept["flower_key"]) == (account, account, FLOWER_KEY)
+    assert (kept["node"], kept["signer"], kept["flower_key"]) == (account, account, flower_key)
     assert kept["certificate"] == "0x" + fingerprint.strip().replace(":", "").lower()
 
     # The SuperLink's side; the real one is asked in test_global_flower.py.
@@ -359,21 +354,25 @@ def test_both_sides_by_their_commands(
         registered = ask_hub(hub_url, rig, tmp_path, "register-flower-keys")
         (item,) = json.loads(registered.stdout)["data"]["items"]
         assert item == {"node": account, "network": "aurora", "new": new}
-    assert at_the_superlink == {account: FLOWER_KEY}
+    assert at_the_superlink == {account: flower_key}
     refused = ask_hub(hub_url, rig, tmp_path, "refuse", "1", "--reason", "too late")
     assert refused.exit_code == 3
 
-    other = tmp_path / "other"
-    other.write_text("collegium_invite_guessed\n")
-    for changed, code in (
-        ([*enrolling[:6], "--invite-file", str(other), *enrolling[8:]], 3),
-        ([*enrolling[:6], "--invite-file", str(tmp_path / "none"), *enrolling[8:]], 2),
-        ([*enrolling, "--certificate", str(invite_file)], 2),
-        ([*enrolling, "--flower-key", str(invite_file)], 2),
-    ):
-        assert run.invoke(node_app, changed).exit_code == code
     again = ask_hub(
         hub_url, rig, tmp_path, "invite", "--name", "b", "--group", "1", "--out", str(invite_file)
     )
     assert again.exit_code == 2
-    assert invite_file.read_text().strip() == secret
+    assert Invite.parse(invite_file.read_text()) == invite
+
+    # The network has lost its keys, and begins anew.
+    inviting = ("invite", "--name", "aurora", "--group", "1", "--out", str(tmp_path / "second"))
+    assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 3
+    ended = ask_hub(hub_url, rig, tmp_path, "end", "1")
+    rig.sign_order(json.loads(ended.stdout)["data"])
+    rig.turn_until(lambda: not rig.get("/v1/nodes")["items"][0]["admitted"])
+    assert json.loads(ask_hub(hub_url, rig, tmp_path, "end", "1").stdout)["data"] == {"order": None}
+    assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 0
+    anew = run.invoke(node_app, [*init, str(tmp_path / "second"), "--folder", str(tmp_path / "anew")])
+    assert json.loads(anew.stdout)["data"]["enrolment"] == 2
+    assert ask_hub(hub_url, rig, tmp_path, "end", "2").exit_code == 3
+    assert ask_hub(hub_url, rig, tmp_path, "approve", "2").exit_code == 0

@@ -23,11 +23,11 @@ from deploy.local import random_llama
 from tests.integration.local_world import draft, write_records
 from tests.task_specs import changed
 from tier_local import commands
-from tier_local.deployment_cli import app
 from tier_local.learning import model_cache
 from tier_local.learning.encoding import Encoder, load_tokenizer
 from tier_local.learning.learner import Learner
 from tier_local.learning.records import read_records
+from tier_local.local_cli import app
 
 SAID = "Rest."
 TEMPLATE = (

@@ -23,7 +23,7 @@ from contracts.api.client.errors import HubError
 from contracts.settlement import ROUND_POINTS
 from deploy.local.hospitals import HOSPITALS
 from deploy.local.hosts import Host, Hosts
-from deploy.local.layout import Layout, write_json
+from deploy.local.layout import Layout
 from deploy.local.main_job import MainJob, Options
 from deploy.local.profile import NETWORK_NAMES, TINY, Inner
 from deploy.local.report import RunReport
@@ -31,6 +31,7 @@ from deploy.local.system import BIN, common_environment, orchestrator_environmen
 from tests.integration import network_hosts
 from tests.integration.flower_rig import until
 from tests.integration.network_hosts import NetworkHosts
+from tests.node_settings import set_settings, settings_in
 from tier_local.processes import MARK_VARIABLE, ProcessTree
 
 pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(1500)]
@@ -99,7 +100,7 @@ class Run:
 
     def address_of(self, network: str) -> str:
         """The account of a network's node."""
-        address: str = json.loads((self.layout.network(network) / "node.json").read_bytes())["address"]
+        address: str = settings_in(self.layout.node_settings(network))["address"]
         return address
 
     def proposal_of(self, network: str) -> Any:
@@ -121,14 +122,15 @@ class Run:
         return json.loads(done.stdout)["data"]
 
     def node_log(self, network: str) -> str:
-        return (self.layout.logs / f"supernode-{network}.log").read_text(errors="replace")
+        return (self.layout.logs / f"node-{network}.log").read_text(errors="replace")
 
     def let_the_slow_be_left_out(self) -> None:
         """As who runs a network would: a round needs one hospital, and waits a while for the other."""
         for name in NETWORK_NAMES:
-            file = self.layout.network(name) / "network.json"
+            file = self.layout.node_settings(name)
             self.until(file.exists, f"the file of {name}")
-            write_json(file, json.loads(file.read_bytes()) | {"least_sites": 1, "answer_seconds": ANSWER_S})
+            patient = {"least_sites": 1, "answer_seconds": ANSWER_S}
+            set_settings(file, network=settings_in(file)["network"] | patient)
 
 
 @pytest.fixture

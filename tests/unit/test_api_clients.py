@@ -109,6 +109,7 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "list_enrolments": lambda api: list(api.enrolments()),
     "invite_network": lambda api: api.invite_network("aurora", group=1, lasts_s=3_600),
     "approve_enrolment": lambda api: api.approve_enrolment(1),
+    "end_enrolment": lambda api: api.end_enrolment(1),
     "refuse_enrolment": lambda api: api.refuse_enrolment(1, "not the key on paper"),
     "list_tokens": lambda api: list(api.tokens()),
     "get_current_token": lambda api: api.current_token(),

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from flwr.app import ConfigRecord, Context, Message, Metadata, RecordDict
 
+from contracts.settings_file import CONFIG_VARIABLE
 from tier_global.flower.wire import encode
-from tier_global.node.config import CONFIG_VARIABLE
 from tier_global.rounds.exchange import IdentifyRequest
 from tier_global.supernode.client_app import app
 
@@ -32,7 +32,7 @@ def ask(records: RecordDict) -> Message:
 def test_a_node_that_cannot_work_does_not_say_where_its_files_are(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(CONFIG_VARIABLE, str(tmp_path / "secret-folder" / "node.json"))
+    monkeypatch.setenv(CONFIG_VARIABLE, str(tmp_path / "secret-folder" / "node.toml"))
 
     reply = ask(encode(IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32)))
 

@@ -1,12 +1,12 @@
 """The node's folder of a round, its lock, its configuration, and the pauses of the conductor."""
 
-import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from contracts.manifest import adapter_digest
+from tests.node_settings import set_settings
 from tests.unit.global_sim import GENESIS, SimClock
 from tier_global.backoff import FIRST_PAUSE_S, LONGEST_PAUSE_S, Backoff
 from tier_global.conductor.connection_book import ConnectionBookFile
@@ -21,7 +21,7 @@ CONFIG: dict[str, Any] = {
     "rpc_url": "http://127.0.0.1:8545",
     "deployment_file": "/etc/deployment.json",
     "state_folder": "state",
-    "network_file": "network.json",
+    "hub_url": "https://hub.example.org",
     "inner_command": ["python", "-m", "tier_local"],
     "allowed_bundles": ["0x" + "ab" * 32],
 }
@@ -108,8 +108,8 @@ def test_one_worker_at_a_time(tmp_path: Path) -> None:
 
 
 def test_paths_start_at_the_file(tmp_path: Path) -> None:
-    file = tmp_path / "node.json"
-    file.write_text(json.dumps(CONFIG))
+    file = tmp_path / "node.toml"
+    set_settings(file, **CONFIG)
 
     config = NodeConfig.load(file)
 
@@ -129,16 +129,16 @@ def test_paths_start_at_the_file(tmp_path: Path) -> None:
     ],
 )
 def test_a_wrong_field_is_named(tmp_path: Path, change: dict[str, object], named: str) -> None:
-    file = tmp_path / "node.json"
-    file.write_text(json.dumps(CONFIG | change))
+    file = tmp_path / "node.toml"
+    set_settings(file, **CONFIG | change)
 
     with pytest.raises(SetupError, match=named):
         NodeConfig.load(file)
 
 
 def test_a_missing_configuration_is_named(tmp_path: Path) -> None:
-    with pytest.raises(SetupError, match=r"node\.json cannot be read"):
-        NodeConfig.load(tmp_path / "node.json")
+    with pytest.raises(SetupError, match=r"node\.toml cannot be read"):
+        NodeConfig.load(tmp_path / "node.toml")
 
 
 # Known connections

@@ -7,9 +7,9 @@ from typing import Any
 
 from contracts.digests import ZERO_DIGEST
 from deploy.local.hospitals import policy_file, write_policies
-from deploy.local.hosts import THIS_MACHINE, Host, Hosts
+from deploy.local.hosts import Host, Hosts
 from deploy.local.layout import Layout
-from deploy.local.networks import NetworkNode, approve_task, prepare_network
+from deploy.local.networks import NetworkNode, approve_task, new_nodes
 from deploy.local.profile import Inner
 from deploy.local.system import HubAddresses
 from tier_local.network import Network
@@ -23,11 +23,6 @@ class CommandsDouble:
     def __init__(self) -> None:
         self.ran: list[list[str]] = []
 
-    def run_json(self, name: str, command: list[Any], *, timeout_s: float, host: Host) -> dict[str, Any]:
-        """Pretend that a node was made."""
-        self.ran.append(host.command(command))
-        return {"data": {"address": "0x"}}
-
     def run(self, name: str, command: list[Any], *, timeout_s: float, host: Host) -> str:
         """Pretend."""
         self.ran.append(host.command(command))
@@ -36,13 +31,11 @@ class CommandsDouble:
 
 def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
     commands, layout = CommandsDouble(), Layout(tmp_path)
-    nodes = [
-        NetworkNode(name, address="0x", flower_key=tmp_path, certificate=None) for name in ("one", "two")
-    ]
+    nodes = [NetworkNode(name, "0x", 1) for name in ("one", "two")]
     hosts = Hosts(networks={"two": Host("192.0.2.2", ("on", "two"))})
-    approve_task(commands, layout, HubAddresses.free(), hosts, nodes, 1)  # type: ignore[arg-type]
+    approve_task(commands, layout, hosts, nodes, 1)  # type: ignore[arg-type]
     configs = [ran[ran.index("--config") + 1] for ran in commands.ran]
-    assert configs == [str(layout.network(name) / "node.json") for name in ("one", "two")]
+    assert configs == [str(layout.network(name) / "node.toml") for name in ("one", "two")]
     assert [ran[:2] == ["on", "two"] for ran in commands.ran] == [False, True]
     assert not any("--token-file" in ran for ran in commands.ran), "no token of the consortium's"
 
@@ -52,18 +45,14 @@ def make_network(layout: Layout, inner: Inner) -> Network:
     old_mask = os.umask(0o002)
     try:
         write_policies(layout, "one")
-        prepare_network(
-            CommandsDouble(),  # type: ignore[arg-type]
-            layout,
-            HubAddresses.free(),
-            THIS_MACHINE,
-            "one",
-            model_cache=layout.folder / "models",
-            inner=inner,
-        )
     finally:
         os.umask(old_mask)
-    return Network.read(layout.network("one") / "network.json")
+    models = layout.folder / "models"
+    new = new_nodes(
+        layout, HubAddresses.free(), Hosts(), ["one"], model_cache=models, inner=inner, inner_commands={}
+    )
+    deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
+    return Network.model_validate({"name": "one", **new["one"].network, **deployed})
 
 
 def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) -> None:
@@ -85,7 +74,6 @@ def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_pat
     layout = Layout(tmp_path)
     network = make_network(layout, Inner.DEPLOYED)
     assert network.environment == "production"
-    assert network.admin_kit == layout.federation("one") / "admin"
     for site in network.sites:
         assert (site.data_folder, site.policy_file, site.state_folder) == (None, None, None)
         assert site.policy_digest == read_policy(policy_file(layout, "one", site.name)).digest

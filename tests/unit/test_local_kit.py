@@ -1,7 +1,6 @@
-"""Startup kits: whose they are, what they allow, and what preflight finds missing. Certificates made here."""
+"""Startup kits: whose they are, what they allow, and what their checks find. Certificates made here."""
 
 import json
-import socket
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -10,16 +9,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
-from typer.testing import CliRunner
 
+from contracts.checks import Check
 from tests.unit.local_policies import policy_fields
 from tier_local import participant
-from tier_local.deployment_cli import app
 from tier_local.errors import BadInput
-from tier_local.exchange import SiteFile
+from tier_local.hospital import Hospital, make_hospital, settings_text
+from tier_local.hospital_checks import hospital_checks
 from tier_local.kit import Kit, Role
-from tier_local.participant import LOG_FILE, begin_log_anew, running_process
-from tier_local.preflight import Check, Needs, checks
+from tier_local.kit_checks import certificate_check, server_checks
+from tier_local.participant import LOG_FILE, begin_log_anew, serve
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
 FILES = {
@@ -85,36 +84,23 @@ def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     )
 
 
-def by_name(found: tuple[Check, ...]) -> dict[str, Check]:
-    return {check.name: check for check in found}
+@pytest.fixture
+def site(tmp_path: Path) -> Kit:
+    return make_kit(tmp_path / "kit", Role.SITE)
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Kit:
-    kit = make_kit(tmp_path / "kit", Role.SITE)
-    data = tmp_path / "data"
-    data.mkdir()
+def hospital(site: Kit, tmp_path: Path) -> Hospital:
+    (tmp_path / "data").mkdir()
     for name in ("train.jsonl", "heldout.jsonl"):
-        (data / name).write_text("{}\n")
-    (tmp_path / "models").mkdir(parents=True)
-    (tmp_path / "models" / "sources.json").write_text('{"folder:tiny": "0x12"}')
-    policy_file = tmp_path / "policy" / "policy.json"
-    policy_file.parent.mkdir(mode=0o700)
-    policy_file.write_text(json.dumps(policy_fields(tmp_path)))
-    policy_file.chmod(0o600)
-    kit.set_up_site(
-        SiteFile(
-            site=kit.name,
-            data_folder=data,
-            model_cache=tmp_path / "models",
-            threads=2,
-            progress_file=kit.folder / "progress.json",
-            process_file=kit.folder / "process",
-            policy_file=policy_file,
-            state_folder=kit.folder / "state",
-        )
-    )
-    return kit
+        (tmp_path / "data" / name).write_text('{"text": "a \\"messages\\": b", "label": "a"}\n')
+    values = {"name": "hospital-1", "network": "aurora", "authority": "00" * 32, "data_folder": "data"}
+    return make_hospital(tmp_path / "hospital.toml", settings_text(values))
+
+
+def faults_of(hospital: Hospital) -> dict[str, str]:
+    found: list[Check] = hospital_checks(hospital, hospital.kit.with_name("hospital.toml"), None, NOW)
+    return {check.name: check.detail for check in found if check.state == "failed"}
 
 
 def test_a_kits_holder_is_the_one_in_its_certificate(site: Kit, tmp_path: Path) -> None:
@@ -158,104 +144,68 @@ def test_a_server_runs_our_controller_alone_and_keeps_its_jobs(tmp_path: Path) -
     assert paths["job_scheduler"] == "tier_local.scheduler.InnerJobScheduler"
 
 
-def test_preflight_of_a_site_names_what_is_missing(site: Kit, tmp_path: Path) -> None:
-    found = by_name(
-        checks(site, Needs(free_bytes=1 << 62, gpus=99, base_models=("folder:tiny", "folder:large")), NOW)
+def test_a_hospitals_doctor_names_what_is_missing(hospital: Hospital) -> None:
+    assert list(faults_of(hospital)) == ["server"]
+    assert "nothing answers at localhost:8102" in faults_of(hospital)["server"]
+    (hospital.data_folder / "heldout.jsonl").unlink()
+    (hospital.data_folder / "train.jsonl").write_text('{"messages": [], "Mrs Miller": 1}\n')
+    found = faults_of(hospital)
+    assert "heldout.jsonl: No such file" in found["records for voting"]
+    assert "train.jsonl line 1" in found["records for training"]
+    assert "Miller" not in str(found)
+
+
+def test_a_hospitals_doctor_looks_at_the_policy(hospital: Hospital, tmp_path: Path) -> None:
+    file = hospital.policy_file
+    first = json.loads(file.read_bytes())
+    file.with_name("STOP").touch()
+    assert "STOP is there" in faults_of(hospital)["policy"]
+    file.with_name("STOP").unlink()
+    file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
+    assert "is the policy of hospital-2" in faults_of(hospital)["policy"]
+    file.write_text(
+        json.dumps(first | {"data_sets": [{"folder": str(hospital.data_folder), "uses": ["train"]}]})
     )
-    assert {name for name, check in found.items() if not check.ok} == {"port", "disk", "model", "gpu"}
-    assert "no server answers at localhost:8102" in found["port"].detail
-    assert "the base model folder:large is not in" in found["model"].detail
-    assert found["certificate"].detail == "valid until 2026-09-09, 100 days"
-    (tmp_path / "data" / "heldout.jsonl").unlink()
-    assert "heldout.jsonl is missing" in by_name(checks(site, Needs(), NOW))["records"].detail
+    assert "must permit `train` and `evaluate`" in faults_of(hospital)["policy"]
+    file.unlink()
+    assert "No such file" in faults_of(hospital)["policy"]
 
 
-def test_preflight_looks_at_the_policy(site: Kit, tmp_path: Path) -> None:
-    policy_file = tmp_path / "policy" / "policy.json"
-    assert by_name(checks(site, Needs(), NOW))["policy"].ok
-    (tmp_path / "policy" / "STOP").touch()
-    assert not by_name(checks(site, Needs(), NOW))["policy"].ok
-    (tmp_path / "policy" / "STOP").unlink()
-    policy_file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
-    assert "is the policy of hospital-2" in by_name(checks(site, Needs(), NOW))["policy"].detail
-    policy_file.unlink()
-    assert not by_name(checks(site, Needs(), NOW))["policy"].ok
-    site_file = SiteFile.at(site.site_files_folder, site.name)
-    site.set_up_site(site_file.model_copy(update={"policy_file": None, "state_folder": None}))
-    assert "was given no policy" in by_name(checks(site, Needs(), NOW))["policy"].detail
+@pytest.mark.parametrize("name", ["Hospital 1", "server", "a/b"])
+def test_a_hospital_cannot_have_any_name(name: str) -> None:
+    with pytest.raises(BadInput, match=f"a site cannot be named {name!r}"):
+        settings_text({"name": name})
 
 
-def test_a_site_is_not_set_up_by_half(tmp_path: Path) -> None:
-    run = CliRunner()
-    for option in ("--data-folder", "--model-cache", "--policy-file", "--state-folder"):
-        half = run.invoke(
-            app, ["install", "x.signed.zip", "--kit", str(tmp_path), "--fingerprint", "f", option, "y"]
-        )
-        assert half.exit_code == 2
-        assert "--policy-file and --state-folder together" in half.stderr
-    made = run.invoke(
-        app,
-        [
-            *("provision", "--folder", str(tmp_path / "fed"), "--network", "aurora", "--server-port", "8102"),
-            *("--model-cache", "models", "--site", "hospital-1=a", "--site", "hospital-2=b"),
-            *("--policy", "hospital-1=p.json"),
-        ],
-    )
-    assert made.exit_code == 2
-    assert "hospital-2: every site has a --site and a --policy" in made.stderr
-    assert not (tmp_path / "fed").exists()
+@pytest.mark.parametrize(
+    ("days", "state", "words"),
+    [
+        (-301, "failed", "set the clock"),
+        (0, "ok", "valid until 2026-09-09, 100 days"),
+        (91, "note", "9 days: at the hospital run `collegium hospital renew`"),
+        (101, "failed", "it ended on 2026-09-09"),
+    ],
+)
+def test_a_certificate_is_looked_at_from_begin_to_end(site: Kit, days: int, state: str, words: str) -> None:
+    found = certificate_check(site, NOW + timedelta(days=days))
+    assert (found.state, words in found.detail) == (state, True), found
 
 
-def test_certificates_that_end_or_do_not_fit_are_named(tmp_path: Path, site: Kit) -> None:
-    soon = make_kit(tmp_path / "soon", Role.SERVER, days=9)
-    assert by_name(checks(soon, Needs(), NOW))["certificate"].detail.startswith(
-        "valid until 2026-06-10, 9 days;"
-    )
-    ended = by_name(checks(soon, Needs(), NOW + timedelta(days=10)))["certificate"]
-    assert (ended.ok, ended.detail.partition(";")[0]) == (False, "the certificate ended on 2026-06-10")
+def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:
     site.key_file.write_bytes(_pem(ec.generate_private_key(ec.SECP256R1())))
-    assert "not that of the key" in by_name(checks(site, Needs(), NOW))["certificate"].detail
+    assert "not that of the key" in certificate_check(site, NOW).detail
     site.certificate_file.unlink()
-    assert "cannot read the certificate" in by_name(checks(site, Needs(), NOW))["certificate"].detail
+    assert "cannot read the certificate" in certificate_check(site, NOW).detail
 
 
-def test_a_server_needs_its_port_and_its_name(tmp_path: Path) -> None:
-    with socket.socket() as taken:
-        taken.bind(("", 0))
-        taken.listen()
-        port = taken.getsockname()[1]
-        found = by_name(checks(make_kit(tmp_path / "a", Role.SERVER, port), Needs(), NOW))
-        assert not found["port"].ok
-        assert f"port {port} cannot be listened at" in found["port"].detail
-    found = by_name(checks(make_kit(tmp_path / "b", Role.SERVER, host="fl.invalid"), Needs(), NOW))
-    assert "fl.invalid is not known here" in found["name"].detail
+def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -> None:
+    with pytest.raises(BadInput, match=r"it ended on .*collegium node renew"):
+        serve(make_kit(tmp_path, Role.SERVER, days=-200))
 
 
-def test_the_commands_answer_in_envelopes_and_exit_codes(site: Kit, tmp_path: Path) -> None:
-    run = CliRunner()
-    shown = run.invoke(app, ["status", str(site.folder), "--json"])
-    data = json.loads(shown.stdout)["data"]
-    assert (shown.exit_code, data["process"], data["server"]) == (0, None, "localhost:8102")
-    assert running_process(site) is None
-    missing = run.invoke(app, ["preflight", str(site.folder), "--json"])
-    assert missing.exit_code == 1
-    assert json.loads(missing.stdout)["ok"] is False
-    none = run.invoke(app, ["status", str(tmp_path), "--json"])
-    assert (none.exit_code, json.loads(none.stdout)["error"]["code"]) == (2, "bad_input")
-    admin = make_kit(tmp_path / "admin", Role.ADMIN)
-    refused = run.invoke(app, ["start", str(admin.folder)])
-    assert refused.exit_code == 2
-    assert "only a server and a site are started" in refused.stderr
-    asked = ["request", "--kit", str(tmp_path / "new"), "--network", "aurora", "--role", "site", "--name"]
-    for name in ("Hospital 1", "server", "a/b"):
-        bad = run.invoke(app, [*asked, name])
-        assert bad.exit_code == 2
-        assert f"a site cannot be named {name!r}" in bad.stderr
-    assert not (tmp_path / "new").exists()
-    assert run.invoke(app, ["stop", str(site.folder)]).exit_code == 0
-    doctor = run.invoke(app, ["doctor", str(site.folder)])
-    assert doctor.exit_code == 1
-    assert "MISSING process: nobody serves this kit" in doctor.stdout
+def test_a_server_needs_its_name(tmp_path: Path) -> None:
+    (found,) = server_checks(make_kit(tmp_path, Role.ADMIN, host="fl.invalid"), NOW, must_run=False)
+    assert (found.state, "fl.invalid is not known here" in found.detail) == ("failed", True)
 
 
 def test_the_log_of_a_kit_has_a_bound(site: Kit, monkeypatch: pytest.MonkeyPatch) -> None:

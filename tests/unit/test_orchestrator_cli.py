@@ -139,7 +139,7 @@ def test_words_go_to_stderr_and_nothing_to_stdout_without_json(
         ),
         (
             [
-                *("task", "create", "--spec", "no", "--genesis", "no", "--terms", "no"),
+                *("task", "create", "--folder", "no"),
                 *("--url", "http://127.0.0.1:9", "--token-file", os.devnull),
             ],
             "bad_file",

@@ -4,87 +4,43 @@ The keys are made here and stay here; the statement holds their addresses, the F
 the fingerprint of the NVFlare certificate.
 """
 
-import hashlib
-import ssl
-from pathlib import Path
-
-from contracts.deployment import Deployment
-from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.digests import sha256_digest
+from contracts.invite import Invite
 from contracts.messages import Enrolment
-from tier_global.errors import NodeRefusal, SetupError
+from tier_global.commands.hub_link import hub_of
+from tier_global.commands.membership import signing_key
+from tier_global.errors import NodeRefusal
+from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
-
-_MOST_FILE_BYTES = 1 << 16
-_BEGIN = "-----BEGIN CERTIFICATE-----"
-
-
-def read_invite(path: Path) -> str:
-    """The invite in a file. Raises SetupError."""
-    invite = _text(path).strip()
-    if not invite or len(invite.split()) != 1:
-        raise SetupError(f"{path} does not hold one invite")
-    return invite
+from tier_global.node.assembly import read_deployment
+from tier_global.node.config import NodeConfig
 
 
-def read_flower_key(path: Path) -> str:
-    """A SuperNode's public key as ``ssh-keygen`` writes it, without its comment. Raises SetupError."""
-    parts = _text(path).split()
-    if len(parts) < 2 or not parts[0].startswith("ecdsa-sha2-"):
-        raise SetupError(f"{path} is no public key of `ssh-keygen -t ecdsa -b 384` (its .pub file)")
-    return " ".join(parts[:2])
+def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> int:
+    """Sign the statement with the node's own account, and hand it in; the enrolment's number.
 
-
-def certificate_fingerprint(path: Path) -> str:
-    """The SHA-256 of the first certificate in a PEM file, over its DER. Raises SetupError."""
-    _, begin, rest = _text(path).partition(_BEGIN)
-    try:
-        der = ssl.PEM_cert_to_DER_cert(
-            begin + rest[: rest.index("-----END") + len("-----END CERTIFICATE-----")]
-        )
-    except ValueError as error:
-        raise SetupError(f"{path} holds no certificate in PEM") from error
-    return sha256_digest(der)
-
-
-def make_statement(
-    deployment: Deployment,
-    account: SigningKey,
-    address: str,
-    signer: str,
-    *,
-    network: str,
-    invite: str,
-    flower_key: str = "",
-    certificate: str = ZERO_DIGEST,
-) -> tuple[Enrolment, str]:
-    """The statement, and its signature by the node's own account.
+    The same again gives the same number. ``certificate`` is the fingerprint of the network's server.
 
     Raises:
         NodeRefusal: the key is not the account's.
-        InvalidMessage: a part of it is not what it should be.
+        SetupError, HubRefused, HubUnavailable: a file is wrong, or the hub does not take it.
     """
-    if account.address != address:
+    if account.address != config.address:
         raise NodeRefusal(
             "wrong_key",
-            f"this is signed by the node's own account, {address}, and the key is {account.address}'s; "
-            "name the file of the account's key with --owner-key-file",
+            f"this is signed by the node's own account, {config.address}, and the key is "
+            f"{account.address}'s; name the file of the account's key with --owner-key-file",
         )
+    flower_key = b"" if config.flower_key_file is None else public_flower_key(config.flower_key_file)
     statement = Enrolment.parse(
         {
-            "node": address,
-            "signer": signer,
-            "network": network,
-            "flower_key": flower_key,
+            "node": config.address,
+            "signer": signing_key(config).address,
+            "network": invite.network,
+            "flower_key": flower_key.decode(),
             "certificate": certificate,
-            "invite": "0x" + hashlib.sha256(invite.encode()).hexdigest(),
+            "invite": sha256_digest(invite.secret.encode()),
         }
     )
-    return statement, statement.sign(deployment.registry_domain, account.reveal())
-
-
-def _text(path: Path) -> str:
-    try:
-        with path.open("rb") as file:
-            return file.read(_MOST_FILE_BYTES).decode("ascii", errors="replace")
-    except OSError as error:
-        raise SetupError(f"{path}: {error.strerror}") from error
+    signature = statement.sign(read_deployment(config).registry_domain, account.reveal())
+    return hub_of(config, None).enrol(invite.secret, statement, signature)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_global.commands.output import ConfigOption, ExitCode, JsonOption, fail, finish
+from tier_global.commands.output import ConfigOption, ExitCode, JsonOption, errors_as_sentences, fail, finish
 
 if TYPE_CHECKING:
     from tier_global.commands.membership import Member
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 _DAY_S = 86_400
 
 TaskOption = Annotated[int, typer.Option("--task", min=1, help="The task's number on chain.")]
-_URL = typer.Option("--orchestrator-url", envvar="COLLEGIUM_ORCHESTRATOR_URL", help="The orchestrator.")
-UrlOption = Annotated[str, _URL]
 _PAYER = typer.Option("--payer-key-file", help="Go past the hub: the key of any account that pays the gas.")
 TokenFileOption = Annotated[
     Path | None,
@@ -47,39 +45,47 @@ OwnerKeyOption = Annotated[
 
 
 def login(
-    config: ConfigOption,
-    orchestrator_url: UrlOption,
     out: Annotated[Path, typer.Option(help="The file that the token is written to; only you can read it.")],
+    config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Sign in with the node's key, for a token of its operator that lasts an hour."""
-    with _errors_as_sentences(as_json):
+    with errors_as_sentences(as_json):
         from tier_global.keys import write_private
-        from tier_global.node.config import NodeConfig
 
-        settings = NodeConfig.load(config)
-        write_private(out, _signed_in(settings, orchestrator_url))
+        settings, token = _signed_in(config)
+        write_private(out, token)
     finish({"node": settings.address, "file": str(out)}, f"an operator's token is in {out}", as_json)
 
 
 def approve(
-    config: ConfigOption,
     task: TaskOption,
-    orchestrator_url: Annotated[str | None, _URL] = None,
     token_file: TokenFileOption = None,
     payer_key_file: Annotated[Path | None, _PAYER] = None,
     expires_in_s: ExpiryOption = _DAY_S,
-    spec_file: Annotated[Path | None, typer.Option(help="The task's spec, if not from the hub.")] = None,
+    spec_file: Annotated[
+        Path | None, typer.Option(resolve_path=True, help="The task's spec, if not from the hub.")
+    ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Sign without asking.")] = False,
+    doctor: Annotated[bool, typer.Option(help="First see that node and hospitals can do the task.")] = True,
+    config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the task's terms as the chain has them, ask, and sign an approval of them under the policy."""
+    """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
+    from contracts.checks import all_pass, words_of
+    from tier_global.commands.doctor import node_checks
     from tier_global.commands.membership import signing_key
     from tier_global.node.assembly import inner_of
 
-    with _member(config, orchestrator_url, token_file, payer_key_file, as_json) as (member, settings):
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
         key = signing_key(settings)
         offer = member.offer(task, key, spec_file)
+        if doctor:
+            typer.echo("asking the hospitals whether they can do it …", err=True)
+            found = node_checks(settings, offer.spec, with_hub=payer_key_file is None)
+            typer.echo(words_of(found), err=True)
+            if not all_pass(found):
+                fail(ExitCode.REFUSED, "nothing was signed; mend what FAILED, or give --no-doctor", as_json)
         policy = inner_of(settings).network_policy()
         typer.echo(offer.text(), err=True)
         if not yes:
@@ -101,18 +107,17 @@ def approve(
 
 
 def revoke(
-    config: ConfigOption,
     task: TaskOption,
-    orchestrator_url: Annotated[str | None, _URL] = None,
     token_file: TokenFileOption = None,
     payer_key_file: Annotated[Path | None, _PAYER] = None,
     expires_in_s: ExpiryOption = _DAY_S,
+    config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Take the approval of a task back: the node stops at once, also in a round that is open."""
     from tier_global.commands.membership import signing_key
 
-    with _member(config, orchestrator_url, token_file, payer_key_file, as_json) as (member, settings):
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
         typer.echo(
             "Warning: once the chain shows the revocation, the node begins no more work for "
             f"task {task}. If it has a seat in an open round, that can count as silence: a fault, and in a "
@@ -124,48 +129,103 @@ def revoke(
     finish(message.model_dump(mode="json"), words, as_json)
 
 
+def leave(
+    token_file: TokenFileOption = None,
+    payer_key_file: Annotated[Path | None, _PAYER] = None,
+    expires_in_s: ExpiryOption = _DAY_S,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take back the approvals of all tasks that are not over, unless the node has a seat in an open round."""
+    from tier_global.commands.membership import signing_key
+
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+        tasks = member.leave(signing_key(settings), _expiry_unix_s(expires_in_s))
+    finish(
+        {"node": settings.address, "revoked": tasks},
+        f"{settings.address} approves no task any more; you can stop the node. Keep its key, to which points "
+        "and collateral are paid. The hub's admin ends the membership: collegium enrolment end",
+        as_json,
+    )
+
+
+def fetch(
+    task: TaskOption,
+    out: Annotated[Path, typer.Option(help="The folder for task.json and adapter.safetensors.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take a task's newest adapter home: the one that the chain names, whatever the hub says."""
+    with errors_as_sentences(as_json):
+        from contracts.files import write_whole
+        from tier_global.chain_view import JsonRpcChainView
+        from tier_global.commands.hub_link import hub_of
+        from tier_global.node.assembly import read_deployment
+
+        settings, token = _signed_in(config)
+        facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
+        if facts.parent_digest == facts.terms.genesis_digest:
+            words = f"no round of task {task} is final yet ({facts.rounds_played} were played); ask later"
+            fail(ExitCode.REFUSED, words, as_json)
+        hub = hub_of(settings, token)
+        spec, adapter = out / "task.json", out / "adapter.safetensors"
+        out.mkdir(parents=True, exist_ok=True)
+        write_whole(spec, hub.artifact(facts.terms.spec_digest))
+        write_whole(adapter, hub.artifact(facts.parent_digest))
+    finish(
+        {"task": str(spec), "adapter": str(adapter), "digest": facts.parent_digest, "is_over": facts.is_over},
+        f"{adapter} is the adapter of task {task} after {facts.rounds_played} of {facts.terms.rounds} rounds "
+        f"({facts.parent_digest}); `collegium local chat`, `evaluate` and `export` take it with --task {spec}",
+        as_json,
+    )
+
+
 def rotate(
-    config: ConfigOption,
     new_key_file: Annotated[
-        Path, typer.Option(help="The new signing key's file; a key is made in it if it is not there.")
+        Path,
+        typer.Option(
+            resolve_path=True, help="The new signing key's file; a key is made in it if it is not there."
+        ),
     ],
-    orchestrator_url: Annotated[str | None, _URL] = None,
     token_file: TokenFileOption = None,
     payer_key_file: Annotated[Path | None, _PAYER] = None,
     owner_key_file: OwnerKeyOption = None,
     expires_in_s: ExpiryOption = _DAY_S,
+    config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Replace the signing key, in the name of the node's own account."""
-    from tier_global.commands.membership import owner_key
     from tier_global.keys import create_key, read_key
 
-    with _member(config, orchestrator_url, token_file, payer_key_file, as_json) as (member, settings):
-        owner = owner_key(settings, owner_key_file)
+    with errors_as_sentences(as_json):
+        given = None if owner_key_file is None else read_key(owner_key_file)
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+        owner = given or read_key(settings.key_file)
         new_key = read_key(new_key_file) if new_key_file.exists() else create_key(new_key_file)
         message = member.rotate(new_key.address, owner, _expiry_unix_s(expires_in_s))
     finish(
         {**message.model_dump(mode="json"), "key_file": str(new_key_file)},
         f"the chain shows {message.signer} as the signing key of {message.node}; "
-        f"set key_file in {config} to {new_key_file.resolve()} and start the node "
+        f"set key_file in {settings.file} to {new_key_file.resolve()} and start the node "
         "again. Keep the account's own key: it alone can replace the signing key",
         as_json,
     )
 
 
 def hand_in(
-    config: ConfigOption,
     task: TaskOption,
     payer_key_file: Annotated[Path, _PAYER],
+    config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Send the node's recorded answer of the present phase straight to the chain, without the hub."""
-    with _errors_as_sentences(as_json):
+    with errors_as_sentences(as_json):
         from tier_global.commands import hand_in as direct
+        from tier_global.commands.settings import open_settings
         from tier_global.keys import read_key
-        from tier_global.node.config import NodeConfig
 
-        done = direct.hand_in(NodeConfig.load(config), task, read_key(payer_key_file))
+        payer = read_key(payer_key_file)
+        done = direct.hand_in(open_settings(config), task, payer)
     how = "already" if done.transaction is None else f"by transaction {done.transaction}"
     finish(asdict(done), f"the {done.kind} for round {done.round} of task {task} is on chain {how}", as_json)
 
@@ -174,53 +234,34 @@ def _expiry_unix_s(expires_in_s: int) -> int:
     return int(time.time()) + expires_in_s
 
 
-def _signed_in(settings: "NodeConfig", orchestrator_url: str) -> str:
-    from tier_global.commands.membership import signing_key
-    from tier_global.commands.sign_in import sign_in
-    from tier_global.node.assembly import read_deployment
-
-    return sign_in(orchestrator_url, settings.address, read_deployment(settings), signing_key(settings))
-
-
 @contextmanager
 def _member(
-    config: Path,
-    orchestrator_url: str | None,
-    token_file: Path | None,
-    payer_key_file: Path | None,
-    as_json: bool,
+    config: Path | None, token_file: Path | None, payer_key_file: Path | None, as_json: bool
 ) -> "Iterator[tuple[Member, NodeConfig]]":
     """The node that a command speaks for."""
-    with _errors_as_sentences(as_json):
-        from tier_global.commands.membership import Member
-        from tier_global.hub_client import HttpHub
+    with errors_as_sentences(as_json):
+        from contracts.text_file import read_text
+        from tier_global.commands.hub_link import hub_of, token_of
+        from tier_global.commands.membership import Member, signing_key
+        from tier_global.commands.settings import open_settings
         from tier_global.keys import read_key
-        from tier_global.node.config import NodeConfig
 
-        settings = NodeConfig.load(config)
-        if payer_key_file is not None:
-            yield Member.of(settings, read_key(payer_key_file)), settings
-        elif orchestrator_url is not None:
-            token = token_file.read_text().strip() if token_file else _signed_in(settings, orchestrator_url)
-            yield Member.of(settings, HttpHub(orchestrator_url, token)), settings
-        else:
-            fail(ExitCode.BAD_INPUT, "give --orchestrator-url, or --payer-key-file", as_json)
+        # First: they are the caller's files, and root becomes the node's user.
+        payer = None if payer_key_file is None else read_key(payer_key_file)
+        token = None if token_file is None or payer else read_text(token_file).strip()
+        settings = open_settings(config)
+        relayer = payer or hub_of(settings, token or token_of(settings, signing_key(settings)))
+        yield Member.of(settings, relayer), settings
 
 
-@contextmanager
-def _errors_as_sentences(as_json: bool) -> "Iterator[None]":
-    """What goes wrong becomes a sentence and an exit code."""
-    from contracts.api.client.errors import HubRefused, HubUnavailable
-    from contracts.errors import ContractViolation
-    from tier_global.errors import NodeRefusal, SetupError, TierGlobalError
+def _signed_in(config: Path | None) -> "tuple[NodeConfig, str]":
+    """The settings and an operator's token, for a command that writes where its caller can."""
+    from contracts.owner import as_owner_of
+    from tier_global.commands.hub_link import token_of
+    from tier_global.commands.membership import signing_key
+    from tier_global.commands.settings import open_settings
 
-    try:
-        yield
-    except (HubRefused, NodeRefusal, ContractViolation) as error:
-        fail(ExitCode.REFUSED, str(error), as_json)
-    except SetupError as error:
-        fail(ExitCode.BAD_INPUT, str(error), as_json)
-    except (TierGlobalError, HubUnavailable) as error:
-        fail(ExitCode.FAILED, str(error), as_json)
-    except OSError as error:
-        fail(ExitCode.BAD_INPUT, f"{error.filename}: {error.strerror}", as_json)
+    settings = open_settings(config, as_owner=False)
+    with as_owner_of(settings.file):
+        key = signing_key(settings)
+    return settings, token_of(settings, key)

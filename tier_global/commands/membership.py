@@ -55,6 +55,7 @@ class Offer:
     name: str
     terms: Terms
     money: Money | None
+    spec: TaskSpec
 
     def text(self) -> str:
         """The terms in ten sentences, and the amounts."""
@@ -118,7 +119,7 @@ class Member:
         spec = TaskSpec.parse(self._spec_bytes(terms.spec_digest, spec_file))
         if spec.genesis_digest != terms.genesis_digest:
             raise NodeRefusal("wrong_parent", f"task {task} starts from another adapter than its spec names")
-        return Offer(task, printable(spec.name), terms, money)
+        return Offer(task, printable(spec.name), terms, money, spec)
 
     def approve(self, offer: Offer, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int) -> Approval:
         """Approve exactly the terms that were shown, under a policy."""
@@ -143,6 +144,24 @@ class Member:
         self._hand_in(revocation, key)
         self._await("revocation", lambda: self.address not in self.chain.task(task).approved)
         return revocation
+
+    def leave(self, key: SigningKey, expiry_unix_s: int) -> list[int]:
+        """Take back all approvals of tasks that are not over; their numbers."""
+        numbers = range(1, self.chain.read(int, "Tasks", "taskCount") + 1)
+        tasks = {number: self.chain.task(number) for number in numbers}
+        approved = [n for n, task in tasks.items() if self.address in task.approved and not task.is_over]
+        for number in approved:
+            if tasks[number].rounds_requested > tasks[number].rounds_closed:
+                facts = self.chain.round(number, tasks[number].rounds_requested)
+                if self.address in (*facts.proposers, *facts.voters):
+                    raise NodeRefusal(
+                        "has_a_seat",
+                        f"the node has a seat in the open round of task {number}, and silence there can be a "
+                        f"fault: leave after it, or at once by `collegium node revoke --task {number}`",
+                    )
+        for number in approved:
+            self.revoke(number, key, expiry_unix_s)
+        return approved
 
     def rotate(self, signer: str, owner_key: SigningKey, expiry_unix_s: int) -> Rotation:
         """Replace the signing key by the one with address ``signer``, and wait until the chain shows it."""
@@ -206,12 +225,3 @@ class Member:
 def signing_key(config: NodeConfig) -> SigningKey:
     """The node's signing key. Raises UnsafeKeyFile."""
     return read_key(config.key_file, config.wallet)
-
-
-def owner_key(config: NodeConfig, file: Path | None) -> SigningKey:
-    """The key of the node's own account: in ``file``, else the signing key, where the two are one.
-
-    Raises:
-        UnsafeKeyFile: no key, or one that others can read.
-    """
-    return read_key(file or config.key_file)

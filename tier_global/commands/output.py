@@ -1,17 +1,29 @@
 """How the node's commands answer: a sentence, or one JSON envelope with ``--json``; exit codes."""
 
 import json
-from collections.abc import Mapping
-from enum import IntEnum
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from enum import IntEnum, StrEnum
 from pathlib import Path
 from typing import Annotated, NoReturn
 
 import typer
 
 ConfigOption = Annotated[
-    Path, typer.Option("--config", envvar="COLLEGIUM_NODE_CONFIG", help="The node's node.json.")
+    Path | None,
+    typer.Option(
+        "--config", envvar="COLLEGIUM_CONFIG", help="The node's node.toml, if not at its usual place."
+    ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON envelope on stdout.")]
+
+
+class Part(StrEnum):
+    """What ``collegium node start`` runs."""
+
+    SIGNER = "signer"
+    SUPERNODE = "supernode"
+    SERVER = "server"
 
 
 class ExitCode(IntEnum):
@@ -37,3 +49,22 @@ def fail(code: ExitCode, sentence: str, as_json: bool) -> NoReturn:
         typer.echo(json.dumps({"ok": False, "error": {"code": code.name.lower(), "message": sentence}}))
     typer.echo(sentence, err=True)
     raise typer.Exit(code)
+
+
+@contextmanager
+def errors_as_sentences(as_json: bool) -> Iterator[None]:
+    """What goes wrong becomes a sentence and an exit code."""
+    from contracts.api.client.errors import HubRefused, HubUnavailable
+    from contracts.errors import ContractViolation
+    from tier_global.errors import NodeRefusal, SetupError, TierGlobalError
+
+    try:
+        yield
+    except (HubRefused, NodeRefusal, ContractViolation) as error:
+        fail(ExitCode.REFUSED, str(error), as_json)
+    except SetupError as error:
+        fail(ExitCode.BAD_INPUT, str(error), as_json)
+    except (TierGlobalError, HubUnavailable) as error:
+        fail(ExitCode.FAILED, str(error), as_json)
+    except OSError as error:
+        fail(ExitCode.BAD_INPUT, f"{error.filename}: {error.strerror}", as_json)

@@ -5,11 +5,12 @@ from contextlib import contextmanager
 
 from contracts.deployment import Deployment
 from contracts.errors import ContractViolation
+from contracts.text_file import read_text
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.clock import SystemClock
 from tier_global.errors import SetupError
 from tier_global.keys import read_key
-from tier_global.node.config import NodeConfig
+from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.node.inner import InnerProcess
 from tier_global.node.node import Node
 from tier_global.node.record import NodeRecord
@@ -81,7 +82,7 @@ def open_signer(config: NodeConfig) -> Iterator[RuledSigner]:
 def inner_of(config: NodeConfig) -> InnerProcess:
     """The network's inner tier."""
     log_file = config.state_folder / _INNER_LOG_FILE
-    return InnerProcess(config.inner_command, config.network_file, log_file, SystemClock())
+    return InnerProcess(config.inner_command or INNER_COMMAND, config.file, log_file, SystemClock())
 
 
 def open_record(config: NodeConfig) -> NodeRecord:
@@ -96,7 +97,7 @@ def read_deployment(config: NodeConfig) -> Deployment:
         SetupError: the deployment file is missing or wrong.
     """
     try:
-        return Deployment.parse(config.deployment_file.read_bytes())
+        return Deployment.parse(read_text(config.deployment_file).encode())
     except OSError as error:
         raise SetupError(f"{config.deployment_file} cannot be read: {error.strerror}") from error
     except ContractViolation as error:

@@ -1,60 +1,92 @@
-"""A node's configuration file, ``node.json``."""
+"""A node's settings, ``node.toml``."""
 
+import sys
 from pathlib import Path
-from typing import Annotated, Self
+from typing import Annotated, Any, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 
 from contracts.digests import Digest
-from contracts.hostile_text import first_fault
+from contracts.invite import HttpUrl
 from contracts.messages import Address
+from contracts.settings_file import InvalidSettings, read_settings
 from tier_global.errors import SetupError
 
-CONFIG_VARIABLE = "COLLEGIUM_NODE_CONFIG"
+SETTINGS_FILE = "node.toml"
+INNER_COMMAND = (sys.executable, "-P", "-m", "tier_local")
 
 
 class NodeConfig(BaseModel):
-    """Who the node is, and where key, chain, state and inner tier are; paths may be relative to the file."""
+    """Who the node is, and where keys, chain and hub are. The table ``network`` is the inner tier's."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
     address: Address
-    key_file: Path
-    rpc_url: Annotated[str, Field(pattern=r"^https?://")]
-    deployment_file: Path
-    state_folder: Path
-    network_file: Path
-    inner_command: Annotated[tuple[str, ...], Field(min_length=1)]
-    allowed_bundles: Annotated[tuple[Digest, ...], Field(min_length=1)]
-    """SHA-256 of the app bundles whose messages the node answers; two while hub and node are upgraded."""
-    superlink_certificates: Path | None = None
-    """Root certificates (PEM) of the hub's SuperLink; without them the link is not encrypted."""
-    flower_key_file: Path | None = None
-    """The private key (of `ssh-keygen -t ecdsa -b 384`) whose public key is in the network's enrolment."""
-    signer_socket: Path | None = None
-    """Where `collegium node signer` answers; without it the node's own process reads the key file."""
-    wallet: Address | None = None
+    """The account by which the consortium knows this node, for ever."""
+    rpc_url: HttpUrl
+    """The chain's JSON-RPC endpoint. The node believes what it says: use one that the hub does not run."""
+    ca_file: Annotated[Path | None, Field(examples=["own-ca.pem"])] = None
+    """A private authority that you trust, for that endpoint or for a proxy (PEM)."""
+    hub_url: HttpUrl
+    """The hub."""
+    hub_ca_file: Annotated[Path | None, Field(examples=["hub-ca.pem"])] = None
+    """The hub's private authority (PEM), from the invite. It is believed about the hub only."""
+    superlink_url: Annotated[HttpUrl | None, Field(examples=["https://hub.example.org:8443"])] = None
+    """Where Flower's SuperLink answers, if not at ``hub_url``."""
+    deployment_file: Path = Path("deployment.json")
+    """The addresses of the consortium's contracts. Never take a new copy from the hub."""
+    key_file: Path = Path("node.key")
+    """The signing key. Keep a copy: unless the account has a key of its own, nothing can replace it."""
+    wallet: Annotated[Address | None, Field(examples=["0x…"])] = None
     """The contract wallet (ERC-1271) that is the node's signing key, where the key signs for one."""
+    signer_socket: Annotated[Path | None, Field(examples=["signer/socket"])] = None
+    """Where the process answers that holds the key. Without it, what answers the hub reads the key."""
+    flower_key_file: Annotated[Path | None, Field(examples=["flower.key"])] = None
+    """The key by which the hub's SuperLink knows the node."""
+    supernode_port: Annotated[int, Field(ge=1, le=65535)] = 9094
+    """A free port on the loopback interface, between the node's own processes."""
+    allowed_bundles: Annotated[tuple[Digest, ...], Field(min_length=1)]
+    """The app bundles whose messages the node answers (``collegium node bundle``); two during an upgrade."""
+    state_folder: Path = Path("state")
+    """What the node has answered, and the adapters of open rounds."""
+    server_kit: Annotated[Path | None, Field(examples=["federation/server"])] = None
+    """The folder of the network's server, which ``collegium node start`` runs too."""
+    authority_folder: Annotated[Path | None, Field(examples=["federation/authority"])] = None
+    """The authority that vouches for server and hospitals. Only ``collegium node certify`` and ``renew`` need
+    it, so it can lie on a disk that you lock away."""
+    inner_command: Annotated[tuple[str, ...] | None, Field(min_length=1, examples=[["/opt/own/inner"]])] = (
+        None
+    )
+    """A program of your own in the place of ``python -m tier_local``."""
+    network: dict[str, Any] = {}
+    _file: Path = PrivateAttr()
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """The configuration in ``path``, with absolute paths.
+        """The settings in ``path``, with absolute paths.
 
         Raises:
-            SetupError: missing, not JSON or not the schema; the message names the field.
+            SetupError: missing, not TOML or not the schema; the message names the setting.
         """
         try:
-            config = cls.model_validate_json(path.read_bytes())
-        except OSError as error:
-            raise SetupError(f"the node's configuration {path} cannot be read: {error.strerror}") from error
-        except ValidationError as error:
-            raise SetupError(f"{path}, {first_fault(error, 'the file')}") from error
-        folder = path.resolve().parent
-        paths = {name: value for name, value in config if isinstance(value, Path)}
-        return config.model_copy(update={name: folder / value for name, value in paths.items()})
+            config = read_settings(cls, path)
+        except InvalidSettings as error:
+            raise SetupError(str(error)) from error
+        config._file = path.resolve()
+        return config
+
+    @property
+    def file(self) -> Path:
+        """Where they were loaded from."""
+        return self._file
+
+    @property
+    def link_url(self) -> str:
+        """Where Flower's SuperLink answers."""
+        return self.superlink_url or self.hub_url
 
     @model_validator(mode="after")
-    def _key_needs_certificates(self) -> Self:
-        if self.flower_key_file is not None and self.superlink_certificates is None:
-            raise ValueError("flower_key_file needs superlink_certificates")
+    def _key_needs_tls(self) -> Self:
+        if self.flower_key_file is not None and not self.link_url.startswith("https://"):
+            raise ValueError("flower_key_file needs a hub at https://")
         return self

@@ -15,10 +15,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Protocol
 
-from pydantic import BaseModel, ConfigDict, StringConstraints, ValidationError
+from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError
 
+from contracts.checks import Check, failed
 from contracts.errors import ContractViolation
+from contracts.hostile_text import shown
 from contracts.network_policy import NetworkPolicy
+from contracts.task import TaskSpec
 from tier_global.clock import Clock
 from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
 from tier_global.rounds.exchange import MAX_REPORT_BYTES
@@ -31,6 +34,7 @@ heartbeats within 30 seconds, comes first."""
 _EXIT_REFUSED = 3
 _EXIT_DEADLINE_PASSED = 4
 _NETWORK_POLICY_S = 60.0
+_CHECK_S = 1_000.0
 _MOST_POLICY_BYTES = 1 << 16
 
 
@@ -109,6 +113,23 @@ class InnerProcess:
                 raise SetupError(
                     f"the inner tier gives no policy of the network; {self._log_file} says why"
                 ) from error
+
+    def checks(self, spec: TaskSpec | None, *, must_run: bool) -> list[Check]:
+        """What the inner tier finds of its federation, and what the hospitals say to ``spec``."""
+        with tempfile.TemporaryDirectory() as folder:
+            out = Path(folder)
+            arguments = ["check", "--network", str(self._network_file), "--out", folder]
+            arguments += ["--exit-with-parent", str(os.getpid()), *["--must-run"] * must_run]
+            if spec is not None:
+                (out / "task.json").write_bytes(spec.canonical_bytes())
+                arguments += ["--spec", str(out / "task.json")]
+            try:
+                self._run_command("check", arguments, out, self._clock.now_unix_s() + _CHECK_S)
+                return TypeAdapter(list[Check]).validate_json((out / "checks.json").read_bytes())
+            except InnerJobFailed as error:
+                return [failed("hospitals", f"{error.detail}; the log is {self._log_file}")]
+            except (OSError, ValidationError) as error:
+                return [failed("hospitals", f"the inner tier gives no answer: {shown(str(error))}")]
 
     def _run(self, name: str, job: InnerJob, options: Sequence[str]) -> None:
         arguments = [

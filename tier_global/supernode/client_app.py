@@ -10,10 +10,11 @@ from pathlib import Path
 from flwr.app import Context, Error, Message
 from flwr.clientapp import ClientApp
 
+from contracts.settings_file import CONFIG_VARIABLE
 from tier_global.errors import MalformedExchange
 from tier_global.flower.wire import decode_request, encode
 from tier_global.node.assembly import open_node
-from tier_global.node.config import CONFIG_VARIABLE, NodeConfig
+from tier_global.node.config import NodeConfig
 
 NODE_FAILED = 0
 """Flower's error code for what has no code of its own."""

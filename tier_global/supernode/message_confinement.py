@@ -1,11 +1,10 @@
 """What a process keeps of the machine that answers a message of the hub's, and the inner job that it starts.
 
-The signing key is among it only where no signer holds it. The inner tier's own file, ``network.json``, is not
+The signing key is among it only where no signer holds it. The settings' table ``network`` is not
 this package's to understand, but what it names the inner job needs.
 """
 
 import hashlib
-import json
 import shutil
 import tempfile
 from collections.abc import Iterator
@@ -16,18 +15,19 @@ from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
 _WRITTEN = ("state_folder", "admin_kit", "tracking")
-"""Where in ``network.json`` folders are named that the inner tier writes to; it reads all others."""
+"""Where in the table ``network`` folders are named that the inner tier writes to."""
+_READ = ("data_folder", "model_cache", "policy_file")
 _FOLDER_OF_CURVES = "tensorboard:"
 """What comes before it in ``tracking``."""
 
 
-def confinement_of(config_file: Path, config: NodeConfig, scratch_folder: Path) -> Confinement:
-    """What the node of ``config``, which is in ``config_file``, needs to answer."""
+def confinement_of(config: NodeConfig, scratch_folder: Path) -> Confinement:
+    """What the node of ``config`` needs to answer."""
     named = dict(_named(config))
-    own = [config_file, config.deployment_file, config.network_file]
+    own = [config.file, config.deployment_file, *filter(None, (config.ca_file, config.hub_ca_file))]
     if config.signer_socket is None:
         own.append(config.key_file)
-    command = [Path(word) for word in config.inner_command if Path(word).is_file()]
+    command = [Path(word) for word in config.inner_command or () if Path(word).is_file()]
     return Confinement(
         read=(*own, *command, *(path for path, written in named.items() if not written)),
         write=(config.state_folder, scratch_folder, *(path for path, written in named.items() if written)),
@@ -65,15 +65,13 @@ def require_confinement() -> None:
 
 
 def _named(config: NodeConfig) -> Iterator[tuple[Path, bool]]:
-    """The files and folders that ``network.json`` names, and whether each is written to."""
-    try:
-        network = json.loads(config.network_file.read_bytes())
-    except (OSError, ValueError):  # the inner tier says what is wrong with it
-        return
-    for name, value in _texts("", network):
+    """The files and folders that the table ``network`` names, and whether each is written to."""
+    for name, value in _texts("", config.network):
+        if name not in (*_READ, *_WRITTEN):
+            continue  # a hospital may be called like a folder of the node's
         if name == "tracking" and not value.startswith(_FOLDER_OF_CURVES):
             continue  # a server's address
-        path = (config.network_file.parent / value.removeprefix(_FOLDER_OF_CURVES)).resolve()
+        path = (config.file.parent / value.removeprefix(_FOLDER_OF_CURVES)).resolve()
         if name in _WRITTEN:
             # The inner tier would make it, and could not.
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -86,7 +84,7 @@ def _named(config: NodeConfig) -> Iterator[tuple[Path, bool]]:
 
 
 def _texts(name: str, value: object) -> Iterator[tuple[str, str]]:
-    """All texts in a JSON value, each with the name that it has."""
+    """All texts in a table, each with the name that it has."""
     if isinstance(value, str):
         yield name, value
     elif isinstance(value, dict):

@@ -28,13 +28,14 @@ from flwr.supercore.run import RunNotRunningException
 from flwr.supernode.runtime.run_clientapp import pull_task_input, push_message, push_task_output
 
 from contracts.confinement import Confinement
+from contracts.settings_file import CONFIG_VARIABLE
 from tier_global.errors import BundleRefused
 from tier_global.flower.bundle import require_allowed
 from tier_global.flower.parent import die_with_parent
 from tier_global.flower.tasks import FlowerApi, Work, do_tasks
 from tier_global.logs import show_logs
 from tier_global.node.assembly import open_record
-from tier_global.node.config import CONFIG_VARIABLE, NodeConfig
+from tier_global.node.config import NodeConfig
 from tier_global.supernode.client_app import app, failed
 from tier_global.supernode.message_confinement import confinement_of
 
@@ -70,8 +71,7 @@ def answer(api: FlowerApi, token: str) -> None:
 
 
 def _keeps() -> Confinement:
-    config_file = Path(os.environ[CONFIG_VARIABLE])
-    return confinement_of(config_file, NodeConfig.load(config_file), Path(os.environ["TMPDIR"]))
+    return confinement_of(NodeConfig.load(Path(os.environ[CONFIG_VARIABLE])), Path(os.environ["TMPDIR"]))
 
 
 def main() -> int:

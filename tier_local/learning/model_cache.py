@@ -18,13 +18,17 @@ from pathlib import Path
 
 from contracts.files import write_whole
 from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource, Source, parse_source
-from tier_local.errors import BadInput
+from tier_local.errors import BadInput, ModelMissing
 from tier_local.learning.model_files import digest_of
 from tier_local.learning.model_sources import fetch, newest, require_usable
 
 _SOURCES_FILE = "sources.json"
 _LOCK_FILE = ".lock"
 _MOST_NAME_CHARACTERS = 100
+
+
+class _Unwritable(BadInput):
+    """The cache can only be read."""
 
 
 def folder_of(digest: str, cache: Path) -> Path:
@@ -40,7 +44,7 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
     """
     folder = folder_of(wanted.digest, cache)
     if not folder.is_dir():
-        missing = BadInput(
+        missing = ModelMissing(
             f"the base model {wanted.source} ({wanted.digest}) is not in {cache}; "
             f"get it with: {_command(wanted.source, cache)}"
         )
@@ -48,7 +52,7 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
             raise missing
         try:
             found = add(wanted.source, cache)
-        except OSError as error:
+        except _Unwritable as error:
             # A deployed site may read the cache and not write to it.
             raise missing from error
         if found != wanted.digest:
@@ -70,8 +74,7 @@ def digest_from(source: Source, cache: Path) -> str:
     Raises:
         BadInput: the cache has none of it.
     """
-    digest = known_sources(cache).get(str(source))
-    if digest is not None and folder_of(digest, cache).is_dir():
+    if (digest := _kept(source, cache)) is not None:
         return digest
     if isinstance(source, PackageSource):
         return add(source, cache)
@@ -86,15 +89,11 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
     Raises:
         BadInput: there is no usable model; the message says what is wrong with it.
     """
-    try:
-        cache.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise BadInput(f"cannot create the model cache {cache}: {error.strerror}") from error
-    with _lock(cache / _LOCK_FILE):
-        known = known_sources(cache)
-        before = known.get(str(source))
-        if before is not None and not folder_of(before, cache).is_dir():
-            before = None
+    # Before the lock, which a cache that can only be read does not give.
+    if folder is None and (before := _kept(source, cache)) is not None:
+        return before
+    with _lock(cache):
+        known, before = known_sources(cache), _kept(source, cache)
         if folder is None and before is not None:
             return before
         digest = _take_whole(lambda target: fetch(source, folder, target), cache)
@@ -148,6 +147,11 @@ def known_sources(cache: Path) -> dict[str, str]:
     return found
 
 
+def _kept(source: Source, cache: Path) -> str | None:
+    digest = known_sources(cache).get(str(source))
+    return digest if digest is not None and folder_of(digest, cache).is_dir() else None
+
+
 def _take_whole(make: Callable[[Path], None], cache: Path) -> str:
     unfinished = cache / f".{secrets.token_hex(4)}"
     unfinished.mkdir()
@@ -168,7 +172,15 @@ def _command(source: Source, cache: Path) -> str:
 
 
 @contextmanager
-def _lock(path: Path) -> Iterator[None]:
-    with path.open("w") as file:
+def _lock(cache: Path) -> Iterator[None]:
+    try:
+        cache.mkdir(parents=True, exist_ok=True)
+        file = (cache / _LOCK_FILE).open("w")
+    except OSError as error:
+        raise _Unwritable(
+            f"cannot write to the model cache {cache} ({error.strerror}): add the model as a user who can, "
+            "or name another folder"
+        ) from error
+    with file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield

@@ -9,10 +9,11 @@ they leave the hospital.
 """
 
 import codecs
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
@@ -24,6 +25,7 @@ HELDOUT_FILE = "heldout.jsonl"
 MAX_RECORD_BYTES = 1 << 20
 
 Role = Literal["system", "user", "assistant"]
+_Found = TypeVar("_Found")
 
 
 class _Part(BaseModel):
@@ -72,13 +74,26 @@ def read_records(path: Path, data: ChatData | ChoicesData) -> tuple[Record, ...]
     Raises:
         BadInput: the file is missing or holds no record, or a line is not a record of the task.
     """
-    reader = RecordReader(data)
+    return _read(path, RecordReader(data).record)
+
+
+def count_records(path: Path) -> int:
+    """How many lines the file has, each a record of some task. Raises BadInput, as ``read_records``."""
+    return len(_read(path, lambda line: bool(_parsed(_Conversation if _is_talk(line) else _Choice, line))))
+
+
+def _is_talk(line: bytes) -> bool:
+    # Within a text, the quotation marks would have backslashes.
+    return re.search(rb'"messages"\s*:', line) is not None
+
+
+def _read(path: Path, read_line: Callable[[bytes], _Found]) -> tuple[_Found, ...]:
     records = []
     try:
         with path.open("rb") as lines:
             for number, line in _without_empty(lines):
                 try:
-                    records.append(reader.record(line))
+                    records.append(read_line(line))
                 except NotUsable as error:
                     raise BadInput(f"{path} line {number}: {error}") from None
     except OSError as error:
@@ -104,18 +119,7 @@ class RecordReader:
         Raises:
             NotUsable: it is none of the task.
         """
-        if len(line) > MAX_RECORD_BYTES:
-            raise NotUsable("the line", f"a record has at most {MAX_RECORD_BYTES} bytes")
-        try:
-            parsed = self._line.model_validate_json(line)
-        except ValidationError as error:
-            first = error.errors(include_input=False, include_context=False)[0]
-            # An unknown key is the record's own text, so the error shows known field names only.
-            known = (*_Choice.model_fields, *_Conversation.model_fields, *Message.model_fields)
-            fields = [str(part) for part in first["loc"] if part in known]
-            # The reason behind a JSON error quotes the line, so it is said in our own words.
-            reason = "not JSON" if first["type"] == "json_invalid" else first["msg"]
-            raise NotUsable("/".join(fields) or "the line", reason) from None
+        parsed = _parsed(self._line, line)
         if isinstance(parsed, _Choice):
             return self._choice(parsed)
         return self._conversation(parsed)
@@ -141,6 +145,21 @@ class RecordReader:
         if stratum is None:
             raise NotUsable("stratum", "not one of the task's strata")
         return Record(parsed.messages, stratum)
+
+
+def _parsed(kind: type[_Choice] | type[_Conversation], line: bytes) -> _Choice | _Conversation:
+    if len(line) > MAX_RECORD_BYTES:
+        raise NotUsable("the line", f"a record has at most {MAX_RECORD_BYTES} bytes")
+    try:
+        return kind.model_validate_json(line)
+    except ValidationError as error:
+        first = error.errors(include_input=False, include_context=False)[0]
+        # An unknown key is the record's own text, so the error shows known field names only.
+        known = (*_Choice.model_fields, *_Conversation.model_fields, *Message.model_fields)
+        fields = [str(part) for part in first["loc"] if part in known]
+        # The reason behind a JSON error quotes the line, so it is said in our own words.
+        reason = "not JSON" if first["type"] == "json_invalid" else first["msg"]
+        raise NotUsable("/".join(fields) or "the line", reason) from None
 
 
 def _without_empty(lines: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:

@@ -162,6 +162,10 @@ class Client(Session):
         """Draft the admission of the network's node."""
         return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval"))
 
+    def end_enrolment(self, enrolment: int) -> EnrolmentApproval:
+        """End an approved enrolment, and draft the order that dismisses its node."""
+        return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/end"))
+
     def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentAnswer:
         """Say no to a statement."""
         return parsed(EnrolmentAnswer, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))

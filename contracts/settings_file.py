@@ -1,0 +1,125 @@
+"""The one settings file of a node's or a hospital's machine: where it is, how it is read and written.
+
+It is TOML. Its comments, and the reference in the documents, are the docstrings of its model's fields.
+"""
+
+import json
+import os
+import textwrap
+import tomllib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Literal, TypeVar
+
+from pydantic import BaseModel, ValidationError
+from pydantic.fields import FieldInfo
+
+from contracts.errors import ContractViolation
+from contracts.hostile_text import first_fault
+from contracts.text_file import read_text
+
+CONFIG_VARIABLE = "COLLEGIUM_CONFIG"
+Machine = Literal["node", "hospital"]
+
+_Model = TypeVar("_Model", bound=BaseModel)
+_COMMENT_CHARACTERS = 100
+
+
+class InvalidSettings(ContractViolation):
+    """A settings file is missing, is not TOML, or a setting in it is wrong."""
+
+    code = "invalid_settings"
+
+
+def usual_folder(machine: Machine) -> Path:
+    """Where ``init`` puts everything unless it is told otherwise."""
+    return _of_the_system(machine) if os.geteuid() == 0 else Path.home() / f"collegium-{machine}"
+
+
+def find_settings(machine: Machine, given: Path | None) -> Path:
+    """The file that was given, else the one at a usual place. Raises InvalidSettings."""
+    name = f"{machine}.toml"
+    if given is not None:
+        return (given / name if os.path.isdir(given) else given).absolute()
+    usual = dict.fromkeys(folder / name for folder in (usual_folder(machine), _of_the_system(machine)))
+    if found := next(filter(os.path.exists, usual), None):
+        return found
+    raise InvalidSettings(
+        f"this machine has no {' and no '.join(map(str, usual))}: run `collegium {machine} init`, "
+        f"or name the file in {CONFIG_VARIABLE}"
+    )
+
+
+def read_settings(model: type[_Model], path: Path, table: str | None = None) -> _Model:
+    """The settings in a file, or in one table of it. Relative paths start at the file's folder.
+
+    Raises:
+        InvalidSettings: the message names the file and the line or the setting.
+    """
+    try:
+        document = tomllib.loads(read_text(path))
+        settings = model.model_validate(document if table is None else document.get(table, {}))
+    except OSError as error:
+        raise InvalidSettings(f"the settings {path} cannot be read: {error.strerror}") from error
+    except tomllib.TOMLDecodeError as error:
+        raise InvalidSettings(f"{path} is not TOML: {error}") from error
+    except ValidationError as error:
+        where = "" if table is None else f"[{table}] "
+        raise InvalidSettings(f"{path}, {where}{first_fault(error, 'the settings')}") from error
+    return below(path.resolve().parent, settings)
+
+
+def below(folder: Path, settings: _Model) -> _Model:
+    """The settings with their relative paths starting at ``folder``."""
+    paths = {name: folder / value for name, value in settings if isinstance(value, Path)}
+    return settings.model_copy(update=paths)
+
+
+def commented(model: type[BaseModel], values: Mapping[str, Any]) -> str:
+    """TOML with every setting under its explanation; one without a value is a comment, with an example."""
+    parts = []
+    for name, field in _settings(model):
+        lines = textwrap.wrap(_explanation(field), _COMMENT_CHARACTERS, break_on_hyphens=False)
+        lines = [f"# {line}" for line in lines]
+        if values.get(name) is not None:
+            lines.append(f"{name} = {_toml(values[name])}")
+        else:
+            lines.append(f"#{name} = {_toml(field.examples[0] if field.examples else field.default)}")
+        parts.append("\n".join(lines))
+    return "\n\n".join(parts) + "\n"
+
+
+def reference(model: type[BaseModel]) -> str:
+    """A Markdown table of the settings."""
+    rows = ["| setting | if it is left out | what it is |", "|---|---|---|"]
+    for name, field in _settings(model):
+        if field.is_required():
+            default = "an error"
+        else:
+            default = "none" if field.default is None else f"`{_toml(field.default)}`"
+        rows.append(f"| `{name}` | {default} | {_explanation(field)} |")
+    return "\n".join(rows) + "\n"
+
+
+def _of_the_system(machine: Machine) -> Path:
+    return Path("/var/lib") / f"collegium-{machine}"
+
+
+def _settings(model: type[BaseModel]) -> Iterator[tuple[str, FieldInfo]]:
+    """Those with an explanation; a table has none, its own settings have."""
+    return ((name, field) for name, field in model.model_fields.items() if field.description)
+
+
+def _explanation(field: FieldInfo) -> str:
+    return " ".join((field.description or "").replace("``", "`").split())
+
+
+def _toml(value: object) -> str:
+    if isinstance(value, Mapping):
+        return "{ " + ", ".join(f"{name} = {_toml(inner)}" for name, inner in value.items()) + " }"
+    if isinstance(value, list | tuple):
+        if any(isinstance(inner, Mapping) for inner in value):
+            return "[\n" + "".join(f"  {_toml(inner)},\n" for inner in value) + "]"
+        return "[" + ", ".join(map(_toml, value)) + "]"
+    # JSON's texts, numbers and truth values are TOML's too.
+    return json.dumps(str(value) if isinstance(value, Path) else value, ensure_ascii=False)

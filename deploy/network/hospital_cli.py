@@ -1,0 +1,200 @@
+"""``collegium hospital …``: a hospital makes its site, tries it, and runs it."""
+
+import json
+import os
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tier_local.errors import ExitCode
+from tier_local.output import JsonOption, finish
+
+if TYPE_CHECKING:
+    from contracts.task import TaskSpec
+    from tier_local.hospital import Hospital
+
+app = typer.Typer(
+    help="A hospital's site: make it, try it, run it.", add_completion=False, no_args_is_help=True
+)
+
+ConfigOption = Annotated[
+    Path | None,
+    typer.Option("--config", envvar="COLLEGIUM_CONFIG", help="hospital.toml, if not at its usual place."),
+]
+TaskOption = Annotated[
+    Path | None, typer.Option(help="A task.json; without it, the task that the network last asked about.")
+]
+
+
+@app.command()
+def init(
+    name: Annotated[str | None, typer.Option(help="The hospital's name, as its network lists it.")] = None,
+    network: Annotated[str | None, typer.Option(help="The network's name.")] = None,
+    authority: Annotated[
+        str | None, typer.Option(help="The fingerprint of its authority, as told by telephone.")
+    ] = None,
+    data_folder: Annotated[Path | None, typer.Option(help="With train.jsonl and heldout.jsonl.")] = None,
+    model_cache: Annotated[Path | None, typer.Option(help="A folder of base models that you have.")] = None,
+    threads: Annotated[int | None, typer.Option(min=1, max=256, help="Else one for each core.")] = None,
+    folder: Annotated[
+        Path | None, typer.Option(help="Where everything goes, if not to its usual place.")
+    ] = None,
+    user: Annotated[str | None, typer.Option(help="For root, with --folder: the site's user.")] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Make hospital.toml, a first policy, a key and its request. It asks what is missing; what is there stays."""
+    from contracts.settings_file import CONFIG_VARIABLE, usual_folder
+    from deploy.network import units
+    from deploy.network.machine import asked, by_owner_of, make_folder, telling
+    from tier_local import hospital as hospitals
+    from tier_local.provision import read_request
+
+    is_of_system = folder is None and os.geteuid() == 0
+    home = (folder or usual_folder("hospital")).resolve()
+    file = home / hospitals.SETTINGS_FILE
+    with telling(as_json):
+        text = None
+        if not file.exists():
+            records = Path(asked(data_folder, "--data-folder", "the folder of the records")).resolve()
+            text = hospitals.settings_text(
+                {
+                    "name": asked(name, "--name", "the hospital's name, as its network lists it"),
+                    "network": asked(network, "--network", "the network's name"),
+                    "authority": asked(
+                        authority, "--authority", "the fingerprint of the network's authority"
+                    ),
+                    # What lies within the folder is carried with it.
+                    "data_folder": records.relative_to(home) if records.is_relative_to(home) else records,
+                    "model_cache": model_cache and model_cache.resolve(),
+                    "threads": threads or min(256, len(os.sched_getaffinity(0))),
+                }
+            )
+        make_folder(home, user or ("collegium-hospital" if is_of_system else None))
+        made = by_owner_of(home, lambda: hospitals.make_hospital(file, text))
+        outside = [path for path in (made.kit, made.state_folder) if not path.is_relative_to(home)]
+        texts = units.hospital_units(file, outside, made.policy_file)
+        if is_of_system:
+            units.write_units(texts, units.SYSTEM_UNITS)
+        else:
+            by_owner_of(home, lambda: units.write_units(texts, home / "systemd"))
+        key = read_request(made.request_file).public_key_sha256
+    lines = [
+        f"{made.name} is in {home}, with its settings in {file.name}" + ("." if text else " as they were."),
+        f"Read its policy, {made.policy_file}: a first one permits any task that your network approves.",
+        "",
+        "Next:",
+        *([] if folder is None else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(file))}"]),
+        *([] if made.has_kit else _way_of_request(made, file, key)),
+        "  systemctl enable --now collegium-hospital    # without systemd: collegium hospital start"
+        if is_of_system
+        else f"  collegium hospital start    # a unit for systemd is in {home / 'systemd'}",
+        "  collegium hospital doctor",
+    ]
+    facts = {"config": str(file), "policy": str(made.policy_file), **_facts_of_request(made, file, key)}
+    finish(facts, "\n".join(lines), as_json)
+
+
+@app.command()
+def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Try what a round will need: policy, records, certificates, server, disk; of a task, one step."""
+    from contracts.checks import all_pass, words_of
+    from deploy.network.machine import telling
+    from tier_local.hospital_checks import hospital_checks
+
+    with telling(as_json):
+        found = hospital_checks(*_opened(config, task))
+    envelope = {"ok": all_pass(found), "data": {"checks": [check.model_dump() for check in found]}}
+    typer.echo(json.dumps(envelope) if as_json else words_of(found))
+    raise typer.Exit(ExitCode.DONE if all_pass(found) else ExitCode.FAILED)
+
+
+@app.command()
+def start(config: ConfigOption = None) -> None:
+    """Take the network's answer if one has come, and run the site until it is stopped."""
+    from deploy.network.machine import telling
+    from tier_local.hospital import ready_kit
+    from tier_local.participant import LOG_FILE, serve
+
+    with telling(as_json=False):
+        hospital, file = _settings(config)
+        kit = ready_kit(hospital, file)
+        host, port = kit.server_address()
+        typer.echo(f"{kit.name} connects to {host}:{port}; its log is {kit.folder / LOG_FILE}", err=True)
+        serve(kit)
+
+
+@app.command("fetch-model")
+def fetch_model(
+    at: Annotated[
+        Path | None, typer.Option(resolve_path=True, help="Your copy, where the task names a folder.")
+    ] = None,
+    task: TaskOption = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Get a task's base model from where the task says, and see that it is the very same."""
+    from deploy.network.machine import Failure, telling
+    from tier_local.hospital import fetch_base_model
+
+    with telling(as_json):
+        hospital, _, spec = _opened(config, task)
+        if spec is None:
+            raise Failure("the network has asked about no task yet: name one with --task")
+        typer.echo(f"getting {spec.base_model.source} …", err=True)
+        folder = fetch_base_model(hospital, spec.base_model, at)
+    finish({"folder": str(folder)}, f"it is in {folder}; the site need not be started again", as_json)
+
+
+@app.command()
+def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Make a new key and its request. The site works with the old one until the answer has come."""
+    from deploy.network.machine import telling
+    from tier_local.hospital import new_request
+    from tier_local.provision import read_request
+
+    with telling(as_json):
+        hospital, file = _settings(config)
+        new_request(hospital)
+        key = read_request(hospital.request_file).public_key_sha256
+    lines = ["Next:", *_way_of_request(hospital, file, key), "  Start the site again."]
+    finish(_facts_of_request(hospital, file, key), "\n".join(lines), as_json)
+
+
+def _settings(config: Path | None) -> "tuple[Hospital, Path]":
+    from contracts.owner import become_owner_of
+    from contracts.settings_file import find_settings
+    from tier_local.hospital import Hospital
+
+    file = find_settings("hospital", config)
+    become_owner_of(file)
+    return Hospital.read(file), file
+
+
+def _opened(config: Path | None, task: Path | None) -> "tuple[Hospital, Path, TaskSpec | None]":
+    from tier_local.commands import read_spec
+    from tier_local.exchange import ASKED_TASK_FILE
+
+    # First: it is the caller's file, and root becomes the site's user.
+    spec = None if task is None else read_spec(task)
+    hospital, file = _settings(config)
+    if spec is None and (asked := hospital.state_folder / ASKED_TASK_FILE).exists():
+        spec = read_spec(asked)
+    return hospital, file, spec
+
+
+def _way_of_request(hospital: "Hospital", file: Path, key: str) -> list[str]:
+    return [
+        f"  Send {hospital.request_file} to your network; it holds no secret.",
+        f"  Tell it by telephone the fingerprint of your key: {key}",
+        f"  Put its answer at {hospital.answer_file(file)}",
+    ]
+
+
+def _facts_of_request(hospital: "Hospital", file: Path, key: str) -> dict[str, str]:
+    return {
+        "request": str(hospital.request_file),
+        "fingerprint": key,
+        "answer": str(hospital.answer_file(file)),
+    }

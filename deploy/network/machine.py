@@ -1,0 +1,151 @@
+"""What ``init`` does on any machine: asks for what is not said, makes the users, and works as them."""
+
+import fcntl
+import multiprocessing
+import os
+import pwd
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TypeVar
+
+import typer
+
+from contracts.api.client.errors import HubRefused, HubUnavailable
+from contracts.errors import ContractViolation
+from contracts.owner import become_owner_of, is_anothers
+from tier_local.errors import BadInput, ExitCode, InnerRoundError
+from tier_local.output import fail
+
+_T = TypeVar("_T")
+_OTHERS_PASS = 0o711
+
+
+class Failure(Exception):
+    """A sentence for a person, and the command's exit code; it can pass from one process to another."""
+
+    def __init__(self, words: str, exit_code: ExitCode = ExitCode.BAD_INPUT) -> None:
+        super().__init__(words, exit_code)
+        self.words, self.exit_code = words, exit_code
+
+
+@contextmanager
+def as_failures() -> Iterator[None]:
+    """What goes wrong in the block, and is no fault of the program, becomes a ``Failure``."""
+    try:
+        yield
+    except InnerRoundError as error:
+        raise Failure(str(error), error.exit_code) from error
+    except ContractViolation as error:
+        raise Failure(str(error)) from error
+    except HubRefused as error:
+        raise Failure(f"the hub refuses: {error}", ExitCode.REFUSED) from error
+    except HubUnavailable as error:
+        raise Failure(f"{error}; run this again when that is mended", ExitCode.FAILED) from error
+    except OSError as error:
+        raise Failure(f"{error.filename}: {error.strerror}") from error
+
+
+@contextmanager
+def telling(as_json: bool) -> Iterator[None]:
+    """End the command with the sentence of what goes wrong in the block."""
+    try:
+        with as_failures():
+            yield
+    except Failure as failure:
+        fail(failure.exit_code, failure.words, as_json)
+
+
+def asked(given: str | Path | None, option: str, question: str, default: str | None = None) -> str:
+    """What an option gave; else what a person at the terminal answers. Raises Failure where there is none."""
+    if given is not None:
+        return str(given)
+    if not sys.stdin.isatty():
+        raise Failure(f"{option} is missing: {question}")
+    return str(typer.prompt(question, default=default, err=True)).strip()
+
+
+def make_folder(folder: Path, user: str | None) -> None:
+    """Make a machine's folder, for ``user`` if one is named; one with something in it keeps its owner."""
+    folder.mkdir(parents=True, exist_ok=True)
+    if not any(folder.iterdir()):
+        # The network's server is another user, and has a folder in it.
+        folder.chmod(_OTHERS_PASS)
+        if user is not None:
+            give(folder, user, folder)
+
+
+def give(path: Path, user: str, home: Path) -> None:
+    """Make a folder and all in it a user's, who is made if need be. Raises Failure, unless root asks."""
+    if os.geteuid() != 0:
+        raise Failure(f"only root can give {path} to the user {user}")
+    try:
+        pwd.getpwnam(user)
+    except KeyError:
+        options = ("--system", "--user-group", "--shell", "/usr/sbin/nologin", "--home-dir", str(home))
+        done = subprocess.run(["/usr/sbin/useradd", *options, user], capture_output=True, check=False)
+        if done.returncode != 0:
+            raise Failure(f"the user {user} cannot be made: {done.stderr.decode().strip()}") from None
+    entry = pwd.getpwnam(user)
+    # Follows no link, and takes the folder itself last: a run that is killed is seen to be unfinished.
+    command = ["chown", "-R", "-h", "-P", f"{entry.pw_uid}:{entry.pw_gid}", "--", str(path)]
+    if (done := subprocess.run(command, capture_output=True, check=False)).returncode != 0:
+        raise Failure(f"{path} cannot be given to {user}: {done.stderr.decode().strip()}")
+
+
+def owner_of(path: Path) -> str:
+    """The name of its owner; the number, where there is no such user."""
+    uid = path.stat().st_uid
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def by_owner_of(folder: Path, work: Callable[[], _T]) -> _T:
+    """Have the folder's owner do the work, alone; root does not write where another user lays links.
+
+    Raises:
+        Failure: as ``as_failures``, or another command is at work there.
+    """
+    if not is_anothers(folder):
+        with as_failures(), _alone_in(folder):
+            return work()
+    here, there = multiprocessing.Pipe(duplex=False)
+
+    def as_owner() -> None:
+        try:
+            with as_failures():
+                become_owner_of(folder)
+                with _alone_in(folder):
+                    there.send(work())
+        except Failure as failure:
+            there.send(failure)
+
+    child = multiprocessing.get_context("fork").Process(target=as_owner)
+    child.start()
+    there.close()
+    try:
+        result: _T | Failure = here.recv()
+    except EOFError:
+        raise Failure(f"the work in {folder} broke off; run this again", ExitCode.FAILED) from None
+    finally:
+        child.join()
+    if isinstance(result, Failure):
+        raise result
+    return result
+
+
+@contextmanager
+def _alone_in(folder: Path) -> Iterator[None]:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise BadInput(f"another command is at work in {folder}: wait for its end") from None
+        yield
+    finally:
+        os.close(descriptor)

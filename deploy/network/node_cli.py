@@ -1,0 +1,166 @@
+"""``collegium node …``: the commands of the outer tier, and those that need the inner one too."""
+
+import os
+import shlex
+import socket
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tier_global.commands import cli
+from tier_global.commands.member_commands import OwnerKeyOption
+from tier_global.commands.output import ConfigOption
+from tier_local.output import JsonOption, finish
+
+app = typer.Typer(help=cli.app.info.help, add_completion=False, no_args_is_help=True)
+
+
+@app.command()
+def init(
+    invite: Annotated[Path | None, typer.Option(help="The file that the hub's admin gave you.")] = None,
+    rpc_url: Annotated[
+        str | None, typer.Option(envvar="COLLEGIUM_RPC_URL", help="Your own endpoint of the chain.")
+    ] = None,
+    site: Annotated[list[str] | None, typer.Option(help="A hospital's name; once for each.")] = None,
+    server_host: Annotated[
+        str | None, typer.Option(help="The name by which they reach this machine.")
+    ] = None,
+    server_port: Annotated[int, typer.Option(min=1, max=65535, help="The port that they connect to.")] = 8102,
+    supernode_port: Annotated[int, typer.Option(min=1, max=65535, help="A free one, on loopback.")] = 9094,
+    folder: Annotated[
+        Path | None, typer.Option(help="Where everything goes, if not to its usual place.")
+    ] = None,
+    user: Annotated[str | None, typer.Option(help="For root, with --folder: the node's user.")] = None,
+    server_user: Annotated[str | None, typer.Option(help="For root, with --folder: the server's.")] = None,
+    owner_key_file: OwnerKeyOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Make keys, federation, node.toml and units, and enrol. It asks what is missing; what is there stays."""
+    from contracts.invite import InvalidInvite, Invite
+    from contracts.settings_file import CONFIG_VARIABLE, usual_folder
+    from contracts.text_file import read_text
+    from deploy.network import node_setup, units
+    from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, owner_of, telling
+    from tier_global.commands.settings import CA_VARIABLE
+    from tier_global.errors import SetupError
+    from tier_global.keys import read_key
+    from tier_global.node.config import SETTINGS_FILE
+
+    is_usual = folder is None
+    is_of_system = is_usual and os.geteuid() == 0
+    home = (folder or usual_folder("node")).resolve()
+    settings_file = home / SETTINGS_FILE
+    if is_of_system:
+        user, server_user = user or "collegium-node", server_user or "collegium-server"
+    with telling(as_json):
+        letter = new = None
+        if invite is not None or not (home / node_setup.ENROLMENT_FILE).exists():
+            file = Path(asked(invite, "--invite", "the file with the invite"))
+            try:
+                letter = Invite.parse(read_text(file))
+            except InvalidInvite as error:
+                raise Failure(f"{file}: {error}") from None
+        if not settings_file.exists():
+            names = site or asked(None, "--site", "the hospitals' names, with spaces between").split()
+            question = "the name by which the hospitals reach this machine"
+            new = node_setup.NewNode(
+                rpc_url=asked(rpc_url, "--rpc-url", "your own endpoint of the chain"),
+                network={"sites": [{"name": name} for name in names]},
+                server=(asked(server_host, "--server-host", question, socket.gethostname()), server_port),
+                own_ca=read_text(Path(os.environ[CA_VARIABLE])) if os.environ.get(CA_VARIABLE) else None,
+                more={"supernode_port": supernode_port},
+            )
+        try:
+            owner = None if owner_key_file is None else read_key(owner_key_file)
+        except SetupError as error:
+            raise Failure(str(error)) from error
+        make_folder(home, user)
+        made = by_owner_of(home, lambda: node_setup.make_node(home, letter, new, owner))
+        # Not where node.toml says: the node's user may have written that.
+        kit = home / node_setup.SERVER
+        if (
+            server_user is not None
+            and kit.resolve() == kit == made.server_kit
+            and owner_of(kit) == owner_of(home)
+        ):
+            give(kit, server_user, kit)
+        texts = units.node_units(settings_file, made.server_kit, made.authority_folder)
+        if is_of_system:
+            units.write_units(texts, units.SYSTEM_UNITS)
+        else:
+            by_owner_of(home, lambda: units.write_units(texts, home / "systemd"))
+    lines = [
+        f"{made.network} is in {home}, with its settings in {settings_file.name}"
+        + (" as they were." if new is None else "."),
+        f"Keep a copy of {home / 'node.key'} in a safe place.",
+        "",
+        "Compare this with a member of the council, by telephone and not through the hub:",
+        f"  enrolment       {made.enrolment}",
+        f"  your account    {made.address}",
+        f"  signing key     {made.signer}",
+        f"  who gives orders: {made.council}",
+        f"  sha256sum of deployment.json  {made.deployment_sha256}",
+        *(
+            ["", "Tell your hospitals the authority's fingerprint:", f"  {made.authority}"]
+            if made.authority
+            else []
+        ),
+        "",
+        "Next:",
+        *([] if is_usual else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(settings_file))}"]),
+        "  collegium node doctor",
+        "  systemctl enable --now collegium-node    # without systemd: collegium node start"
+        if is_of_system
+        else f"  collegium node start    # units for systemd are in {home / 'systemd'}",
+    ]
+    facts = {name: value for name, value in vars(made).items() if not isinstance(value, Path)}
+    finish({**facts, "config": str(settings_file)}, "\n".join(lines), as_json)
+
+
+@app.command()
+def certify(
+    hospital: Annotated[str, typer.Argument(help="Whom you vouch for; the request must be for that name.")],
+    request: Annotated[Path, typer.Option(help="The file that the hospital sent.")],
+    fingerprint: Annotated[str, typer.Option(help="Of its key, as the hospital told it by telephone.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Vouch for a hospital's key. The answer is written beside the request; neither holds a secret."""
+    from contracts.files import write_whole
+    from contracts.settings_file import find_settings
+    from deploy.network import node_setup
+    from deploy.network.machine import by_owner_of, telling
+    from tier_local.provision import ANSWER_SUFFIX
+
+    with telling(as_json):
+        file, asked = find_settings("node", config), request.read_bytes()
+        answer, authority = by_owner_of(
+            file.parent, lambda: node_setup.certify(file, hospital, asked, fingerprint)
+        )
+        out = request.with_name(hospital + ANSWER_SUFFIX)
+        write_whole(out, answer)
+    finish(
+        {"answer": str(out), "authority": authority},
+        f"send {out} to {hospital}, which puts it beside its hospital.toml",
+        as_json,
+    )
+
+
+@app.command()
+def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Give the network's server and the node new keys and certificates, for 360 days."""
+    from contracts.settings_file import find_settings
+    from deploy.network import node_setup
+    from deploy.network.machine import telling
+
+    with telling(as_json):
+        until = node_setup.renew(find_settings("node", config))
+    finish(
+        {"valid_until": until.isoformat()},
+        f"the certificates are valid until {until:%Y-%m-%d}; start the node again, and its server takes them",
+        as_json,
+    )
+
+
+app.add_typer(cli.app)

@@ -1,0 +1,264 @@
+"""A node's folder, made step by step: each step is whole or not done, and none is done twice."""
+
+import json
+import os
+import ssl
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+from pydantic import ValidationError
+
+from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.files import write_whole
+from contracts.hostile_text import first_fault
+from contracts.invite import Invite
+from contracts.messages import ZERO_ADDRESS
+from contracts.settings_file import commented
+from deploy.network.machine import Failure, by_owner_of
+from tier_global.chain_view import JsonRpcChainView
+from tier_global.commands.doctor import council_of
+from tier_global.commands.enrolment import enrol
+from tier_global.errors import ChainUnavailable, SetupError, TierGlobalError
+from tier_global.flower.bundle import installed_bundle
+from tier_global.flower.key import create_flower_key
+from tier_global.keys import SigningKey, create_key, read_key
+from tier_global.node.assembly import read_deployment
+from tier_global.node.config import SETTINGS_FILE, NodeConfig
+from tier_local import provision
+from tier_local.errors import BadInput, ExitCode
+from tier_local.kit import Kit, Role
+from tier_local.network import Network
+
+ENROLMENT_FILE = "enrolment.json"
+FEDERATION = Path("federation")
+AUTHORITY, SERVER, ADMIN = (FEDERATION / name for name in ("authority", Role.SERVER, Role.ADMIN))
+_HEAD = """\
+# The settings of this network's node; `collegium node doctor` tries them. Paths start at this file's folder.
+# Start the node again after a change; allowed_bundles and [network] count at once.
+
+"""
+
+
+@dataclass(frozen=True)
+class NewNode:
+    """What ``node.toml`` is made of, beside the invite."""
+
+    rpc_url: str
+    network: Mapping[str, Any]
+    """The table ``network``, but for name and kit."""
+    server: tuple[str, int] | None
+    """Host and port of the network's server; None where inner rounds run on this machine."""
+    own_ca: str | None = None
+    """The certificates of a private authority that the network trusts."""
+    more: Mapping[str, Any] = field(default_factory=dict)
+    """Other settings."""
+
+
+@dataclass(frozen=True)
+class Made:
+    """What people compare by telephone, and the folders that units and users are about."""
+
+    network: str
+    enrolment: int
+    address: str
+    signer: str
+    council: str
+    deployment_sha256: str
+    authority: str | None
+    """Its fingerprint."""
+    server_kit: Path | None
+    authority_folder: Path | None
+
+
+def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: SigningKey | None) -> Made:
+    """Make what is missing in ``folder``; ``new`` is needed without settings, the invite before enrolment.
+
+    Raises:
+        Failure, BadInput, HubError, OSError.
+    """
+    with _as_failures():
+        if not (folder / SETTINGS_FILE).exists():
+            assert invite is not None
+            assert new is not None
+            _make_files(folder, invite, new, owner)
+        config = NodeConfig.load(folder / SETTINGS_FILE)
+        network, deployment = Network.read(config.file), read_deployment(config)
+        if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
+            raise Failure(
+                f"the invite is for another network or consortium than {folder}: take another --folder"
+            )
+        council = council_of(JsonRpcChainView(config.rpc_url, deployment), deployment)
+        if invite is not None:
+            _enrol(config, invite, owner)
+        authority = config.authority_folder
+        return Made(
+            network=network.name,
+            enrolment=json.loads((folder / ENROLMENT_FILE).read_bytes())["enrolment"],
+            address=config.address,
+            signer=read_key(config.key_file, config.wallet).address,
+            council=council,
+            deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
+            authority=provision.authority_fingerprint(authority)
+            if authority and authority.exists()
+            else None,
+            server_kit=config.server_kit,
+            authority_folder=authority,
+        )
+
+
+def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+    """The answer to a hospital's request, and the authority's fingerprint. Raises Failure, BadInput."""
+    network, authority = Network.read(settings_file), _authority(settings_file)
+    if hospital not in [site.name for site in network.sites]:
+        raise Failure(f"{hospital} is not among the sites in {settings_file}: add it there first")
+    return _answer(authority, hospital, request, fingerprint)
+
+
+def renew(settings_file: Path) -> datetime:
+    """Give node and server new keys and certificates, each as its own user; when they end. Raises Failure."""
+    with _as_failures():
+        kit = NodeConfig.load(settings_file).server_kit
+    if kit is None or not os.access(kit, os.W_OK):
+        raise Failure(f"server_kit in {settings_file} is missing or another user's: run this as root")
+    network = Network.read(settings_file)
+
+    def ask() -> tuple[str, bytes, str]:
+        old = Kit.at(kit)
+        file = provision.request(
+            kit / provision.REQUEST_FOLDER, network.name, old.name, old.role, old.server_address()[1]
+        )
+        return old.name, file.read_bytes(), provision.read_request(file).public_key_sha256
+
+    def vouch() -> tuple[bytes, str]:
+        authority = _authority(settings_file)
+        if network.admin_kit is not None:
+            provision.issue(authority, network.name, provision.admin_name(network.name), network.admin_kit)
+        return _answer(authority, *asked)
+
+    def take() -> datetime:
+        file = kit / provision.REQUEST_FOLDER / provision.ANSWER_FILE
+        file.write_bytes(answer)
+        return provision.install(file.parent, file, fingerprint, kit).certificate().valid_until
+
+    asked = by_owner_of(kit, ask)
+    answer, fingerprint = by_owner_of(settings_file.parent, vouch)
+    return by_owner_of(kit, take)
+
+
+def _answer(authority: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+    with tempfile.TemporaryDirectory() as folder:
+        asked, answer = Path(folder, "request.zip"), Path(folder, provision.ANSWER_FILE)
+        asked.write_bytes(request)
+        try:
+            provision.approve(authority, asked, name, fingerprint, answer)
+        except BadInput as error:
+            raise Failure(str(error).replace(str(asked), "the request")) from error
+        return answer.read_bytes(), provision.authority_fingerprint(authority)
+
+
+def _authority(settings_file: Path) -> Path:
+    with _as_failures():
+        folder = NodeConfig.load(settings_file).authority_folder
+    if folder is None:
+        raise Failure(f"{settings_file} names no authority_folder")
+    return folder
+
+
+def _make_files(folder: Path, invite: Invite, new: NewNode, owner: SigningKey | None) -> None:
+    """``node.toml`` comes last: while it is missing, all can be said anew."""
+    settings, network = _checked(invite, new)
+    # Before anything is made: whether the endpoint is of the consortium's chain.
+    council_of(JsonRpcChainView(new.rpc_url, invite.deployment), invite.deployment)
+    write_whole(folder / "deployment.json", invite.deployment.to_json())
+    for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", new.own_ca)):
+        if certificates is not None:
+            write_whole(folder / settings[name], certificates.encode())
+    key_file = folder / "node.key"
+    key = read_key(key_file) if key_file.exists() else create_key(key_file)
+    if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():
+        create_flower_key(folder / flower_key)
+    if new.server is not None:
+        _make_federation(folder, invite.network, *new.server)
+    text = commented(NodeConfig, settings | {"address": (owner or key).address})
+    text += "\n[network]\n\n" + commented(Network, network)
+    # Private: the address of a chain's endpoint often has a key in it.
+    write_whole(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)
+
+
+def _checked(invite: Invite, new: NewNode) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The settings but for the address, and their table ``network``."""
+    has_tls = str(new.more.get("superlink_url", invite.hub_url)).startswith("https://")
+    settings: dict[str, Any] = {
+        "rpc_url": new.rpc_url,
+        "ca_file": new.own_ca and "own-ca.pem",
+        "hub_url": invite.hub_url,
+        "hub_ca_file": invite.hub_ca and "hub-ca.pem",
+        "signer_socket": "signer/socket",
+        "flower_key_file": "flower.key" if has_tls else None,
+        "allowed_bundles": [installed_bundle()],
+        **new.more,
+    }
+    network = {"name": invite.network, **new.network}
+    if new.server is not None:
+        settings |= {"server_kit": SERVER, "authority_folder": AUTHORITY}
+        network |= {"environment": "production", "admin_kit": ADMIN}
+    for site in network["sites"]:
+        provision.check_site_name(site["name"])
+    try:
+        NodeConfig.model_validate(settings | {"address": ZERO_ADDRESS})
+        Network.model_validate(network)
+    except ValidationError as error:
+        raise Failure(first_fault(error, "the settings")) from None
+    return settings, network
+
+
+def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
+    authority = folder / AUTHORITY
+    authority.parent.mkdir(exist_ok=True)
+    authority.parent.chmod(0o711)
+    if not authority.exists():
+        provision.create_authority(authority, network, host, port)
+    if (said := provision.server_of(authority)) != (host, port):
+        raise Failure(
+            f"{authority} was made for the server {said[0]}:{said[1]}: say that, or remove {authority.parent}"
+        )
+    for name, kit in ((host, SERVER), (provision.admin_name(network), ADMIN)):
+        (folder / kit).mkdir(mode=0o700, exist_ok=True)
+        if not (folder / kit / "startup").exists():
+            provision.issue(authority, network, name, folder / kit)
+
+
+def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None:
+    file, digest = config.file.with_name(ENROLMENT_FILE), sha256_digest(invite.secret.encode())
+    before = json.loads(file.read_bytes()) if file.exists() else {}
+    if before.get("invite") == digest:
+        return
+    # As it was at first: later the server's kit may be another user's.
+    certificate = before.get("certificate") or _server_fingerprint(config)
+    number = enrol(config, invite, owner or read_key(config.key_file), certificate)
+    write_whole(
+        file, json.dumps({"enrolment": number, "invite": digest, "certificate": certificate}).encode()
+    )
+
+
+def _server_fingerprint(config: NodeConfig) -> str:
+    if config.server_kit is None:
+        return ZERO_DIGEST
+    return sha256_digest(ssl.PEM_cert_to_DER_cert(Kit.at(config.server_kit).certificate_file.read_text()))
+
+
+@contextmanager
+def _as_failures() -> Iterator[None]:
+    try:
+        yield
+    except ChainUnavailable as error:
+        raise Failure(f"the chain at --rpc-url cannot be read: {error}", ExitCode.FAILED) from error
+    except TierGlobalError as error:
+        raise Failure(
+            str(error), ExitCode.BAD_INPUT if isinstance(error, SetupError) else ExitCode.REFUSED
+        ) from error

@@ -1,0 +1,160 @@
+"""``collegium node doctor``: all that a round will need of a node; nothing is raised for what is found."""
+
+import base64
+import ssl
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+
+import httpx
+
+from contracts.api.client.errors import HubError
+from contracts.checks import Check, confinement_check, disk_check, failed, note, ok, validity_check
+from contracts.deployment import Deployment
+from contracts.task import TaskSpec
+from tier_global.chain_view import JsonRpcChainView
+from tier_global.commands.hub_link import hub_of, token_of, transport_of
+from tier_global.commands.membership import signing_key
+from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError, TierGlobalError
+from tier_global.flower.bundle import installed_bundle
+from tier_global.flower.key import public_flower_key
+from tier_global.keys import SigningKey
+from tier_global.node.assembly import inner_of, read_deployment, signer_of
+from tier_global.node.config import NodeConfig
+from tier_global.supernode.supervisor import require_free
+
+_TIMEOUT_S = 20.0
+_CLOCKS_DIFFER_S = 5.0
+"""Flower's SuperLink refuses a node whose clock is further ahead."""
+_ADAPTERS_OF_A_ROUND = 40
+"""On the node's disk at once, at most: sixteen proposals and what is made of them."""
+
+
+def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
+    """Of the machine, the chain, the hub and the hospitals. With ``spec`` all must be ready for that task."""
+    later = note if spec is None else failed
+    more_bytes = 0 if spec is None else _ADAPTERS_OF_A_ROUND * spec.manifest.file_bytes
+    found = [confinement_check(), disk_check(config.file.parent, more_bytes), _bundle(config)]
+    try:
+        key, deployment = signing_key(config), read_deployment(config)
+    except SetupError as error:
+        return [*found, failed("files", str(error))]
+    running = _running(config, deployment)
+    found.append(
+        running or later("node", "it does not run: start it with `collegium node start`, or its unit")
+    )
+    is_admitted = False
+    try:
+        chain = JsonRpcChainView(config.rpc_url, deployment)
+        found.append(ok("chain", council_of(chain, deployment)))
+        facts = chain.node(config.address)
+        if not (is_admitted := facts.admitted):
+            found.append(
+                later("admission", f"the council has not admitted {config.address}: ask the hub's admin")
+            )
+        elif facts.signer != key.address:
+            found.append(failed("admission", f"the chain knows the signing key {facts.signer}: set key_file"))
+        else:
+            found.append(ok("admission", f"{config.address} is in group {facts.group}"))
+    except (ChainUnavailable, SetupError) as error:
+        found.append(failed("chain", f"{error}; rpc_url is in {config.file}"))
+    if with_hub:
+        try:
+            found += _hub(config, key, is_admitted)
+        except (httpx.HTTPError, HubError, TierGlobalError) as error:
+            found.append(failed("hub", f"{config.hub_url}: {error}; hub_url is in {config.file}"))
+    must_run = spec is not None or (running is not None and running.state == "ok")
+    return [*found, *inner_of(config).checks(spec, must_run=must_run)]
+
+
+def spec_of(config: NodeConfig, task: int) -> TaskSpec:
+    """The spec that the chain names for a task, from the hub. Raises TierGlobalError, HubError."""
+    digest = JsonRpcChainView(config.rpc_url, read_deployment(config)).task(task).terms.spec_digest
+    return TaskSpec.parse(hub_of(config, token_of(config, signing_key(config))).artifact(digest))
+
+
+def council_of(chain: JsonRpcChainView, deployment: Deployment) -> str:
+    """Who gives the orders, as the node's own endpoint says.
+
+    Raises:
+        SetupError: the endpoint is of another chain.
+        ChainUnavailable: it does not answer, or the contracts are not there.
+    """
+    if (chain_id := chain.rpc.number("eth_chainId")) != deployment.chain_id:
+        raise SetupError(f"the endpoint is of chain {chain_id}, the consortium is on {deployment.chain_id}")
+    members = chain.read(tuple[str, ...], "Council", "members")
+    threshold = chain.read(int, "Council", "threshold")
+    return f"the council {deployment.council} on chain {chain_id}, {threshold} of {', '.join(members)}"
+
+
+def _bundle(config: NodeConfig) -> Check:
+    if (digest := installed_bundle()) in config.allowed_bundles:
+        return ok("bundle", "that of the installed version is allowed")
+    return note("bundle", f"a hub of the installed version sends {digest}: add it to allowed_bundles")
+
+
+def _running(config: NodeConfig, deployment: Deployment) -> Check | None:
+    """None where nothing runs, and nothing is in its way."""
+    try:
+        require_free(config)
+    except SetupError as taken:
+        try:
+            signer_of(config, deployment).address()
+        except NodeRefusal:
+            return failed("node", f"the signer does not answer, and {taken}")
+        return ok("node", "it runs")
+    return None
+
+
+def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
+    with httpx.Client(timeout=_TIMEOUT_S, transport=transport_of(config)) as client:
+        sent_unix_s = time.time()
+        with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as answer:
+            came_unix_s = time.time()
+            tls = answer.extensions["network_stream"].get_extra_info("ssl_object")
+            certificate = tls and tls.getpeercert()
+        if not answer.is_success:
+            yield failed("hub", f"{config.hub_url} answers {answer.status_code}: tell the hub's admin")
+            return
+        if is_admitted:
+            token_of(config, key)
+        yield ok("hub", f"{config.hub_url} answers" + (", and the node can sign in" if is_admitted else ""))
+        if certificate:
+            begins, ends = (
+                datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate[end]), UTC)
+                for end in ("notBefore", "notAfter")
+            )
+            now = datetime.now(UTC)
+            yield validity_check("certificate of the hub", begins, ends, now, "tell the hub's admin")
+        yield _clock(answer.headers.get("Date", ""), sent_unix_s, came_unix_s)
+        if config.flower_key_file is not None:
+            public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
+            yield _link(client, config.link_url, public_key.decode(), is_admitted)
+
+
+def _clock(date: str, sent_unix_s: float, came_unix_s: float) -> Check:
+    try:
+        hub_unix_s = parsedate_to_datetime(date).timestamp()
+    except ValueError:
+        return note("clock", "the hub does not say its time")
+    # The hub says whole seconds, of some moment between the two.
+    ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, came_unix_s - hub_unix_s)
+    if abs(ahead_s) <= _CLOCKS_DIFFER_S:
+        return ok("clock", "it agrees with the hub's")
+    how = "ahead of" if ahead_s > 0 else "behind"
+    return failed("clock", f"it is {abs(ahead_s):.0f} s {how} the hub's: set the wrong one by NTP")
+
+
+def _link(client: httpx.Client, url: str, public_key: str, is_admitted: bool) -> Check:
+    """Unsigned, so it changes nothing: the proxy refuses an unknown key, the SuperLink a known one."""
+    path = f"{url.rstrip('/')}/v1/fleet/get-run"
+    with client.stream("POST", path, headers={"flwr-public-key": public_key}) as answer:
+        is_of_proxy = answer.headers.get("Content-Type", "").startswith("text/html")
+    if answer.status_code == httpx.codes.UNAUTHORIZED and is_of_proxy:
+        return (failed if is_admitted else note)(
+            "Flower", "the hub does not know this node's Flower key yet; its admin can see why"
+        )
+    if is_of_proxy or answer.status_code == httpx.codes.NOT_FOUND or answer.is_server_error:
+        return failed("Flower", f"no SuperLink answers at {url} ({answer.status_code}): tell the hub's admin")
+    return ok("Flower", "the hub's proxy lets this node through to the SuperLink")

@@ -1,0 +1,90 @@
+"""``collegium node start``: which processes a node's machine runs, and as whom."""
+
+import os
+import shutil
+import sys
+from collections.abc import Collection
+from pathlib import Path
+
+from contracts.owner import is_anothers
+from contracts.settings_file import CONFIG_VARIABLE
+from tier_global.commands.output import Part
+from tier_global.commands.settings import open_settings
+from tier_global.errors import SetupError
+from tier_global.flower.key import public_flower_key
+from tier_global.flower.parent import die_with_parent
+from tier_global.keys import read_key
+from tier_global.node.assembly import open_record, read_deployment
+from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.supernode.message_confinement import make_scratch_folder, require_confinement
+from tier_global.supernode.supervisor import keep_up, require_free, supernode_commands
+
+_SERVER = "the network's server"
+
+
+def run_node(given: Path | None, parts: Collection[Part], parent: int | None) -> int:
+    """Keep the parts up until a signal says stop, or ``parent`` ends; the exit code. Raises SetupError."""
+    config = open_settings(given, as_owner=False)
+    commands: dict[str, list[str]] = {}
+    if Part.SERVER in parts and config.server_kit is not None:
+        _require_kit(config.server_kit)
+        kit = ("--kit", str(config.server_kit))
+        commands[_SERVER] = [*INNER_COMMAND, "serve", *kit, "--exit-with-parent", str(os.getpid())]
+    others = [f"--only={part}" for part in parts if part is not Part.SERVER]
+    if commands and is_anothers(config.file):
+        # Only root can start both users' processes; each of the two becomes its folder's owner.
+        if others:
+            commands["the node"] = [*_own("start", config), *others]
+        return keep_up(commands, os.environ)
+    config = open_settings(config.file)
+    if parent is not None:
+        # Not before: the kernel forgets it when a process becomes another user's.
+        die_with_parent(parent)
+    read_deployment(config)
+    if Part.SIGNER in parts or config.signer_socket is None:
+        read_key(config.key_file)
+    if Part.SIGNER in parts and config.signer_socket is not None:
+        commands["the signer"] = _own("signer", config)
+    if Part.SUPERNODE not in parts:
+        if not commands:
+            raise SetupError(
+                f"{config.file} has no signer_socket or no server_kit: there is nothing to start"
+            )
+        return keep_up(commands, os.environ)
+    return _with_supernode(config, commands)
+
+
+def _with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> int:
+    require_confinement()
+    if config.flower_key_file is not None:
+        public_flower_key(config.flower_key_file)
+    # Before anything is made anew that a node which runs already has.
+    require_free(config)
+    open_record(config).close()
+    scratch_folder = make_scratch_folder(config)
+    environment = os.environ | {
+        CONFIG_VARIABLE: str(config.file),
+        "TMPDIR": str(scratch_folder),
+        "FLWR_HOME": str(config.state_folder / "flower"),
+        "FLWR_TELEMETRY_ENABLED": "0",
+        "FLWR_DISABLE_UPDATE_CHECK": "1",
+    }
+    try:
+        return keep_up(commands | supernode_commands(config), environment)
+    finally:
+        shutil.rmtree(scratch_folder, ignore_errors=True)
+
+
+def _own(command: str, config: NodeConfig) -> list[str]:
+    options = ("--config", str(config.file), "--parent", str(os.getpid()))
+    return [sys.executable, "-P", "-m", "tier_global.commands", command, *options]
+
+
+def _require_kit(folder: Path) -> None:
+    if not os.path.exists(folder):
+        raise SetupError(f"the server's kit {folder} is not there: correct server_kit")
+    if not os.access(folder, os.W_OK):
+        raise SetupError(
+            f"the server's kit {folder} is another user's: start the node as root or by its units, "
+            "or without its server, by --only signer --only supernode"
+        )

@@ -1,0 +1,29 @@
+"""The key by which the SuperLink knows a SuperNode, in the file of ``ssh-keygen -t ecdsa -b 384``."""
+
+from pathlib import Path
+
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+
+from contracts.files import write_whole
+from tier_global.errors import UnsafeKeyFile
+from tier_global.keys import require_private
+
+
+def create_flower_key(file: Path) -> None:
+    """Write a new private key. Raises OSError."""
+    key = ec.generate_private_key(ec.SECP384R1())
+    write_whole(file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()), is_private=True)
+
+
+def public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
+    """The public key, as an enrolment names it, or ``as_pem`` as Flower sends it. Raises UnsafeKeyFile."""
+    require_private(file)
+    try:
+        key = serialization.load_ssh_private_key(file.read_bytes(), password=None).public_key()
+    except (ValueError, TypeError):
+        raise UnsafeKeyFile(f"{file} is no Flower key: put back the one that `node init` made") from None
+    if as_pem:
+        return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+    return key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)
