@@ -44,7 +44,7 @@ def init(
     user: Annotated[str | None, typer.Option(help="For root, with --folder: the site's user.")] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make hospital.toml, a first policy, a key and its request. It asks what is missing; what is there stays."""
+    """Make hospital.toml, a first policy, a key and its request; what is there stays."""
     from contracts.settings_file import CONFIG_VARIABLE, usual_folder
     from deploy.network import units
     from deploy.network.machine import asked, by_owner_of, make_folder, telling

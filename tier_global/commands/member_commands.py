@@ -175,7 +175,7 @@ def fetch(
     finish(
         {"task": str(spec), "adapter": str(adapter), "digest": facts.parent_digest, "is_over": facts.is_over},
         f"{adapter} is the adapter of task {task} after {facts.rounds_played} of {facts.terms.rounds} rounds "
-        f"({facts.parent_digest}); `collegium local chat`, `evaluate` and `export` take it with --task {spec}",
+        f"({facts.parent_digest}); `collegium local chat` and `export` take it with --task {spec}",
         as_json,
     )
 
