@@ -169,8 +169,9 @@ openapi: setup ## rewrite docs/openapi.json, the committed description of the RE
 	$(BIN)/python -m tests.api_description
 
 .PHONY: tables
-tables: setup ## write docs/inner-messages.md (who may send what)
+tables: setup ## write the pages that are made from the code
 	$(BIN)/python -m tier_local.messages > docs/inner-messages.md
+	$(BIN)/python -m deploy.network.reference > docs/settings-network.md
 
 .PHONY: artifacts
 artifacts: setup ## compile the contracts and rewrite the committed ABI and bytecode

@@ -48,7 +48,7 @@ _WORDS = {
     ),
     AbsenceReason.SIGNER_UNAVAILABLE: (
         "the process that holds its signing key does not answer",
-        'Its operator starts "collegium node signer".',
+        'Its operator starts "collegium node start" again.',
     ),
     AbsenceReason.ANSWER_REFUSED: (
         "what its node sent breaks a rule of the protocol",

@@ -1,0 +1,31 @@
+"""``python -m deploy.network.reference`` writes ``docs/settings-network.md``."""
+
+import sys
+
+from contracts.settings_file import reference
+from tier_global.node.config import NodeConfig
+from tier_local.hospital import Hospital
+from tier_local.network import Network
+
+
+def page() -> str:
+    """The reference of both machines' settings."""
+    return f"""\
+# The settings of a node and of a hospital
+
+`make tables` writes this page from the code. [`init`](deploy-network.md) writes the files.
+Relative paths start at the file's folder.
+
+## node.toml
+
+{reference(NodeConfig)}
+### Its table `[network]`
+
+{reference(Network)}
+## hospital.toml
+
+{reference(Hospital)}"""
+
+
+if __name__ == "__main__":
+    sys.stdout.write(page())
