@@ -68,14 +68,16 @@ class _Route:
 class Transport(httpx.BaseTransport):
     """Connections by this machine's proxies and authorities, which are looked at once for each server."""
 
-    def __init__(self) -> None:
+    def __init__(self, servers_known_by: ssl.SSLContext | None = None) -> None:
+        """With ``servers_known_by``, its authorities are believed in place of this machine's."""
+        self._context = servers_known_by
         self._routes: dict[tuple[str, bytes], _Route] = {}
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         """The answer, before its body is read. Raises httpx.TransportError."""
         url = request.url
         if (origin := (url.scheme, url.netloc)) not in self._routes:
-            self._routes.setdefault(origin, _route_to(url))
+            self._routes.setdefault(origin, _route_to(url, self._context))
         route = self._routes[origin]
         asked = httpcore.Request(
             request.method,
@@ -114,13 +116,13 @@ class _Body(httpx.SyncByteStream):
         self._answer.close()
 
 
-def _route_to(url: httpx.URL) -> _Route:
+def _route_to(url: httpx.URL, own: ssl.SSLContext | None) -> _Route:
     if url.scheme not in PORTS or not url.raw_host:
         raise httpx.UnsupportedProtocol("the address must begin with http:// or https:// and a host")
     named = proxy_for(url.scheme, url.raw_host.decode(), url.port or PORTS[url.scheme])
     try:
         proxy, proxy_in_words = (None, None) if named is None else _proxy(*named)
-        context = authorities() if url.scheme == "https" else None
+        context = (own or authorities()) if url.scheme == "https" else None
     except UnusableAuthorities as error:
         raise httpx.ConnectError(str(error)) from error
     pool = httpcore.ConnectionPool(

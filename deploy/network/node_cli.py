@@ -38,11 +38,11 @@ def init(
 ) -> None:
     """Make keys, federation, node.toml and units, and enrol. It asks what is missing; what is there stays."""
     from contracts.invite import InvalidInvite, Invite
+    from contracts.net.authorities import CA_VARIABLE
     from contracts.settings_file import CONFIG_VARIABLE, usual_folder
     from contracts.text_file import read_text
     from deploy.network import node_setup, units
     from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, owner_of, telling
-    from tier_global.commands.settings import CA_VARIABLE
     from tier_global.errors import SetupError
     from tier_global.keys import read_key
     from tier_global.node.config import SETTINGS_FILE

@@ -18,11 +18,13 @@ from contracts.files import write_whole
 from contracts.hostile_text import first_fault
 from contracts.invite import Invite
 from contracts.messages import ZERO_ADDRESS
+from contracts.net.authorities import CA_VARIABLE
 from contracts.settings_file import commented
 from deploy.network.machine import Failure, by_owner_of
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.commands.doctor import council_of
 from tier_global.commands.enrolment import enrol
+from tier_global.commands.settings import open_settings
 from tier_global.errors import ChainUnavailable, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
@@ -86,7 +88,7 @@ def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: S
             assert invite is not None
             assert new is not None
             _make_files(folder, invite, new, owner)
-        config = NodeConfig.load(folder / SETTINGS_FILE)
+        config = open_settings(folder / SETTINGS_FILE)
         network, deployment = Network.read(config.file), read_deployment(config)
         if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
             raise Failure(
@@ -172,12 +174,15 @@ def _authority(settings_file: Path) -> Path:
 def _make_files(folder: Path, invite: Invite, new: NewNode, owner: SigningKey | None) -> None:
     """``node.toml`` comes last: while it is missing, all can be said anew."""
     settings, network = _checked(invite, new)
-    # Before anything is made: whether the endpoint is of the consortium's chain.
-    council_of(JsonRpcChainView(new.rpc_url, invite.deployment), invite.deployment)
     write_whole(folder / "deployment.json", invite.deployment.to_json())
     for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", new.own_ca)):
         if certificates is not None:
             write_whole(folder / settings[name], certificates.encode())
+    if new.own_ca is not None:
+        # The node's user may not be able to read the file that it came from.
+        os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
+    # Before the endpoint is written down: whether it is of the consortium's chain.
+    council_of(JsonRpcChainView(new.rpc_url, invite.deployment), invite.deployment)
     key_file = folder / "node.key"
     key = read_key(key_file) if key_file.exists() else create_key(key_file)
     if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():
@@ -257,7 +262,7 @@ def _as_failures() -> Iterator[None]:
     try:
         yield
     except ChainUnavailable as error:
-        raise Failure(f"the chain at --rpc-url cannot be read: {error}", ExitCode.FAILED) from error
+        raise Failure(f"the chain at rpc_url cannot be read: {error}", ExitCode.FAILED) from error
     except TierGlobalError as error:
         raise Failure(
             str(error), ExitCode.BAD_INPUT if isinstance(error, SetupError) else ExitCode.REFUSED

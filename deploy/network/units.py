@@ -51,7 +51,7 @@ def node_units(settings_file: Path, server_kit: Path | None, authority: Path | N
         # "-": it may lie on a disk that is locked away.
         _paths("InaccessiblePaths", filter(None, [authority, server_kit]), "-"),
         *_WITHOUT_GPU,
-        "# A hub can send more than fits into memory; leave room for 20 adapters.",
+        "# A hub can send more than fits into memory.",
         "MemoryMax=80%",
     ]
     wants = ["Wants=collegium-server.service"] if server_kit else []
@@ -67,7 +67,8 @@ def node_units(settings_file: Path, server_kit: Path | None, authority: Path | N
 def hospital_units(settings_file: Path, written: Sequence[Path], policy_file: Path) -> dict[str, str]:
     """By its file's name."""
     start = [_COLLEGIUM, "hospital", "start", "--config", settings_file]
-    own = [_paths("ReadOnlyPaths", [settings_file, policy_file.parent], "-")]
+    policy = policy_file if policy_file.parent == settings_file.parent else policy_file.parent
+    own = [_paths("ReadOnlyPaths", [settings_file, policy], "-")]
     folders = [settings_file.parent, *written]
     return {"collegium-hospital.service": _unit("a hospital's site", [], start, folders, own)}
 

@@ -344,7 +344,9 @@ def test_root_gives_each_part_a_user_of_its_own(
     running, site = machine.start("node", "start"), machine.start("hospital", "start")
     until(lambda: is_let_in(machine, home), PATIENCE_S, "the hospital")
     until(lambda: parts_of(running, "signer"), PATIENCE_S, "the signer")
-    assert "ok     hospitals: all are connected: nord" in machine.says("node", "doctor")
+    said = machine.says("node", "doctor")
+    assert "ok     node: it runs" in said
+    assert "ok     hospitals: all are connected: nord" in said
     nvflare = "tier_local.gated_process"
     parts = (*parts_of(running, "signer"), *parts_of(running, nvflare), *parts_of(site, nvflare))
     users = ("collegium-node", "collegium-server", "collegium-hospital")

@@ -11,7 +11,10 @@ import httpx
 
 from contracts.api.client.errors import HubError
 from contracts.checks import Check, confinement_check, disk_check, failed, note, ok, validity_check
+from contracts.clocks import ALLOWED_S, NOTICED_S, difference_in_words
 from contracts.deployment import Deployment
+from contracts.net.client import open_client
+from contracts.rpc.provider_check import check_provider
 from contracts.task import TaskSpec
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.commands.hub_link import hub_of, token_of, transport_of
@@ -22,11 +25,9 @@ from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.assembly import inner_of, read_deployment, signer_of
 from tier_global.node.config import NodeConfig
-from tier_global.supernode.supervisor import require_free
+from tier_global.supernode.supervisor import is_running, require_free
 
 _TIMEOUT_S = 20.0
-_CLOCKS_DIFFER_S = 5.0
-"""Flower's SuperLink refuses a node whose clock is further ahead."""
 _ADAPTERS_OF_A_ROUND = 40
 """On the node's disk at once, at most: sixteen proposals and what is made of them."""
 
@@ -45,9 +46,12 @@ def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = T
         running or later("node", "it does not run: start it with `collegium node start`, or its unit")
     )
     is_admitted = False
+    states = {"ok": ok, "warning": note, "failed": failed}
+    provider = check_provider(config.rpc_url, deployment)
+    found += [states[each.status](f"chain's {each.name}", each.sentence) for each in provider]
     try:
         chain = JsonRpcChainView(config.rpc_url, deployment)
-        found.append(ok("chain", council_of(chain, deployment)))
+        found.append(ok("council", council_of(chain, deployment)))
         facts = chain.node(config.address)
         if not (is_admitted := facts.admitted):
             found.append(
@@ -57,11 +61,12 @@ def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = T
             found.append(failed("admission", f"the chain knows the signing key {facts.signer}: set key_file"))
         else:
             found.append(ok("admission", f"{config.address} is in group {facts.group}"))
-    except (ChainUnavailable, SetupError) as error:
-        found.append(failed("chain", f"{error}; rpc_url is in {config.file}"))
+    except ChainUnavailable as error:
+        found.append(failed("council", f"{error}; rpc_url is in {config.file}"))
     if with_hub:
         try:
-            found += _hub(config, key, is_admitted)
+            # What was found before a fault stays.
+            found.extend(_hub(config, key, is_admitted))
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             found.append(failed("hub", f"{config.hub_url}: {error}; hub_url is in {config.file}"))
     must_run = spec is not None or (running is not None and running.state == "ok")
@@ -75,17 +80,10 @@ def spec_of(config: NodeConfig, task: int) -> TaskSpec:
 
 
 def council_of(chain: JsonRpcChainView, deployment: Deployment) -> str:
-    """Who gives the orders, as the node's own endpoint says.
-
-    Raises:
-        SetupError: the endpoint is of another chain.
-        ChainUnavailable: it does not answer, or the contracts are not there.
-    """
-    if (chain_id := chain.rpc.number("eth_chainId")) != deployment.chain_id:
-        raise SetupError(f"the endpoint is of chain {chain_id}, the consortium is on {deployment.chain_id}")
+    """Who gives the orders, as the node's own endpoint says. Raises ChainUnavailable."""
     members = chain.read(tuple[str, ...], "Council", "members")
     threshold = chain.read(int, "Council", "threshold")
-    return f"the council {deployment.council} on chain {chain_id}, {threshold} of {', '.join(members)}"
+    return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {', '.join(members)}"
 
 
 def _bundle(config: NodeConfig) -> Check:
@@ -97,18 +95,17 @@ def _bundle(config: NodeConfig) -> Check:
 def _running(config: NodeConfig, deployment: Deployment) -> Check | None:
     """None where nothing runs, and nothing is in its way."""
     try:
-        require_free(config)
-    except SetupError as taken:
-        try:
-            signer_of(config, deployment).address()
-        except NodeRefusal:
-            return failed("node", f"the signer does not answer, and {taken}")
-        return ok("node", "it runs")
-    return None
+        if not is_running(config):
+            require_free(config)
+            return None
+        signer_of(config, deployment, _TIMEOUT_S).address()
+    except (SetupError, NodeRefusal) as error:
+        return failed("node", str(error))
+    return ok("node", "it runs")
 
 
 def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
-    with httpx.Client(timeout=_TIMEOUT_S, transport=transport_of(config)) as client:
+    with open_client(timeout_s=_TIMEOUT_S, transport=transport_of(config)) as client:
         sent_unix_s = time.time()
         with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as answer:
             came_unix_s = time.time()
@@ -117,6 +114,7 @@ def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Che
         if not answer.is_success:
             yield failed("hub", f"{config.hub_url} answers {answer.status_code}: tell the hub's admin")
             return
+        yield _clock(answer.headers.get("Date", ""), sent_unix_s, came_unix_s)
         if is_admitted:
             token_of(config, key)
         yield ok("hub", f"{config.hub_url} answers" + (", and the node can sign in" if is_admitted else ""))
@@ -127,7 +125,6 @@ def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Che
             )
             now = datetime.now(UTC)
             yield validity_check("certificate of the hub", begins, ends, now, "tell the hub's admin")
-        yield _clock(answer.headers.get("Date", ""), sent_unix_s, came_unix_s)
         if config.flower_key_file is not None:
             public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
             yield _link(client, config.link_url, public_key.decode(), is_admitted)
@@ -140,10 +137,9 @@ def _clock(date: str, sent_unix_s: float, came_unix_s: float) -> Check:
         return note("clock", "the hub does not say its time")
     # The hub says whole seconds, of some moment between the two.
     ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, came_unix_s - hub_unix_s)
-    if abs(ahead_s) <= _CLOCKS_DIFFER_S:
+    if abs(ahead_s) <= NOTICED_S:
         return ok("clock", "it agrees with the hub's")
-    how = "ahead of" if ahead_s > 0 else "behind"
-    return failed("clock", f"it is {abs(ahead_s):.0f} s {how} the hub's: set the wrong one by NTP")
+    return (note if abs(ahead_s) <= ALLOWED_S else failed)("clock", difference_in_words("the hub", ahead_s))
 
 
 def _link(client: httpx.Client, url: str, public_key: str, is_admitted: bool) -> Check:

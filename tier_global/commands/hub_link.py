@@ -4,6 +4,7 @@ import ssl
 
 import httpx
 
+from contracts.net.client import Transport
 from tier_global.commands.sign_in import sign_in
 from tier_global.errors import SetupError
 from tier_global.hub_client import HttpHub
@@ -17,7 +18,7 @@ def transport_of(config: NodeConfig) -> httpx.BaseTransport | None:
     if config.hub_ca_file is None:
         return None
     try:
-        return httpx.HTTPTransport(verify=ssl.create_default_context(cafile=config.hub_ca_file))
+        return Transport(ssl.create_default_context(cafile=config.hub_ca_file))
     except OSError as error:
         raise SetupError(f"hub_ca_file in {config.file} names no file with certificates (PEM)") from error
 

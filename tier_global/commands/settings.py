@@ -3,12 +3,11 @@
 import os
 from pathlib import Path
 
+from contracts.net.authorities import CA_VARIABLE
 from contracts.owner import NotForThisUser, become_owner_of
 from contracts.settings_file import InvalidSettings, find_settings
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
-
-CA_VARIABLE = "COLLEGIUM_CA_FILE"
 
 
 def open_settings(given: Path | None, *, as_owner: bool = True) -> NodeConfig:

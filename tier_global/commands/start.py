@@ -17,7 +17,7 @@ from tier_global.keys import read_key
 from tier_global.node.assembly import open_record, read_deployment
 from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.supernode.message_confinement import make_scratch_folder, require_confinement
-from tier_global.supernode.supervisor import keep_up, require_free, supernode_commands
+from tier_global.supernode.supervisor import keep_up, require_free, running_alone, supernode_commands
 
 _SERVER = "the network's server"
 
@@ -51,14 +51,14 @@ def run_node(given: Path | None, parts: Collection[Part], parent: int | None) ->
                 f"{config.file} has no signer_socket or no server_kit: there is nothing to start"
             )
         return keep_up(commands, os.environ)
-    return _with_supernode(config, commands)
+    with running_alone(config):
+        return _with_supernode(config, commands)
 
 
 def _with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> int:
     require_confinement()
     if config.flower_key_file is not None:
         public_flower_key(config.flower_key_file)
-    # Before anything is made anew that a node which runs already has.
     require_free(config)
     open_record(config).close()
     scratch_folder = make_scratch_folder(config)

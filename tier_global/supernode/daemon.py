@@ -1,16 +1,22 @@
 """Flower's SuperNode as a process that ends with the one that started it, and when its work has ended."""
 
 import os
+import ssl
 import sys
 
 from flwr.supernode.cli import flower_supernode
 
+from contracts.net.authorities import authorities_file
 from contracts.net.proxies import direct_to_loopback
 from tier_global.flower.parent import die_with_parent
 
 if __name__ == "__main__":
     die_with_parent(int(sys.argv.pop(1)))
     os.environ.update(direct_to_loopback())
+    if not {"--insecure", "--root-certificates"} & set(sys.argv):
+        # As every other client here; Flower would take a list of its own.
+        authorities = authorities_file() or ssl.get_default_verify_paths().cafile
+        sys.argv += ["--root-certificates", authorities] if authorities else []
     flower_supernode()
     # It returns where the hub sent what it did not expect. Its own API would go on for ever, without a hub.
     os._exit(1)

@@ -8,6 +8,7 @@ A hub can end the daemon by sending what Flower cannot read: it is started again
 that answers a message, Flower may never notice: both start afresh then, and the conductor asks again.
 """
 
+import fcntl
 import logging
 import os
 import secrets
@@ -15,11 +16,13 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from types import FrameType
 
 import httpx
 
+from contracts.net.proxies import PORTS
 from tier_global.backoff import Backoff
 from tier_global.clock import SystemClock
 from tier_global.errors import SetupError
@@ -31,7 +34,7 @@ _STOP_GRACE_S = 8.0
 _EXIT_USAGE = 2
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _HOST = "127.0.0.1"
-_PORTS = {"http": 80, "https": 443}
+_LOCK_FILE = "running"
 _DAEMON = "flower-supernode"
 _ANSWERS = "the process that answers messages"
 
@@ -85,7 +88,7 @@ def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
     return {
         _DAEMON: [
             *(*module, "tier_global.supernode.daemon", str(os.getpid())),
-            *("--superlink", f"{host}:{link.port or _PORTS[link.scheme]}", *_link_options(config)),
+            *("--superlink", f"{host}:{link.port or PORTS[link.scheme]}", *_link_options(config)),
             *("--host", _HOST, "--port", str(port)),
             *("--isolation", "process", "--superexec-auth-secret-file", str(secret_file)),
         ],
@@ -96,6 +99,27 @@ def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
     }
 
 
+@contextmanager
+def running_alone(config: NodeConfig) -> Iterator[None]:
+    """Hold the node's lock, which the system lets go of however this process ends. Raises SetupError."""
+    config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with (config.state_folder / _LOCK_FILE).open("ab") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise SetupError(f"the node of {config.file} runs already") from None
+        yield
+
+
+def is_running(config: NodeConfig) -> bool:
+    """Whether a process keeps the node's SuperNode up; the daemon itself may be in a pause."""
+    try:
+        with running_alone(config):
+            return False
+    except SetupError:
+        return True
+
+
 def require_free(config: NodeConfig) -> None:
     """Raise SetupError where something listens at the SuperNode's port."""
     with socket.socket() as probe:
@@ -104,7 +128,7 @@ def require_free(config: NodeConfig) -> None:
             probe.bind((_HOST, config.supernode_port))
         except OSError as error:
             raise SetupError(
-                f"port {config.supernode_port} of {_HOST}: {error.strerror}; unless this node runs already, "
+                f"port {config.supernode_port} of {_HOST}: {error.strerror}; "
                 f"set another supernode_port in {config.file}"
             ) from error
 
