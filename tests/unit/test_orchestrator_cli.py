@@ -143,7 +143,7 @@ def test_words_go_to_stderr_and_nothing_to_stdout_without_json(
                 *("--url", "http://127.0.0.1:9", "--token-file", os.devnull),
             ],
             "bad_file",
-            "no: No such file",
+            "no/task.json: No such file",
         ),
     ],
 )
