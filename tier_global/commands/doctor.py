@@ -81,9 +81,9 @@ def spec_of(config: NodeConfig, task: int) -> TaskSpec:
 
 def council_of(chain: JsonRpcChainView, deployment: Deployment) -> str:
     """Who gives the orders, as the node's own endpoint says. Raises ChainUnavailable."""
-    members = chain.read(tuple[str, ...], "Council", "members")
+    members = ", ".join(chain.read(tuple[str, ...], "Council", "members"))
     threshold = chain.read(int, "Council", "threshold")
-    return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {', '.join(members)}"
+    return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {members}"
 
 
 def _bundle(config: NodeConfig) -> Check:
