@@ -73,8 +73,7 @@ def init(
             )
         make_folder(home, user or ("collegium-hospital" if is_of_system else None))
         made = by_owner_of(home, lambda: hospitals.make_hospital(file, text))
-        outside = [path for path in (made.kit, made.state_folder) if not path.is_relative_to(home)]
-        texts = units.hospital_units(file, outside, made.policy_file)
+        texts = units.hospital_units(file, made)
         if is_of_system:
             units.write_units(texts, units.SYSTEM_UNITS)
         else:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from contracts.files import write_whole
 from deploy.network.machine import owner_of
+from tier_local.hospital import Hospital
 
 SYSTEM_UNITS = Path("/etc/systemd/system")
 _COLLEGIUM = Path(sys.executable).with_name("collegium")
@@ -64,13 +65,17 @@ def node_units(settings_file: Path, server_kit: Path | None, authority: Path | N
     return units
 
 
-def hospital_units(settings_file: Path, written: Sequence[Path], policy_file: Path) -> dict[str, str]:
+def hospital_units(settings_file: Path, hospital: Hospital) -> dict[str, str]:
     """By its file's name."""
     start = [_COLLEGIUM, "hospital", "start", "--config", settings_file]
-    policy = policy_file if policy_file.parent == settings_file.parent else policy_file.parent
-    own = [_paths("ReadOnlyPaths", [settings_file, policy], "-")]
-    folders = [settings_file.parent, *written]
-    return {"collegium-hospital.service": _unit("a hospital's site", [], start, folders, own)}
+    home, policy = settings_file.parent, hospital.policy_file
+    own = [_paths("ReadOnlyPaths", [settings_file, policy if policy.parent == home else policy.parent], "-")]
+    written = [
+        home,
+        *(path for path in (hospital.kit, hospital.state_folder) if not path.is_relative_to(home)),
+    ]
+    read = (hospital.data_folder, hospital.model_cache, policy)
+    return {"collegium-hospital.service": _unit("a hospital's site", [], start, written, own, read)}
 
 
 def write_units(units: Mapping[str, str], folder: Path) -> None:
@@ -82,12 +87,17 @@ def write_units(units: Mapping[str, str], folder: Path) -> None:
 
 
 def _unit(
-    what: str, needs: Sequence[str], command: Sequence[object], written: Sequence[Path], own: Sequence[str]
+    what: str,
+    needs: Sequence[str],
+    command: Sequence[object],
+    written: Sequence[Path],
+    own: Sequence[str],
+    read: Sequence[Path] = (),
 ) -> str:
     """It runs as the owner of the first folder that it writes in."""
     is_at_home = any(
         Path(os.path.realpath(path)).is_relative_to(home)
-        for path in (*written, Path(sys.executable))
+        for path in (*written, *read, Path(sys.executable))
         for home in _HOMES
     )
     lines = [
@@ -108,5 +118,11 @@ def _paths(setting: str, paths: Iterable[Path], prefix: str = "") -> str:
 
 
 def _quoted(word: str) -> str:
-    escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
+    escaped = (
+        word.replace("\\", "\\\\")
+        .replace('"', '\\"')
+        .replace("%", "%%")
+        .replace("\n", "\\n")
+        .replace("\r", "\\r")
+    )
     return f'"{escaped}"' if " " in word or "'" in word else escaped

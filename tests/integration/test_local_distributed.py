@@ -10,6 +10,7 @@ from typer import Typer
 from typer.testing import CliRunner
 
 from deploy.network import hospital_cli, node_cli
+from deploy.network.units import hospital_units
 from tests.node_settings import set_settings
 from tests.unit.test_global_node_files import CONFIG
 from tier_local import provision
@@ -64,6 +65,8 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     asked = data_of(command(hospital_cli.app, *init, NOBODYS))
     assert data_of(command(hospital_cli.app, *init, authority)) == asked
     file = Path(asked["config"])
+    at_home = Hospital.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
+    assert "ProtectHome=read-only" in hospital_units(file, at_home)["collegium-hospital.service"]
     with pytest.raises(BadInput, match="has no certificate yet"):
         ready_kit(Hospital.read(file), file)
 
