@@ -11,13 +11,12 @@ from deploy.local.hosts import Hosts
 from deploy.local.layout import Layout
 from deploy.local.ports import free_ports
 from deploy.local.profile import Inner
-from deploy.local.system import BIN, HubAddresses
+from deploy.local.system import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NewNode
 from tier_local.policy import read_policy
 
 POISONING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "poison")
 BREAKING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "break")
-COMMAND_TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True)
@@ -68,7 +67,7 @@ def approve_task(
                 *(BIN / "collegium", "node", "approve", "--yes", "--no-doctor"),
                 *("--config", layout.node_settings(node.name), "--task", str(task)),
             ],
-            timeout_s=COMMAND_TIMEOUT_S,
+            timeout_s=READY_TIMEOUT_S,
             host=hosts.network(node.name),
         )
 

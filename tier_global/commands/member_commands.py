@@ -73,7 +73,6 @@ def approve(
 ) -> None:
     """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
     from contracts.checks import all_pass, words_of
-    from tier_global.commands.doctor import node_checks
     from tier_global.commands.membership import signing_key
     from tier_global.node.assembly import inner_of
 
@@ -81,6 +80,8 @@ def approve(
         key = signing_key(settings)
         offer = member.offer(task, key, spec_file)
         if doctor:
+            from tier_global.commands.doctor import node_checks
+
             typer.echo("asking the hospitals whether they can do it …", err=True)
             found = node_checks(settings, offer.spec, with_hub=payer_key_file is None)
             typer.echo(words_of(found), err=True)
