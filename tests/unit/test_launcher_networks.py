@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from contracts.digests import ZERO_DIGEST
+from contracts.settings_file import commented
 from deploy.local.hospitals import policy_file, write_policies
 from deploy.local.hosts import Host, Hosts
 from deploy.local.layout import Layout
@@ -52,7 +53,9 @@ def make_network(layout: Layout, inner: Inner) -> Network:
         layout, HubAddresses.free(), Hosts(), ["one"], model_cache=models, inner=inner, inner_commands={}
     )
     deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
-    return Network.model_validate({"name": "one", **new["one"].network, **deployed})
+    file = layout.node_settings("one")
+    file.write_text("[network]\n" + commented(Network, {"name": "one", **new["one"].network, **deployed}))
+    return Network.read(file)
 
 
 def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) -> None:
