@@ -108,6 +108,10 @@ test-faults-under-load: setup ## a round while 20 other processes for each core 
 test-network: setup ## the whole on hosts of their own (network namespaces, as root), cables cut while a task runs
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/network $(PYTEST_ARGS)
 
+.PHONY: test-deploy
+test-deploy: setup ## the commands of docs/deploy.md, on machines of their own (namespaces, as root; installs packages)
+	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy $(PYTEST_ARGS)
+
 .PHONY: test-hostile
 test-hostile: setup ## a running copy under attack by a stranger, a thief, a network and a hospital; says what it cost
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/hostile $(PYTEST_ARGS)
@@ -171,6 +175,7 @@ openapi: setup ## rewrite docs/openapi.json, the committed description of the RE
 .PHONY: tables
 tables: setup ## write the pages that are made from the code
 	$(BIN)/python -m tier_local.messages > docs/inner-messages.md
+	$(BIN)/python -m deploy.hub.settings_file > docs/settings.md
 	$(BIN)/python -m deploy.network.reference > docs/settings-network.md
 
 .PHONY: artifacts

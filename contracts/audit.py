@@ -45,7 +45,7 @@ class AuditEntry(BaseModel):
     node: Address | None = None
     outcome: AuditOutcome
     reason: ShortText | None = None
-    """Why it was refused: the problem's code."""
+    """Why it was refused: the problem's code. Of a restore: which rows are lost."""
     correlation_id: ShortText
     body_digest: Digest | None = None
     """SHA-256 of the request's body; none where the body may hold a secret that could be guessed."""

@@ -6,9 +6,13 @@ hashes fit again; the roots that were anchored on chain meanwhile, nobody can.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
 from contracts.audit import AuditRow, epoch_root
 from contracts.hash_chain import Tampering, check_chain, rows_are
+
+RESTORE = "restore"
+"""The operation of the row that a restored hub writes first."""
 
 
 @dataclass(frozen=True)
@@ -22,10 +26,47 @@ class AnchoredEpoch:
     last: int
 
 
+@dataclass(frozen=True)
+class Gap:
+    """Rows that were lost when the hub went on from a backup, as the row behind them says."""
+
+    first: int
+    last: int
+
+    @property
+    def reason(self) -> str:
+        """The ``reason`` of that row."""
+        return f"{rows_are(self.first, self.last)} lost"
+
+    @property
+    def sentence(self) -> str:
+        """What an auditor is told."""
+        return f"gap: {self.reason}; row {self.last + 1} says that a backup was restored. Ask the admin why"
+
+
+def recorded_gaps(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> tuple[Gap, ...]:
+    """The gaps that the log owns up to.
+
+    A restore goes on behind the last anchored row, so a gap ends where an epoch does: within an epoch it
+    would let somebody rewrite the rows behind it, whose root cannot be computed any more.
+    """
+    ends = {epoch.last for epoch in epochs}
+    return tuple(
+        gap
+        for before, row in pairwise(rows)
+        if (row.operation, row.role, row.previous_hash) == (RESTORE, "host", before.hash)
+        and (gap := Gap(before.number + 1, row.number - 1)).first <= gap.last
+        and row.reason == gap.reason
+        and (gap.last in ends or not epochs)
+    )
+
+
 def check_log(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> tuple[Tampering, ...]:
-    """What is wrong with a log, which has to be whole and in the order in which it was found."""
+    """What is wrong with a log, which has to be whole but for recorded gaps, in the order it was found."""
     anchored = max((epoch.last for epoch in epochs), default=0)
     found = [*check_chain(rows, anchored), *_not_as_anchored({row.number: row for row in rows}, epochs)]
+    owned = {("dropped", gap.first, gap.last) for gap in recorded_gaps(rows, epochs)}
+    found = [each for each in found if (each.kind, each.first, each.last) not in owned]
     return tuple(sorted(found, key=lambda each: (each.first, each.last)))
 
 

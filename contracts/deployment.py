@@ -17,7 +17,7 @@ class InvalidDeployment(ContractViolation):
 
 
 class Deployment(BaseModel):
-    """The addresses of one deployment, as ``collegium deploy-contracts`` writes them."""
+    """The addresses of one deployment, as ``collegium hub init`` writes them."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 

@@ -1,4 +1,4 @@
-"""How Collegium is run: the one-machine launcher."""
+"""How Collegium is run: the hub's machine, and the one-machine launcher."""
 
 from contracts.collecting import spare_imports_of_program
 

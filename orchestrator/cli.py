@@ -33,9 +33,6 @@ app = typer.Typer(
 )
 
 app.command("serve")(server.serve)
-app.command("worker")(server.worker)
-app.command("migrate")(server.migrate)
-app.command("deploy-contracts")(server.deploy_contracts)
 app.command("dashboard-link")(dashboard.dashboard_link)
 app.add_typer(tokens.tokens, name="tokens")
 app.add_typer(artifacts.artifacts, name="artifacts")

@@ -1,19 +1,23 @@
-"""Settings of the orchestrator's processes, from the environment (``COLLEGIUM_…``).
+"""The hub's settings: from ``hub.toml``, and before that from the environment (``COLLEGIUM_…``).
 
 Private keys and tokens are never settings: settings name the files that hold them.
 """
 
+import os
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
+from urllib.parse import quote, urlsplit
 
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from contracts.deployment import Deployment
+from contracts.toml_settings import read_settings
 from orchestrator.access.throttle import Limits
 from orchestrator.chain.ports import OutboxRules
 from orchestrator.common.private_files import PrivateFileError, read_private
+from orchestrator.common.settings_file import settings_file
 from orchestrator.identity.single_sign_on import RoleMap
 from orchestrator.options import ARTIFACT_DAILY_BYTES, NODE_GAS_DAILY, AppOptions
 
@@ -22,6 +26,7 @@ if TYPE_CHECKING:
 
 _LEAST_KEY_BYTES = 32
 _WEI_PER_GWEI = 10**9
+Port = Annotated[int, Field(ge=1, le=65535)]
 
 
 class SettingsError(Exception):
@@ -29,17 +34,20 @@ class SettingsError(Exception):
 
 
 class Settings(BaseSettings):
-    """Every field is the environment variable ``COLLEGIUM_`` and its name in capitals."""
+    """Every field is also the environment variable ``COLLEGIUM_`` and its name in capitals."""
 
-    model_config = SettingsConfigDict(env_prefix="COLLEGIUM_", frozen=True, extra="ignore")
+    model_config = SettingsConfigDict(
+        env_prefix="COLLEGIUM_", frozen=True, extra="ignore", use_attribute_docstrings=True
+    )
 
     mode: Literal["production", "development"] = "production"
     """In development, plain http and weak secrets are taken, and webhooks may go to this machine."""
     log_format: Literal["json", "lines"] = "json"
-    """``lines`` are for reading."""
+    """How the log is written: ``lines`` are for reading."""
     database_url: str = "sqlite:///collegium.sqlite3"
-    """Where the records are, as SQLAlchemy writes it."""
+    """Where the records are: ``sqlite:///FILE`` or ``postgresql://USER:PASSWORD@HOST/NAME``."""
     artifact_folder: Path = Path("artifacts")
+    """Where adapters and reports are kept."""
     artifact_bucket_url: Annotated[str, Field(pattern=r"^https?://[^/@]+/[a-z0-9.\-]{3,63}$")] | None = None
     """An S3 bucket, ``https://SERVER/BUCKET``. With it, artifacts only pass through the folder."""
     artifact_credentials_file: Path | None = None
@@ -69,16 +77,15 @@ class Settings(BaseSettings):
     most_batch_gas: Annotated[int, Field(ge=100_000, le=11_000_000)] = 8_000_000
     """The gas by estimate that messages relayed in one transaction may use."""
     deployment_file: Path = Path("deployment.json")
-    """Where the contracts live, as ``collegium deploy-contracts`` writes it."""
+    """Where the contracts live, as ``collegium hub init`` writes it."""
     relayer_key_file: Path | None = None
     """The hub's only account. It pays gas, may request rounds, and holds no tokens."""
     token_folder: Path = Path("tokens")
-    """Where ``collegium tokens bootstrap`` writes the first tokens."""
-    flower_app_folder: Path | None = None
-    """The conductor's app folder; without it this worker starts no conductors."""
+    """Where the first tokens of admin and auditor are. Commands on the hub's machine use the admin's."""
+    conductor_token_file: Path | None = None
+    """The token of the conductors of rounds. The worker renews it."""
     flower_home: Path | None = None
-    """FLWR_HOME of ``flwr run``; its config.toml names the connection."""
-    flower_connection: str = "collegium"
+    """Flower's folder of the worker. Without it this worker starts no conductors."""
     flower_follow_every_s: Annotated[int, Field(ge=1)] = 30
     """How often the worker asks whether a conductor still runs."""
     webhook_key_file: Path | None = None
@@ -88,13 +95,32 @@ class Settings(BaseSettings):
     audit_epoch_rows: Annotated[int, Field(ge=1, le=1 << 20)] = 4096
     """With so many rows they are anchored earlier, after a quarter of that time."""
     host: str = "127.0.0.1"
+    """Where the API listens, without TLS: for the proxy, and for this machine."""
     port: Annotated[int, Field(ge=0, le=65535)] = 8080
+    """The API's port."""
     public_url: str | None = None
     """The address by which nodes and people reach the hub; without it, host and port over plain http."""
+    certificate_file: Path | None = None
+    """The certificate that the proxy shows, followed by those of intermediate authorities (PEM)."""
+    certificate_key_file: Path | None = None
+    """The key of that certificate (PEM, without a password)."""
     ca_file: Path | None = None
-    """The certificate of the authority that signed the hub's, if that is a private one (PEM)."""
+    """The certificate of the authority that signed it, if that is a private one (PEM)."""
+    proxy_host: str = "0.0.0.0"
+    """Where the proxy listens; ``::`` is IPv4 and IPv6."""
+    proxy_port: Port | None = None
+    """The proxy's port; without it, that of ``public_url``."""
+    superlink_port: Port = 8000
+    """The port of Flower's SuperLink, on the loopback interface."""
+    superlink_certificate_file: Path | None = None
+    """What proxy and worker know the SuperLink by. Its key lies beside it, and ends in ``.key``."""
+    state_folder: Path = Path()
+    """Where SuperLink and proxy have their folders."""
+    user: Annotated[str, Field(pattern="^[a-z_][a-z0-9_-]{0,21}$")] | None = None
+    """Whom root starts API and worker as; SuperLink and proxy as NAME-superlink and NAME-proxy."""
     worker_metrics_host: str = "127.0.0.1"
-    worker_metrics_port: Annotated[int, Field(ge=1, le=65535)] | None = None
+    """Where the worker listens for Prometheus."""
+    worker_metrics_port: Port | None = None
     """Where the worker answers Prometheus, without a token; nowhere when the port is not set."""
     otlp_endpoint: str | None = None
     """Where traces go (OTLP over HTTP); nowhere when it is not set."""
@@ -115,18 +141,31 @@ class Settings(BaseSettings):
     oidc_issuer: str | None = None
     """The identity provider of people; without it there is no single sign-on."""
     oidc_client_id: str = "collegium"
+    """The hub's name at the identity provider."""
     oidc_client_secret_file: Path | None = None
+    """The hub's secret there."""
     oidc_role_claim: str = "groups"
     """The claim of the ID token that roles are read from."""
     oidc_scopes: str = ""
     """Scopes to ask for beside openid, profile and email, with blanks between them."""
     oidc_roles: dict[str, str] = {}
-    """Role by the claim's value: admin, auditor or operator:0x… with a node's address. JSON."""
+    """Role by the claim's value: admin, auditor or operator:ADDRESS. In the environment as JSON."""
 
     @property
     def development(self) -> bool:
         """Whether this is a developer's machine."""
         return self.mode == "development"
+
+    @property
+    def local_url(self) -> str:
+        """Where this machine reaches the API."""
+        host = _reached(self.host)
+        return f"http://[{host}]:{self.port}" if ":" in host else f"http://{host}:{self.port}"
+
+    @property
+    def proxy_address(self) -> tuple[str, int]:
+        """Where this machine reaches the proxy."""
+        return _reached(self.proxy_host), self.proxy_port or urlsplit(self.public_url or "").port or 443
 
     def proxies(self) -> tuple[IPv4Network | IPv6Network, ...]:
         """What ``trusted_proxies`` names; ``*`` is everybody. Raises SettingsError."""
@@ -185,7 +224,7 @@ class Settings(BaseSettings):
         except OSError as error:
             raise SettingsError(
                 f"COLLEGIUM_DEPLOYMENT_FILE {self.deployment_file}: {error.strerror}; "
-                "`collegium deploy-contracts --out` writes it"
+                "`collegium hub init` writes it"
             ) from error
 
     def outbox_rules(self) -> OutboxRules:
@@ -225,13 +264,33 @@ class Settings(BaseSettings):
 
 
 def load_settings() -> Settings:
-    """The settings in the environment. Raises SettingsError; the message names the variable."""
+    """The settings of this machine. Raises SettingsError, InvalidSettingsFile."""
+    file = settings_file()
+    return settings_of({} if file is None else read_settings(file, Settings.model_fields), file)
+
+
+def settings_of(written: dict[str, Any], file: Path | None) -> Settings:
+    """The settings with what a file sets; its paths start at its folder. Raises SettingsError."""
+    overridden = {name for name in Settings.model_fields if f"COLLEGIUM_{name.upper()}" in os.environ}
     try:
-        return Settings()
+        settings = Settings(**{name: value for name, value in written.items() if name not in overridden})
     except ValidationError as error:
-        first = error.errors()[0]
-        name = "COLLEGIUM_" + "_".join(str(part) for part in first["loc"]).upper()
-        raise SettingsError(f"{name}: {first['msg']}") from error
+        name, said = str(error.errors()[0]["loc"][0]), error.errors()[0]["msg"]
+        where = f"COLLEGIUM_{name.upper()}" if name in overridden else f"{name} in {file}"
+        raise SettingsError(f"{where}: {said}") from None
+    except ValueError as error:
+        raise SettingsError(f"{error}: it has to be JSON") from None
+    if file is None:
+        return settings
+    found: dict[str, object] = {name: file.parent / path for name, path in settings if isinstance(path, Path)}
+    scheme, _, database = settings.database_url.partition(":///")
+    if scheme == "sqlite" and not database.startswith("/"):
+        found["database_url"] = f"sqlite:///{quote(str(file.parent))}/{database}"
+    return settings.model_copy(update={name: found[name] for name in found.keys() - overridden})
+
+
+def _reached(host: str) -> str:
+    return "127.0.0.1" if host in ("0.0.0.0", "::") else host
 
 
 Value = TypeVar("Value")

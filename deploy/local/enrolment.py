@@ -9,7 +9,6 @@ from contracts.orders import Admit
 from deploy.local.council import agreed
 from deploy.local.layout import Layout
 from deploy.local.networks import NetworkNode
-from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.supervisor import LauncherError, Supervisor
 from deploy.local.system import HubAddresses
 from deploy.network.machine import Failure, as_failures
@@ -38,7 +37,7 @@ def enrol_networks(
             network=name,
             secret=session.invite_network(name, group=group, lasts_s=INVITE_LASTS_S).secret,
             hub_url=addresses.orchestrator_url,
-            hub_ca=SuperLinkTls(layout.superlink_tls).root_certificate.read_text(),
+            hub_ca=layout.hub_authority.read_text(),
             deployment=Deployment.parse(layout.deployment.read_bytes()),
         )
         try:

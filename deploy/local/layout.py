@@ -22,12 +22,21 @@ class Layout:
         return self.folder / "logs"
 
     @property
+    def hub(self) -> Path:
+        """What ``collegium hub init`` fills."""
+        return self.folder / "hub"
+
+    @property
+    def hub_settings(self) -> Path:
+        return self.hub / "hub.toml"
+
+    @property
     def keys(self) -> Path:
-        return self.folder / "keys"
+        return self.hub / "keys"
 
     @property
     def tokens(self) -> Path:
-        return self.folder / "tokens"
+        return self.hub / "tokens"
 
     @property
     def chain_state(self) -> Path:
@@ -40,35 +49,23 @@ class Layout:
 
     @property
     def deployment(self) -> Path:
-        return self.folder / "chain" / "deployment.json"
+        return self.hub / "deployment.json"
 
     @property
     def database(self) -> Path:
-        return self.folder / "orchestrator" / "collegium.sqlite3"
+        return self.hub / "database" / "hub.sqlite3"
 
     @property
     def artifacts(self) -> Path:
-        return self.folder / "orchestrator" / "artifacts"
-
-    @property
-    def flower(self) -> Path:
-        return self.folder / "flower"
+        return self.hub / "artifacts"
 
     @property
     def conductor_journal(self) -> Path:
-        return self.folder / "flower" / "journal.jsonl"
+        return self.hub / "journal.jsonl"
 
     @property
-    def superlink(self) -> Path:
-        return self.flower / "superlink"
-
-    @property
-    def superlink_tls(self) -> Path:
-        return self.flower / "tls"
-
-    @property
-    def proxy(self) -> Path:
-        return self.folder / "proxy"
+    def hub_authority(self) -> Path:
+        return self.hub / "tls" / "authority.pem"
 
     @property
     def data(self) -> Path:
@@ -145,7 +142,7 @@ class Layout:
         """Make the folders; those with secrets only for their owner."""
         self.folder.mkdir(parents=True, exist_ok=True)
         self.marker.write_text("The folder of a local run of Collegium; the next run removes it.\n")
-        for folder in (self.chain_state.parent, self.artifacts, self.flower, self.evaluations):
+        for folder in (self.chain_state.parent, self.hub, self.evaluations):
             folder.mkdir(parents=True, exist_ok=True)
         # Logs too: a daemon may say more than its author meant to.
         for folder in (self.keys, self.tokens, self.logs):

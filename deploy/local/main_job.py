@@ -19,6 +19,7 @@ from contracts.orders import CreateTask
 from contracts.phase import Phase
 from contracts.task import TaskSpec
 from contracts.terms import Terms
+from deploy.hub.proxy import find_nginx
 from deploy.local import icd10, random_llama, toy_data
 from deploy.local.baselines import train_alone
 from deploy.local.commands import Commands
@@ -32,7 +33,6 @@ from deploy.local.money import make_funder, pay_in, wait_for_payout
 from deploy.local.networks import POISONING_COMMAND, NetworkNode, approve_task, new_nodes
 from deploy.local.own_data import DEMO_MODEL
 from deploy.local.profile import HOSPITALS_PER_NETWORK, LEAST_PHASE_S, Inner, Profile
-from deploy.local.proxy import proxy_command, start_proxy
 from deploy.local.report import (
     AuditReport,
     MoneyReport,
@@ -42,22 +42,23 @@ from deploy.local.report import (
     round_report,
     show_answers,
 )
-from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.supervisor import LauncherError, Supervisor
 from deploy.local.system import (
     BIN,
     HubAddresses,
     common_environment,
     give_gas,
+    hub_options,
     make_account,
     orchestrator_environment,
     start_chain,
+    start_hub,
     start_nodes,
-    start_orchestrator,
-    start_superlink,
+    wait_for_flower_keys,
 )
 from deploy.local.test_set import BASE, TRAINED, Measured, TestSet
 from deploy.local.watch import RoundWatcher
+from orchestrator.commands.output import CommandError
 from tier_local.learning.model_cache import folder_of
 
 COMMAND_TIMEOUT_S = 120.0
@@ -140,15 +141,16 @@ class MainJob:
             LauncherError, HubError: something failed; the message says what.
         """
         start_s = time.monotonic()
-        SuperLinkTls(self._layout.superlink_tls).make(self.addresses.host.address)
-        # First of all, because it says at once whether nginx is there.
-        proxy = proxy_command(self._layout, self.addresses)
+        try:
+            find_nginx()  # before minutes of work
+        except CommandError as error:
+            raise LauncherError(str(error)) from error
         self._console.print("preparing hospital data and the first adapter")
         self._stopwatch.time("prepare", self._prepare)
         self._console.print(
             "starting the chain, the orchestrator, the council, Flower and the networks' nodes"
         )
-        nodes = self._stopwatch.time("start", lambda: self._start(proxy))
+        nodes = self._stopwatch.time("start", self._start)
         if self._options.inner is Inner.DEPLOYED:
             self._console.print(f"starting the {len(HOSPITALS)} hospitals of each network")
             self._stopwatch.time("federations", self._start_hospitals)
@@ -250,13 +252,11 @@ class MainJob:
             self._supervisor, self._layout, self._hosts, self._profile.networks, self._options.model_cache
         )
 
-    def _start(self, proxy: list[str | Path]) -> list[NetworkNode]:
+    def _start(self) -> list[NetworkNode]:
         layout, addresses, names = self._layout, self.addresses, self._profile.networks
         start_chain(self._supervisor, layout, addresses)
-        self._collegium("migrate")
-        self._deploy_contracts()
-        self._collegium("tokens", "bootstrap")
-        start_orchestrator(self._supervisor, layout, addresses, self._hub)
+        self._make_hub()
+        start_hub(self._supervisor, layout, addresses, self._hub)
         start_council(self._supervisor, layout, addresses)
         new = new_nodes(
             layout,
@@ -268,16 +268,14 @@ class MainJob:
             inner_commands=self._options.inner_commands,
         )
         nodes = enrol_networks(self._supervisor, layout, addresses, self._hub, new)
-        start_superlink(self._supervisor, layout, addresses)
-        start_proxy(self._supervisor, addresses, proxy)
-        self._collegium("enrolment", "register-flower-keys")
+        wait_for_flower_keys(self._supervisor, layout, len(nodes))
         start_nodes(self._supervisor, layout, names, self._hosts)
         return nodes
 
-    def _deploy_contracts(self) -> None:
+    def _make_hub(self) -> None:
         give_gas(self.addresses.rpc_url, make_account(self._layout.keys / "relayer"))
         self._collegium(
-            *("deploy-contracts", "--out", str(self._layout.deployment)),
+            *("hub", "init", *hub_options(self.addresses)),
             *(f"--member={member}" for member in found_council(self._layout)),
             *("--threshold", str(THRESHOLD), "--least-phase-s", str(LEAST_PHASE_S)),
             *(make_funder(self._layout, self.addresses) if self._options.money else ()),
@@ -424,7 +422,7 @@ class MainJob:
             "collegium-" + arguments[0],
             [BIN / "collegium", *arguments, "--json"],
             timeout_s=COMMAND_TIMEOUT_S,
-            environment=orchestrator_environment(self._layout, self.addresses),
+            environment=orchestrator_environment(self._layout),
             host=self._hosts.hub,
             secret_output=secret_output,
         )

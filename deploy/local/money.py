@@ -14,7 +14,7 @@ from deploy.local.system import BIN, READY_TIMEOUT_S, HubAddresses, give_gas, ma
 
 
 def make_funder(layout: Layout, hub: HubAddresses) -> list[str]:
-    """Make the funder's account; the options of ``deploy-contracts`` for a treasury and its test tokens."""
+    """Make the funder's account; the options of ``hub init`` for a treasury and its test tokens."""
     funder = make_account(layout.funder_key)
     give_gas(hub.rpc_url, funder)
     return ["--test-token-holder", funder, "--collateral", str(COLLATERAL)]

@@ -68,6 +68,7 @@ class AuditReport(_Part):
     rows: int
     anchored_rows: int
     epochs: int
+    gaps: tuple[tuple[int, int], ...] = ()
 
 
 class MoneyReport(_Part):

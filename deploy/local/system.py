@@ -15,13 +15,11 @@ from contracts.rpc.errors import ChainError
 from deploy.local.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
 from deploy.local.layout import Layout, write_secret
 from deploy.local.ports import free_ports
-from deploy.local.superlink_tls import SuperLinkTls
 from deploy.local.supervisor import LauncherError, Supervisor
 from tier_global.node.config import NodeConfig
 
 BIN = Path(sys.executable).parent
 EVM_BIN = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin"
-APP_FOLDER = Path(__file__).parents[2] / "tier_global" / "app"
 READY_TIMEOUT_S = 600.0
 """Only for what hangs: a daemon that dies is noticed at once, and on a busy machine a start takes minutes."""
 RPC_TIMEOUT_S = 60.0
@@ -55,11 +53,6 @@ class HubAddresses:
         return f"http://{self.host.address}:{self.orchestrator_port}"
 
     @property
-    def superlink(self) -> str:
-        """Where the worker starts conductors."""
-        return f"{LOOPBACK_ADDRESS}:{self.superlink_port}"
-
-    @property
     def proxy(self) -> str:
         """Where nodes reach the SuperLink."""
         return f"{self.host.address}:{self.proxy_port}"
@@ -85,45 +78,34 @@ def start_chain(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> No
     )
 
 
-def start_orchestrator(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session: Client) -> None:
-    """The API with the dashboard, and the worker; database and contracts must be there."""
-    environment = orchestrator_environment(layout, hub)
-    supervisor.start(
-        "orchestrator",
-        [BIN / "collegium", "serve"],
-        environment=environment,
-        host=hub.host,
-        ready=lambda: hub.host.accepts_connections(hub.orchestrator_port),
-        timeout_s=READY_TIMEOUT_S,
+def start_hub(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session: Client) -> None:
+    """The parts one by one, so that each has its log, and the death of one ends the run."""
+    journal = {"COLLEGIUM_CONDUCTOR_JOURNAL": str(layout.conductor_journal)}
+    for part in ("api", "worker", "superlink", "proxy"):
+        # nginx writes over its environment, by which a killed launcher's other processes are found and ended.
+        bound = ("setpriv", "--pdeathsig", "TERM") if part == "proxy" else ()
+        supervisor.launch(
+            part,
+            [*bound, BIN / "collegium", "hub", "start", "--only", part],
+            environment=orchestrator_environment(layout) | journal,
+            host=hub.host,
+        )
+    supervisor.wait_for(
+        lambda: (
+            hub.host.accepts_connections(hub.proxy_port)
+            and hub.host.accepts_connections(hub.superlink_port, LOOPBACK_ADDRESS)
+            and _is_ready(session)
+        ),
+        "the hub to be ready",
+        READY_TIMEOUT_S,
     )
-    supervisor.launch("worker", [BIN / "collegium", "worker"], environment=environment, host=hub.host)
-    supervisor.wait_for(lambda: _is_ready(session), "the orchestrator to be ready", READY_TIMEOUT_S)
 
 
-def start_superlink(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> None:
-    """Flower's relay, which lets in registered keys only, and what conducts each round."""
-    tls = SuperLinkTls(layout.superlink_tls)
-    write_flower_connection(layout, hub)
-    supervisor.start(
-        "superlink",
-        [
-            *(sys.executable, "-m", "tier_global.superlink"),
-            "--disable-runtime-dependency-installation",
-            *("--ssl-certfile", tls.certificate, "--ssl-keyfile", tls.key),
-            *("--ssl-ca-certfile", tls.root_certificate, "--enable-supernode-auth"),
-            *("--host", LOOPBACK_ADDRESS, "--port", str(hub.superlink_port)),
-        ],
-        environment={
-            "FLWR_HOME": str(layout.superlink),
-            "COLLEGIUM_ORCHESTRATOR_URL": hub.orchestrator_url,
-            "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(layout.tokens / "conductor"),
-            "COLLEGIUM_DEPLOYMENT_FILE": str(layout.deployment),
-            "COLLEGIUM_REGISTERED_NODES_ONLY": "1",
-            "COLLEGIUM_CONDUCTOR_JOURNAL": str(layout.conductor_journal),
-        },
-        host=hub.host,
-        ready=lambda: hub.host.accepts_connections(hub.superlink_port, LOOPBACK_ADDRESS),
-        timeout_s=READY_TIMEOUT_S,
+def wait_for_flower_keys(supervisor: Supervisor, layout: Layout, networks: int) -> None:
+    """Until the worker has registered them: a node that comes earlier is refused, and waits long."""
+    registered = layout.hub / "superlink" / "nodes"
+    supervisor.wait_for(
+        lambda: len(list(registered.glob("[!.]*"))) == networks, "the nodes' Flower keys", READY_TIMEOUT_S
     )
 
 
@@ -159,42 +141,27 @@ def common_environment() -> dict[str, str]:
     }
 
 
-def write_flower_connection(layout: Layout, hub: HubAddresses) -> None:
-    """Tell ``flwr run`` where the SuperLink is."""
-    folder = layout.flower / "client"
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / "config.toml").write_text(
-        "[superlink]\n"
-        'default = "collegium"\n\n'
-        "[superlink.collegium]\n"
-        f'address = "{hub.superlink}"\n'
-        f'root-certificates = "{SuperLinkTls(layout.superlink_tls).root_certificate}"\n'
-    )
-
-
-def orchestrator_environment(layout: Layout, hub: HubAddresses) -> dict[str, str]:
-    """The settings of the orchestrator's processes and commands."""
-    return {
-        # Everything is on this machine, over plain http.
-        "COLLEGIUM_MODE": "development",
-        "COLLEGIUM_DATABASE_URL": f"sqlite:///{layout.database}",
-        "COLLEGIUM_ARTIFACT_FOLDER": str(layout.artifacts),
-        "COLLEGIUM_RPC_URL": hub.rpc_url,
-        "COLLEGIUM_DEPLOYMENT_FILE": str(layout.deployment),
-        "COLLEGIUM_RELAYER_KEY_FILE": str(layout.keys / "relayer"),
-        "COLLEGIUM_TOKEN_FOLDER": str(layout.tokens),
-        "COLLEGIUM_FLOWER_APP_FOLDER": str(APP_FOLDER),
-        "COLLEGIUM_FLOWER_HOME": str(layout.flower / "client"),
-        "COLLEGIUM_FLOWER_CONNECTION": "collegium",
+def hub_options(hub: HubAddresses) -> list[str]:
+    """What ``collegium hub init`` is told of a local run."""
+    settings = {
+        # The API is reached past the proxy too, over plain http.
+        "mode": "development",
+        "host": hub.host.address,
+        "port": hub.orchestrator_port,
+        "proxy_host": hub.host.address,
+        "proxy_port": hub.proxy_port,
+        "superlink_port": hub.superlink_port,
         # A run is short: its audit log is anchored on chain while it lasts.
-        "COLLEGIUM_AUDIT_EPOCH_MINUTES": "1",
-        "COLLEGIUM_AUDIT_EPOCH_ROWS": str(AUDIT_EPOCH_ROWS),
-        "COLLEGIUM_HOST": hub.host.address,
-        "COLLEGIUM_TRUSTED_PROXIES": hub.host.address,
-        "COLLEGIUM_PORT": str(hub.orchestrator_port),
-        "COLLEGIUM_URL": hub.orchestrator_url,
-        "COLLEGIUM_TOKEN_FILE": str(layout.tokens / "admin"),
+        "audit_epoch_minutes": 1,
+        "audit_epoch_rows": AUDIT_EPOCH_ROWS,
     }
+    others = (f"--set={name}={value}" for name, value in settings.items())
+    return ["--public-url", hub.orchestrator_url, "--rpc-url", hub.rpc_url, *others]
+
+
+def orchestrator_environment(layout: Layout) -> dict[str, str]:
+    """By what the hub's processes and commands find their settings."""
+    return {"COLLEGIUM_CONFIG": str(layout.hub_settings)}
 
 
 def make_account(key_file: Path) -> str:

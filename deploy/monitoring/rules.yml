@@ -37,6 +37,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.endpoint }} lags, is silent or belongs to another chain"
+      - alert: CollegiumWarns
+        expr: collegium_warning == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The hub warns of its {{ $labels.subject }}; /readyz says what to do"
       - alert: CollegiumWorkerStuck
         expr: time() - collegium_worker_last_success_timestamp_seconds > 120
         labels: {severity: critical}

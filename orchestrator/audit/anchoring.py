@@ -76,14 +76,15 @@ class AuditAnchoring:
     def _ask_again(self, epoch: AuditEpoch, now_unix_s: int) -> Intent | None:
         with self.records.write() as unit:
             intent = unit[OutboxRepository].by_key(_key(epoch))
-            if intent is None or may_ask_again(intent, now_unix_s):
+            if intent is not None and may_ask_again(intent, now_unix_s):
                 return enqueue(unit, _key(epoch), _call(epoch), now_unix_s)
         return None
 
 
 def _is_anchored(unit: Unit, epoch: AuditEpoch) -> bool:
     intent = unit[OutboxRepository].by_key(_key(epoch))
-    return intent is not None and intent.is_on_chain
+    # An epoch without an intent is one that a restore has found on chain.
+    return intent is None or intent.is_on_chain
 
 
 def _key(epoch: AuditEpoch) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.commands.client import Hub, open_hub
+from orchestrator.commands.client import Hub, TokenFileOption, UrlOption, open_hub, own_hub
 from orchestrator.commands.inputs import address_in, deployment_in
 from orchestrator.commands.output import (
     Answer,
@@ -17,7 +17,7 @@ from orchestrator.commands.output import (
     bad_input,
     say,
 )
-from orchestrator.commands.server import settings_or_error
+from orchestrator.commands.server import ConfigOption, settings_or_error
 
 if TYPE_CHECKING:
     from contracts.audit import AuditRow
@@ -28,16 +28,7 @@ audit = Commands(no_args_is_help=True, help="The audit log.")
 _PAGE_ROWS = 200
 _MOST_LINE_BYTES = 1 << 16
 
-UrlOption = Annotated[
-    str | None, typer.Option("--url", envvar="COLLEGIUM_URL", help="Where the orchestrator answers.")
-]
-TokenFileOption = Annotated[
-    Path | None,
-    typer.Option("--token-file", envvar="COLLEGIUM_TOKEN_FILE", help="A file with an auditor's token."),
-]
-DatabaseOption = Annotated[
-    bool, typer.Option("--from-database", help="Read the database of COLLEGIUM_DATABASE_URL itself.")
-]
+DatabaseOption = Annotated[bool, typer.Option("--from-database", help="Read the hub's database itself.")]
 
 
 @audit.answering("export")
@@ -46,6 +37,7 @@ def export(
     url: UrlOption = None,
     token_file: TokenFileOption = None,
     from_database: DatabaseOption = False,
+    _config: ConfigOption = None,
 ) -> Answer:
     """Write the whole log into a file, which `collegium audit verify` reads anywhere."""
     count = 0
@@ -74,14 +66,17 @@ def verify(
         list[str] | None,
         typer.Option(help="Who anchored the log; else the registry's helper. May be repeated."),
     ] = None,
+    _config: ConfigOption = None,
 ) -> Answer:
     """Recompute every hash, and every root on chain; name each row that is not as it was written.
 
     Exit code: 0 all rows are as written, 1 something is not, 2 it cannot be checked. Without --rpc-url and
     --deployment the roots on chain are not looked at, and who rewrote the whole log is not found out.
     """
-    from contracts.audit_check import check_log
+    from contracts.audit_check import check_log, recorded_gaps
 
+    if file is None and url is None and (settings := own_hub()) is not None:
+        rpc_url, deployment = rpc_url or settings.rpc_url, deployment or settings.deployment_file
     # The chain first: what is anchored meanwhile is of rows that a log read before would not have yet.
     epochs = (
         None if rpc_url is None or deployment is None else _epochs(rpc_url, deployment, anchored_by or [])
@@ -93,16 +88,16 @@ def verify(
     if found:
         more = f", and {len(found) - 1} more findings" if len(found) > 1 else ""
         raise CommandError(f"{found[0].sentence}{more}", code="tampered", exit_code=ExitCode.FAILED)
+    gaps = recorded_gaps(rows, epochs or ())
+    facts = {"rows": len(rows), "gaps": [[gap.first, gap.last] for gap in gaps]}
+    words = "".join(f"{gap.sentence}\n" for gap in gaps) + f"{len(rows)} rows follow one another; "
     if epochs is None:
-        return Answer(
-            {"rows": len(rows), "anchored_rows": None},
-            f"{len(rows)} rows follow one another; whether they are those anchored on chain was not checked",
-        )
-    anchored = sum(epoch.last - epoch.first + 1 for epoch in epochs)
-    return Answer(
-        {"rows": len(rows), "epochs": len(epochs), "anchored_rows": anchored},
-        f"{len(rows)} rows follow one another; {anchored} of them, in {len(epochs)} epochs, are as on chain",
-    )
+        words += "whether they are those anchored on chain was not checked"
+        return Answer(facts | {"anchored_rows": None}, words)
+    whole = [each for each in epochs if all(each.last < gap.first or gap.last < each.first for gap in gaps)]
+    anchored = sum(epoch.last - epoch.first + 1 for epoch in whole)
+    words += f"{anchored} of them, in {len(whole)} epochs, are as on chain"
+    return Answer(facts | {"epochs": len(whole), "anchored_rows": anchored}, words)
 
 
 def _rows(
@@ -112,9 +107,8 @@ def _rows(
         return _of_file(file)
     if from_database:
         return _of_database()
-    if url is None or token_file is None:
-        message = "say where the log is: a file, --from-database, or --url and --token-file"
-        raise bad_input(message, "no_log")
+    if url is None and own_hub() is None:
+        raise bad_input("say where the log is: a file, --from-database, or --url and --token-file", "no_log")
     return _of_hub(open_hub(url, token_file))
 
 

@@ -7,28 +7,43 @@ import typer
 
 from contracts.text_file import read_text
 from orchestrator.commands.output import bad_input
+from orchestrator.commands.server import ConfigOption, settings_or_error
+from orchestrator.common.settings_file import settings_file
 
 if TYPE_CHECKING:
     from contracts.api.client.api import Client
+    from orchestrator.settings import Settings
 
 UrlOption = Annotated[
-    str, typer.Option("--url", envvar="COLLEGIUM_URL", help="Where the orchestrator answers.")
+    str | None, typer.Option("--url", envvar="COLLEGIUM_URL", help="The hub; not needed on its own machine.")
 ]
 TokenFileOption = Annotated[
-    Path, typer.Option("--token-file", envvar="COLLEGIUM_TOKEN_FILE", help="A file with an API token.")
+    Path | None, typer.Option("--token-file", envvar="COLLEGIUM_TOKEN_FILE", help="A file with an API token.")
 ]
 
 
-def open_hub(url: UrlOption, token_file: TokenFileOption) -> "Client":
-    """A session with the hub, in the name of the token in a file. Raises CommandError."""
+def own_hub() -> "Settings | None":
+    """The settings of the hub on this machine; None where there is none. Raises CommandError."""
+    return None if settings_file() is None else settings_or_error()
+
+
+def open_hub(
+    url: UrlOption = None, token_file: TokenFileOption = None, _config: ConfigOption = None
+) -> "Client":
+    """A session with a hub; with this machine's as its admin, unless one is named. Raises CommandError."""
     from contracts.api.client.api import Client
 
+    # The admin's token goes to no address that somebody names.
+    if url is None and (settings := own_hub()) is not None:
+        url, token_file = settings.local_url, token_file or settings.token_folder / "admin"
+    if url is None or token_file is None:
+        raise bad_input("name the hub with --url and --token-file, or on its machine with --config", "no_hub")
     try:
         token = read_text(token_file).strip()
     except OSError as error:
         raise bad_input(
             f"the token file {token_file} cannot be read ({error.strerror}); "
-            "`collegium tokens bootstrap` writes the first ones",
+            "`collegium hub init` writes the first ones",
             "bad_token_file",
         ) from error
     if not (token.isascii() and token.isprintable()):

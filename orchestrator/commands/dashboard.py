@@ -1,14 +1,13 @@
 """``collegium dashboard-link``: a link that signs one browser in."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urljoin
 
 import typer
 
-from orchestrator.commands.client import UrlOption, open_hub
+from orchestrator.commands.client import TokenFileOption, UrlOption, open_hub, own_hub
 from orchestrator.commands.output import Answer, answering, bad_input
-from orchestrator.commands.server import require_schema, settings_or_error
+from orchestrator.commands.server import ConfigOption, require_schema, settings_or_error
 
 if TYPE_CHECKING:
     from contracts.api.identity import TicketAnswer
@@ -16,24 +15,20 @@ if TYPE_CHECKING:
 
 @answering
 def dashboard_link(
-    url: UrlOption,
-    token_file: Annotated[
-        Path | None,
-        typer.Option(envvar="COLLEGIUM_TOKEN_FILE", help="A file with the API token of whoever signs in."),
-    ] = None,
+    url: UrlOption = None,
+    token_file: TokenFileOption = None,
     admin: Annotated[
         str | None, typer.Option(help="On the hub's own machine, without a token: the admin who signs in.")
     ] = None,
+    _config: ConfigOption = None,
 ) -> Answer:
     """Make a link that signs a browser in to the dashboard: it works once, within 15 minutes."""
-    if admin:
-        ticket = _ticket_for(admin)
-    elif token_file is not None:
-        ticket = open_hub(url, token_file).dashboard_ticket()
-    else:
+    settings = own_hub() if url is None else None
+    if not (admin or token_file or settings):
         message = "say who signs in: --token-file FILE, or --admin NAME on the hub's own machine"
         raise bad_input(message, "nobody_named")
-    link = urljoin(url, ticket.url)
+    ticket = _ticket_for(admin) if admin else open_hub(url, token_file).dashboard_ticket()
+    link = urljoin(url or (settings or settings_or_error()).public_url or "", ticket.url)
     return Answer({"url": link, "lasts_s": ticket.lasts_s}, link)
 
 

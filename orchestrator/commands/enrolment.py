@@ -9,7 +9,6 @@ from orchestrator.commands.client import Hub
 from orchestrator.commands.inputs import deployment_in, read_file
 from orchestrator.commands.output import (
     Answer,
-    CommandError,
     Commands,
     bad_input,
     listed,
@@ -82,39 +81,6 @@ def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> Answer:
     if (order := api.end_enrolment(number).order) is None:
         return Answer({"order": None}, f"enrolment {number} is ended; its node is not admitted")
     return answer_of_order(api, api.order(order), wait_s)
-
-
-@enrolment.answering("register-flower-keys")
-def register_flower_keys(api: Hub) -> Answer:
-    """Have the SuperLink let in the Flower keys of admitted networks, each for the node that signed for it.
-
-    After the council's order (COLLEGIUM_FLOWER_HOME, COLLEGIUM_FLOWER_CONNECTION).
-    """
-    from orchestrator.flower.command import register_node
-    from orchestrator.flower.ports import FlowerError
-
-    settings = settings_or_error()
-    if settings.flower_home is None:
-        raise bad_input("COLLEGIUM_FLOWER_HOME names no folder", "bad_settings")
-    registered = []
-    admitted = {node.node for node in api.nodes() if node.admitted}
-    for each in api.enrolments():
-        said = each.statement
-        if each.status == "approved" and said.node in admitted and said.flower_key:
-            try:
-                new = register_node(
-                    settings.flower_home, settings.flower_connection, said.node, said.flower_key
-                )
-            except FlowerError as error:
-                raise CommandError(
-                    f"the Flower key of {said.network}: {error}", code="flower_failed"
-                ) from error
-            registered.append({"node": said.node, "network": said.network, "new": new})
-    names = ", ".join(str(each["network"]) for each in registered if each["new"])
-    words = (
-        f"registered the Flower keys of {names}" if names else "no Flower key was missing at the SuperLink"
-    )
-    return Answer({"items": registered}, words)
 
 
 def _line(each: "EnrolmentAnswer") -> str:

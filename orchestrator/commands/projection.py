@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from orchestrator.commands.output import Answer, CommandError, Commands, ExitCode
-from orchestrator.commands.server import checked, record_here, require_schema, settings_or_error
+from orchestrator.commands.server import HubSettings, checked, record_here, require_schema
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
@@ -22,13 +22,12 @@ _LONGEST_SWAP_S = 120
 
 
 @projection.answering("check")
-def check() -> Answer:
+def check(settings: HubSettings) -> Answer:
     """Read the chain from the deployment's block on, and name the first row that says otherwise.
 
     The worker may run meanwhile. Exit code 1: a row differs.
     """
 
-    settings = settings_or_error()
     with TemporaryDirectory() as folder, _repair(settings, Path(folder) / "replica.sqlite3") as repair:
         difference, last = repair.first_difference()
         record_here(settings, "check_projection")
@@ -40,6 +39,7 @@ def check() -> Answer:
 
 @projection.answering("rebuild")
 def rebuild(
+    settings: HubSettings,
     scratch: Annotated[
         Path, typer.Option(help="A folder: what was read of the chain stays there until it is all.")
     ] = Path("."),
@@ -54,7 +54,6 @@ def rebuild(
     from orchestrator.common.clock import SystemClock
     from orchestrator.lease.service import LeaseLost, WorkerLease
 
-    settings = settings_or_error()
     replica_file = scratch / _replica_name(settings)
     with _repair(settings, replica_file) as repair:
         clock, records = SystemClock(), repair.records

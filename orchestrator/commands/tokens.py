@@ -13,7 +13,6 @@ from orchestrator.commands.output import (
     Commands,
     listed,
 )
-from orchestrator.commands.server import settings_or_error
 from orchestrator.common.private_files import private_file
 
 if TYPE_CHECKING:
@@ -26,23 +25,6 @@ tokens = Commands(no_args_is_help=True, help="API tokens: make, list, replace an
 _DAY_S = 86_400
 OutOption = Annotated[Path, typer.Option("--out", help="The file that the secret is written to.")]
 NumberOption = Annotated[int, typer.Option("--token", min=1, help="The token's number, as listed.")]
-
-
-@tokens.answering("bootstrap")
-def bootstrap() -> Answer:
-    """Write the first tokens (admin, conductor, auditor) into private files, on the hub's own machine."""
-    from orchestrator.access.attempts import attempt_here, attempting
-    from orchestrator.audit.service import AuditedRecords
-    from orchestrator.common.clock import SystemClock
-    from orchestrator.composition import open_database
-    from orchestrator.identity.tokens import TokenService
-
-    settings, clock = settings_or_error(), SystemClock()
-    records = AuditedRecords(open_database(settings), clock)
-    with attempting(attempt_here("bootstrap_tokens")):
-        files = TokenService(records, clock).bootstrap(settings.token_folder)
-    folder = settings.token_folder
-    return Answer({"files": [str(file) for file in files]}, f"tokens are in {folder}; each file holds one")
 
 
 @tokens.answering("create")

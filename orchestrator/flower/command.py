@@ -17,6 +17,9 @@ from orchestrator.flower.ports import FlowerError
 _QUOTED_CHARACTERS = 300
 _IN_USE = "Public key already in use"
 TIMEOUT_S = 600.0
+CONNECTION = "collegium"
+"""The SuperLink's name in the config.toml of Flower's folder."""
+APP_FOLDER = Path(__file__).parents[2] / "tier_global" / "app"
 
 
 def run_flwr(home: Path, timeout_s: float, *arguments: str) -> dict[str, Any]:
@@ -40,13 +43,13 @@ def run_flwr(home: Path, timeout_s: float, *arguments: str) -> dict[str, Any]:
     return _answer(arguments[0], done)
 
 
-def register_node(home: Path, connection: str, node: str, public_key: str) -> bool:
+def register_node(home: Path, node: str, public_key: str) -> bool:
     """Have a SuperLink let a key in as ``node``; whether it was not in already. Raises FlowerError."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "flower.pub"
         file.write_text(public_key + "\n")
         try:
-            run_flwr(home, TIMEOUT_S, "supernode", "register", str(file), connection, "--name", node)
+            run_flwr(home, TIMEOUT_S, "supernode", "register", str(file), CONNECTION, "--name", node)
         except FlowerError as error:
             if _IN_USE in str(error):
                 return False

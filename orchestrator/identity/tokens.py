@@ -5,6 +5,7 @@ of whoever asks for it; the first ones are made on the hub's own machine.
 """
 
 import hashlib
+import os
 import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -17,14 +18,15 @@ from sqlalchemy import delete, select
 
 from contracts.api.base import Integer, Name
 from contracts.api.identity import Role, TokenAnswer, TokenSecretAnswer
+from contracts.files import written_whole
 from contracts.messages import Address
 from orchestrator.access import permissions
+from orchestrator.access.attempts import attempt_here, attempting
 from orchestrator.access.principal import Principal
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable, Unauthenticated
 from orchestrator.common.pages import Key, Page
-from orchestrator.common.private_files import private_file
 from orchestrator.database import Records, Unit
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.projection.queries import ProjectionRepository
@@ -32,7 +34,6 @@ from orchestrator.web.bodies import Body
 
 DEFAULT_LIFETIME_S = 90 * 86_400
 LONGEST_LIFETIME_S = 366 * 86_400
-BOOTSTRAP_ROLES: tuple[Role, ...] = ("admin", "conductor", "auditor")
 _PREFIX = "collegium_"
 _TOKEN_BYTES = 32
 MOST_TOKENS_OF_A_NODE = 100
@@ -203,20 +204,17 @@ class TokenService:
                 unit.delete(token)
             return issued
 
-    def bootstrap(self, folder: Path) -> tuple[Path, ...]:
-        """Write the first token of each role into a file that only its owner can read; the files.
+    def keep_conductor(self, file: Path) -> None:
+        """See to it that a file holds a conductor's token that lasts for weeks. Raises OSError.
 
-        Run again, it makes new tokens and those of the run before are worthless.
+        The one before ends by itself, because a conductor may be at work with it. The group of the file's
+        folder can read the file: that is the SuperLink's.
         """
-        files = []
-        for role in BOOTSTRAP_ROLES:
-            name = f"bootstrap-{role}"
-            with self.records.write() as unit:
-                unit.execute(delete(TokenRecord).filter_by(name=name))
-            with private_file(folder / role) as file:
-                file.write(self.issue(role, name) + "\n")
-            files.append(folder / role)
-        return tuple(files)
+        holder = self.authenticate(file.read_text(errors="replace").strip()) if file.exists() else None
+        if holder is None or holder.expires_unix_s < self.clock.now_unix_s() + DEFAULT_LIFETIME_S // 2:
+            with attempting(attempt_here("renew_conductor")), written_whole(file, is_private=True) as new:
+                os.fchmod(new.fileno(), 0o640)
+                new.write(f"{self.issue('conductor', 'conductor')}\n".encode())
 
     def _add(
         self, unit: Unit, request: TokenOrder, issued_by: str, signer: str | None = None

@@ -31,7 +31,7 @@ def revision_of(connection: Connection) -> str | None:
     if revision < known[0]:
         raise UnknownSchema(
             f"the database has revision {revision}, from before the first release, and cannot be migrated; "
-            "name an empty one in COLLEGIUM_DATABASE_URL and run `collegium migrate`"
+            "name an empty one in database_url and run `collegium hub init`"
         )
     raise UnknownSchema(
         f"the database has revision {revision}, and this version knows none after {known[-1]}; "

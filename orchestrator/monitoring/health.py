@@ -7,6 +7,7 @@ from fastapi import APIRouter, Response
 
 from contracts.api.health import HealthAnswer, ReadyAnswer
 from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.notices.tables import notices
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.web.access import OpenRoute
 from orchestrator.web.services import ServicesOfApp
@@ -34,10 +35,11 @@ def readiness(services: ServicesOfApp, response: Response) -> ReadyAnswer:
     try:
         with services.records.read() as unit:
             not_ready, warnings = sentences(last_verdicts(unit))
+            warnings += tuple(notices(unit).values())
             if unit[ProjectionRepository].last_block() is None:
                 not_ready = ("the worker has not read the chain yet; is `collegium worker` running?",)
     except RecordsUnavailable:
-        not_ready = ("the database does not answer or is not migrated; run `collegium migrate`",)
+        not_ready = ("the database does not answer or is not migrated; run `collegium hub doctor`",)
         warnings = ()
     if not_ready:
         response.status_code = HTTPStatus.SERVICE_UNAVAILABLE

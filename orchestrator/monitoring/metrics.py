@@ -22,6 +22,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Records, Unit
 from orchestrator.events.feed import EventFeed
+from orchestrator.notices.tables import SUBJECTS, notices
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.tasks.answers import task_status
@@ -128,6 +129,8 @@ def _of_unit(unit: Unit, now_unix_s: int) -> Iterator[Metric]:
     told = {str(status): unit.count(Delivery, Delivery.status == status) for status in DeliveryStatus}
     yield _labelled("collegium_webhook_deliveries", "Deliveries of webhooks by status.", "status", told)
     yield from _of_endpoints(last_verdicts(unit))
+    warned = dict.fromkeys(SUBJECTS, 0) | dict.fromkeys(notices(unit), 1)
+    yield _labelled("collegium_warning", "Whether /readyz warns of a subject.", "subject", warned)
     if (last := unit[ProjectionRepository].last_block()) is not None:
         yield GaugeMetricFamily("collegium_indexed_block", "The last block in the projection.", last.number)
         lag_s = max(0, now_unix_s - last.timestamp_unix_s)

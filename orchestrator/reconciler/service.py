@@ -1,6 +1,6 @@
 """Looks at every task and records what should happen next."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from contracts.phase import Phase
@@ -35,6 +35,8 @@ class Reconciler:
     clock: Clock
     conducts: bool
     treasury: str | None = None
+    can_play: Callable[[TaskState], bool] | None = None
+    """Whether a round of a task could be played now; one that could not would cost its nodes."""
 
     def run_once(self) -> Decided:
         """Record what is due. Raises ChainError."""
@@ -61,7 +63,8 @@ class Reconciler:
     def _is_due(self, task: TaskState, block_unix_s: int) -> bool:
         """Whether the chain would take the task's next request or advance."""
         if reconciler.may_request(task, block_unix_s):
-            return len(self.reader.seats(task.task)) >= task.terms.min_seats
+            can_play = self.can_play is None or self.can_play(task)
+            return can_play and len(self.reader.seats(task.task)) >= task.terms.min_seats
         return task.has_open_round and self.reader.is_due(task.task)
 
     def _wanted(

@@ -8,7 +8,7 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from queue import SimpleQueue
@@ -22,6 +22,7 @@ from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.composition import build_deliveries, open_database, open_outlet
 from orchestrator.council.service import release_orders
 from orchestrator.database import Records
+from orchestrator.flower.command import APP_FOLDER, CONNECTION
 from orchestrator.flower.conductors import Conductors
 from orchestrator.flower.runs import FlowerCommandRuns
 from orchestrator.lease.service import LeasedRecords, LeaseLost, WorkerLease
@@ -55,7 +56,7 @@ class Worker:
 
     ``conductors`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
     ``witnesses`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
-    ``wake_up`` where every pause has its whole length.
+    ``wake_up`` where every pause has its whole length, ``upkeep`` where nothing is renewed or announced.
     """
 
     indexer: Indexer
@@ -70,6 +71,7 @@ class Worker:
     witnesses: Witnesses | None = None
     retention: RetentionService | None = None
     wake_up: WakeUp | None = None
+    upkeep: Callable[[], None] | None = None
     _stands_by: bool = False
     _decide_again_s: float = 0.0
     _sweep_again_s: float = 0.0
@@ -125,6 +127,8 @@ class Worker:
         self._stands_by = self.lease is not None and not self.lease.hold()
         if self._stands_by:
             return False
+        if self.upkeep is not None:
+            self.upkeep()
         if self.witnesses is not None:
             self.witnesses.run_once()
         has_news = self.indexer.run_once()
@@ -197,11 +201,11 @@ def build_worker(settings: Settings) -> Worker:
     )
 
 
-def run(settings: Settings) -> None:
-    """Work as the settings say until SIGTERM or SIGINT. Errors as ``build_worker``."""
+def run(settings: Settings, build: Callable[[Settings], Worker] = build_worker) -> None:
+    """Work as the settings say until SIGTERM or SIGINT. Errors as ``build``."""
     configure_logs(settings.log_format == "lines")
     start_tracing(settings, "collegium-worker")
-    worker = build_worker(settings)
+    worker = build(settings)
     stop = threading.Event()
     set_at_signals(stop, (signal.SIGTERM, signal.SIGINT))
     if settings.worker_metrics_port is None:
@@ -233,8 +237,8 @@ def set_at_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> 
 
 
 def _conductors(settings: Settings, records: Records, clock: Clock, lease: WorkerLease) -> Conductors | None:
-    if settings.flower_app_folder is None or settings.flower_home is None:
-        logger.warning("no conductors are started here: COLLEGIUM_FLOWER_APP_FOLDER or _HOME is not set")
+    if settings.flower_home is None:
+        logger.warning("no conductors are started here: flower_home is not set")
         return None
-    runs = FlowerCommandRuns(settings.flower_app_folder, settings.flower_home, settings.flower_connection)
+    runs = FlowerCommandRuns(APP_FOLDER, settings.flower_home, CONNECTION)
     return Conductors(records, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)

@@ -1,4 +1,4 @@
-"""``collegium council``, ``treasury`` and ``deploy-contracts`` over the real contracts."""
+"""``collegium council`` and ``treasury`` over the real contracts."""
 
 import json
 import re
@@ -12,7 +12,6 @@ from typer.testing import CliRunner, Result
 
 from contracts.api.client.api import Client
 from contracts.api.council import OrderAnswer
-from contracts.deployment import Deployment
 from contracts.orders import (
     Admit,
     Cancel,
@@ -213,31 +212,6 @@ def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> Non
         assert hub.submit(file) == "sending"
         hub.until(file, "executed")
         assert hub.submit(world.signed(action)) == "conflict"
-
-
-def test_a_wrong_deployment_costs_no_gas(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("COLLEGIUM_RELAYER_KEY_FILE", "payer")
-    monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
-    done("migrate")
-    deploy, nonce = (
-        f"deploy-contracts --out new.json --member {MEMBERS[0]} --threshold",
-        world.payer.next_nonce(),
-    )
-    for rest, exit_code, words in (
-        ("2", 2, "--threshold members"),
-        (f"1 --member {MEMBERS[0].lower()}", 2, "each once"),
-        (f"1 --member {world.payer.sender}", 2, "cannot be a member"),
-        ("1 --collateral 5", 2, "--token"),
-        ("1 --out a/file", 2, "a/file"),
-        (f"1 --token {NODE}", 3, "no token"),
-    ):
-        fails(f"{deploy} {rest}", exit_code, words)
-    assert (world.payer.next_nonce(), Path("new.json").exists()) == (nonce, False)
-    done(f"{deploy} 1")
-    deployment = Deployment.parse(Path("new.json").read_bytes())
-    assert (deployment.treasury, deployment.least_phase_s) == (None, 600)
 
 
 def test_the_document_can_be_pasted(world: World) -> None:

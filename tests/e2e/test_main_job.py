@@ -147,7 +147,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert report["money"] is None
     assert Deployment.parse(Layout(tmp_path / "run").deployment.read_bytes()).treasury is None
     assert rounds[0]["faults"] == {}
-    assert [key.name for key in (tmp_path / "run" / "keys").iterdir()] == ["relayer"]
+    assert {key.name for key in Layout(tmp_path / "run").keys.iterdir()} == {"relayer", "webhooks"}
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("council-*.log")]
     assert len(logs) == 3
     assert sum("signed: Create a task" in log for log in logs) >= 2
@@ -157,7 +157,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert sum("proposal signed" in log for log in logs) == PROPOSERS
 
     artifact = rounds[-1]["aggregate"].removeprefix("0x")
-    stored = tmp_path / "run" / "orchestrator" / "artifacts" / artifact[:2] / artifact
+    stored = Layout(tmp_path / "run").artifacts / artifact[:2] / artifact
     assert sha256_digest(stored.read_bytes()) == rounds[-1]["aggregate"]
     assert (tmp_path / "run" / "adapter" / "adapter_config.json").is_file()
     assert processes_below(tmp_path / "run") == []
@@ -186,7 +186,10 @@ def test_a_daemon_that_dies_is_named_with_the_end_of_its_log(
 ) -> None:
     process = launch()
     worker_log = tmp_path / "run" / "logs" / "worker.log"
-    wait_until(lambda: worker_log.exists() or process.poll() is not None, "the worker to be started")
+    wait_until(
+        lambda: (worker_log.exists() and worker_log.stat().st_size > 0) or process.poll() is not None,
+        "the worker to be started",
+    )
     workers = [
         child for child in psutil.Process(process.pid).children() if command_line(child)[-1:] == ["worker"]
     ]

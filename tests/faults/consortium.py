@@ -11,13 +11,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from orchestrator.common.clock import SystemClock
+from orchestrator.flower.command import CONNECTION
 from orchestrator.identity.tokens import TokenService
 from tests.faults.hub import Hub, eventually
 from tests.faults.scene import Scene
 from tests.integration.flower_rig import FlowerRig
 from tests.integration.orchestrator_rig import NETWORKS, Network
 from tests.node_settings import set_settings
-from tier_global.flower.bundle import APP_FOLDER, installed_bundle
+from tier_global.flower.bundle import installed_bundle
 
 NODES = NETWORKS[:2]
 ROUND_DEADLINE_S = 600.0
@@ -26,7 +27,6 @@ JOB_S = 1.0
 TICK_S = 0.2
 """A round here is made of processes that take seconds to start: whoever looks more often slows it down."""
 INNER_DOUBLE = Path(__file__).parents[1] / "integration" / "inner_double.py"
-CONNECTION = "collegium"
 
 
 @dataclass
@@ -78,9 +78,7 @@ class Consortium:
 def consortium(scene: Scene, name: str) -> Iterator[Consortium]:
     """A case with everything running."""
     settings = {
-        "COLLEGIUM_FLOWER_APP_FOLDER": str(APP_FOLDER),
         "COLLEGIUM_FLOWER_HOME": str(scene.folder / "flower"),
-        "COLLEGIUM_FLOWER_CONNECTION": CONNECTION,
         # Each look is a command of two seconds of CPU.
         "COLLEGIUM_FLOWER_FOLLOW_EVERY_S": "5",
         "COLLEGIUM_POLL_S": str(TICK_S),
@@ -106,7 +104,7 @@ def conductor_environment(hub: Hub) -> dict[str, str]:
     token_file.touch(mode=0o600)
     token_file.write_text(TokenService(hub.records, SystemClock()).issue("conductor", "conductor"))
     return {
-        "COLLEGIUM_ORCHESTRATOR_URL": str(hub.api.base_url),
+        "COLLEGIUM_URL": str(hub.api.base_url),
         "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(token_file),
         "COLLEGIUM_DEPLOYMENT_FILE": str(hub.settings.deployment_file),
         "COLLEGIUM_CONDUCTOR_JOURNAL": str(hub.folder / "journal.jsonl"),

@@ -97,12 +97,11 @@ class RunningCopy:
             return gas
 
     def _hub_processes(self) -> list[psutil.Process]:
-        database_url = f"sqlite:///{self.layout.database}"
         found = []
         for process in psutil.process_iter():
             try:
                 if (
-                    process.environ().get("COLLEGIUM_DATABASE_URL") == database_url
+                    process.environ().get("COLLEGIUM_CONFIG") == str(self.layout.hub_settings)
                     and process.cmdline()[-1] == "serve"
                 ):
                     found.append(process)

@@ -15,7 +15,8 @@ from pathlib import Path
 import httpx
 import psutil
 
-from deploy.local.proxy import ProxySettings
+from deploy.hub.proxy import ProxySettings
+from orchestrator.flower.command import CONNECTION
 from tests.node_settings import set_settings
 from tier_global.flower.bundle import APP_FOLDER
 
@@ -83,7 +84,7 @@ class FlowerRig:
 
     @property
     def client_home(self) -> Path:
-        """FLWR_HOME of ``flwr``; the connection is called "rig"."""
+        """FLWR_HOME of ``flwr``."""
         return self.folder / "client-home"
 
     def write_connection(self) -> None:
@@ -91,7 +92,7 @@ class FlowerRig:
         self.client_home.mkdir(exist_ok=True)
         trust = "insecure = true" if self.tls is None else f'root-certificates = "{self.tls[0]}"'
         (self.client_home / "config.toml").write_text(
-            f'[superlink.rig]\naddress = "127.0.0.1:{self.port}"\n{trust}\n'
+            f'[superlink.{CONNECTION}]\naddress = "127.0.0.1:{self.port}"\n{trust}\n'
         )
 
     def start_superlink(self) -> None:
@@ -129,7 +130,8 @@ class FlowerRig:
 
     def start_proxy(self) -> None:
         """Start it, and wait until it listens."""
-        self._start(PROXY, self.proxy_settings.write(), {})
+        self.proxy_settings.write()
+        self._start(PROXY, ["setpriv", "--pdeathsig", "TERM", *self.proxy_settings.command()], {})
         until(lambda: _listens(self.proxy_port), START_TIMEOUT_S, "the proxy")
 
     def start_node(self, name: str, config: Path) -> None:
@@ -185,7 +187,7 @@ class FlowerRig:
         """``flwr run``: start the conductor of a round; the run's id."""
         done = subprocess.run(
             [
-                *(BINARIES / "flwr", "run", app_folder, "rig"),
+                *(BINARIES / "flwr", "run", app_folder, CONNECTION),
                 *("--run-config", f"task={task} round={round_number}", "--format", "json"),
             ],
             env=_environment(self.client_home),
@@ -212,7 +214,7 @@ class FlowerRig:
     def run_log(self, run_id: str) -> str:
         """What the conductor of a run has printed, at the run's end."""
         done = subprocess.run(
-            [BINARIES / "flwr", "log", run_id, "rig", "--stream"],
+            [BINARIES / "flwr", "log", run_id, CONNECTION, "--stream"],
             env=_environment(self.client_home),
             stdin=subprocess.DEVNULL,
             capture_output=True,

@@ -21,7 +21,7 @@ from orchestrator.composition import WebhookOutlet, build_deliveries
 from orchestrator.database import Records
 from orchestrator.flower.conductors import Conductors
 from orchestrator.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
-from orchestrator.identity.tokens import BOOTSTRAP_ROLES, TokenService
+from orchestrator.identity.tokens import TokenService
 from orchestrator.lease.service import LeasedRecords, WorkerLease
 from orchestrator.options import AppOptions
 from orchestrator.outbox.service import OutboxProcessor
@@ -143,7 +143,7 @@ class Rig:
         prepare(self.app)
         self._open = ExitStack()
         self.clients: dict[str, TestClient] = {
-            role: self._client(tokens.issue(role, role)) for role in BOOTSTRAP_ROLES
+            role: self._client(tokens.issue(role, role)) for role in ("admin", "conductor", "auditor")
         }
         self.anonymous = self._client("none")
         del self.anonymous.headers["Authorization"]

@@ -17,6 +17,7 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
 from contracts.manifest import adapter_digest
 from contracts.phase import Phase
+from deploy.hub.superlink_nodes import SuperLinkNodes, superlink_nodes
 from orchestrator.chain.ports import RequestRound
 from orchestrator.flower.command import register_node
 from tests.chain.anvil import running_anvil
@@ -160,7 +161,7 @@ def consortium_in(folder: Path, tls: tuple[Path, Path] | None = None) -> Iterato
         hub = HubDouble(world)
         with hub.serving() as url:
             environment = {
-                "COLLEGIUM_ORCHESTRATOR_URL": url,
+                "COLLEGIUM_URL": url,
                 "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(token_file),
                 "COLLEGIUM_DEPLOYMENT_FILE": str(deployment_file),
                 "COLLEGIUM_CONDUCTOR_JOURNAL": str(folder / "journal.jsonl"),
@@ -379,11 +380,14 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
     with consortium_in(tmp_path, tls) as consortium:
         rig = consortium.rig
         node, other = consortium.world.nodes
-        register = partial(register_node, rig.client_home, "rig")
+        register = partial(register_node, rig.client_home)
         keys = {name: make_flower_key(tmp_path / name) for name in ("honest", "thief", "stranger")}
         assert register(node, keys["honest"])
         assert register(other, keys["thief"])
         assert not register(other, keys["thief"])
+        assert superlink_nodes(rig.client_home) == SuperLinkNodes(
+            keys={keys["honest"], keys["thief"]}, online=set()
+        )
         # The thief has the node's account key and the other's Flower key. Nobody knows the stranger's.
         for name, account in (("honest", node), ("thief", node), ("stranger", other)):
             key_file = str(tmp_path / name)

@@ -142,35 +142,25 @@ def write_key(path: Path, chain: Anvil) -> str:
 def hub(tmp_path: Path) -> Iterator[Hub]:
     with running_anvil(tmp_path / "anvil.log", "--block-time", "0.25") as chain:
         port = free_ports(1)[0]
-        environment = os.environ | {
-            "COLLEGIUM_MODE": "development",
-            "COLLEGIUM_DATABASE_URL": f"sqlite:///{tmp_path}/hub.sqlite3",
-            "COLLEGIUM_ARTIFACT_FOLDER": str(tmp_path / "artifacts"),
-            "COLLEGIUM_RPC_URL": chain.rpc_url,
-            "COLLEGIUM_DEPLOYMENT_FILE": str(tmp_path / "deployment.json"),
-            "COLLEGIUM_RELAYER_KEY_FILE": str(tmp_path / "relayer"),
-            "COLLEGIUM_TOKEN_FOLDER": str(tmp_path / "tokens"),
-            "COLLEGIUM_PORT": str(port),
-            "COLLEGIUM_URL": f"http://127.0.0.1:{port}",
-            "COLLEGIUM_TOKEN_FILE": str(tmp_path / "tokens" / "admin"),
-        }
+        environment = os.environ | {"COLLEGIUM_CONFIG": str(tmp_path / "hub.toml")}
+        settings = {"mode": "development", "port": port, "relayer_key_file": "relayer"}
         write_key(tmp_path / "relayer", chain)
-        run_command(environment, "migrate")
-        council = [*(f"--member={member}" for member in MEMBERS), f"--threshold={THRESHOLD}"]
         run_command(
             environment,
-            "deploy-contracts",
-            f"--out={tmp_path}/deployment.json",
-            "--least-phase-s=1",
-            *council,
+            *("hub", "init", f"--public-url=http://127.0.0.1:{port}", f"--rpc-url={chain.rpc_url}"),
+            *(f"--set={name}={value}" for name, value in settings.items()),
+            *(f"--member={member}" for member in MEMBERS),
+            *(f"--threshold={THRESHOLD}", "--least-phase-s=1"),
         )
-        run_command(environment, "tokens", "bootstrap")
+        # This test conducts the rounds itself.
+        written = (tmp_path / "hub.toml").read_text()
+        (tmp_path / "hub.toml").write_text(written.replace("\nflower_home =", "\n#flower_home ="))
         server = start(environment, tmp_path, "serve")
         worker = start(environment, tmp_path, "worker")
         token = (tmp_path / "tokens" / "admin").read_text().strip()
         deployment = Deployment.parse((tmp_path / "deployment.json").read_bytes())
         session = httpx.Client(
-            base_url=environment["COLLEGIUM_URL"], headers={"Authorization": f"Bearer {token}"}, timeout=30
+            base_url=f"http://127.0.0.1:{port}", headers={"Authorization": f"Bearer {token}"}, timeout=30
         )
         wallet = deploy_wallet(chain, NETWORKS[-1].address)
         hub = Hub(tmp_path, environment, session, deployment, chain, worker, wallet)

@@ -16,10 +16,9 @@ from contracts.aggregation.spec import TrimmedMean
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.uploads import Uploads
 from orchestrator.events.feed import EventFeed
-from orchestrator.identity.tokens import TokenService
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.web.limits import BODY_LIMIT_BYTES
-from tests.integration.databases import Databases, all_rows
+from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import ARTIFACT_LIMIT_BYTES, DEPLOYMENT, DOMAIN, Rig
 from tests.integration.orchestrator_rig import (
     BY_ADDRESS,
@@ -95,22 +94,6 @@ def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
     assert operator.post(path, json=body).status_code == 202
     approved = rig.turn_until(lambda: rig.get("/v1/tasks/1")["approved"])
     assert approved == [NETWORKS[0].address]
-
-
-def test_bootstrap_writes_private_files_and_keeps_only_hashes(rig: Rig, tmp_path: Path) -> None:
-    service = TokenService(rig.records, rig.clock)
-    first = {file.name: file.read_text().strip() for file in service.bootstrap(tmp_path / "tokens")}
-    files = service.bootstrap(tmp_path / "tokens")
-    assert [file.name for file in files] == ["admin", "conductor", "auditor"]
-    assert {file.stat().st_mode & 0o777 for file in files} == {0o600}
-    assert (tmp_path / "tokens").stat().st_mode & 0o777 == 0o700
-    for file in files:
-        token = file.read_text().strip()
-        principal = service.authenticate(token)
-        assert principal is not None
-        assert principal.role == file.name
-        assert service.authenticate(first[file.name]) is None
-        assert token not in repr(all_rows(rig.database_url))
 
 
 # --- problems and limits

@@ -328,33 +328,11 @@ def test_both_sides_by_their_commands(
     assert (kept["node"], kept["signer"], kept["flower_key"]) == (account, account, flower_key)
     assert kept["certificate"] == "0x" + fingerprint.strip().replace(":", "").lower()
 
-    # The SuperLink's side; the real one is asked in test_global_flower.py.
-    at_the_superlink: dict[str, str] = {}
-
-    def register(_home: object, _connection: str, node: str, key: str) -> bool:
-        if key == at_the_superlink.get(node):
-            return False
-        at_the_superlink[node] = key
-        return True
-
-    monkeypatch.setattr("orchestrator.flower.command.register_node", register)
-    assert ask_hub(hub_url, rig, tmp_path, "register-flower-keys").exit_code == 2
-    monkeypatch.setenv("COLLEGIUM_FLOWER_HOME", str(tmp_path))
-    assert ask_hub(hub_url, rig, tmp_path, "register-flower-keys").exit_code == 0
-    assert at_the_superlink == {}, "nobody has approved it yet"
-
     listed = ask_hub(hub_url, rig, tmp_path, "list")
     assert json.loads(listed.stdout)["data"]["items"][0]["status"] == "pending"
     approved = ask_hub(hub_url, rig, tmp_path, "approve", "1")
-    assert ask_hub(hub_url, rig, tmp_path, "register-flower-keys").exit_code == 0
-    assert at_the_superlink == {}, "the council has not signed yet"
     rig.sign_order(json.loads(approved.stdout)["data"])
     rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
-    for new in (True, False):
-        registered = ask_hub(hub_url, rig, tmp_path, "register-flower-keys")
-        (item,) = json.loads(registered.stdout)["data"]["items"]
-        assert item == {"node": account, "network": "aurora", "new": new}
-    assert at_the_superlink == {account: flower_key}
     refused = ask_hub(hub_url, rig, tmp_path, "refuse", "1", "--reason", "too late")
     assert refused.exit_code == 3
 

@@ -15,10 +15,10 @@ from typer.testing import CliRunner
 from orchestrator.cli import app
 from orchestrator.database.engine import open_engine
 from orchestrator.migrations.migrate import alembic_config, all_tables, migrate
-from orchestrator.migrations.revision import is_migrated, revisions
+from orchestrator.migrations.revision import UnknownSchema, is_migrated, revisions
 from tests.integration.databases import Databases, all_rows
 
-SCHEMAS = {"0100": "bfc95eb4be9e112e"}
+SCHEMAS = {"0100": "33ecfa1701e970da"}
 """By revision. Once a version is released, its digest stays: a change gets a migration and a new entry."""
 
 
@@ -45,11 +45,12 @@ def test_a_database_of_an_unknown_revision_is_refused(
     with engine.begin() as connection:
         connection.exec_driver_sql(f"CREATE TABLE alembic_version AS SELECT '{revision}' AS version_num")
     engine.dispose()
-    for arguments in (["migrate"], ["projection", "check"]):
-        done = CliRunner().invoke(app, [*arguments, "--json"], env={"COLLEGIUM_DATABASE_URL": url})
-        error = json.loads(done.stdout)["error"]
-        assert (done.exit_code, error["code"]) == (2, "unknown_schema")
-        assert advice in error["message"]
+    with pytest.raises(UnknownSchema, match=advice):
+        migrate(url)
+    done = CliRunner().invoke(app, ["projection", "check", "--json"], env={"COLLEGIUM_DATABASE_URL": url})
+    error = json.loads(done.stdout)["error"]
+    assert (done.exit_code, error["code"]) == (2, "unknown_schema")
+    assert advice in error["message"]
     assert all_rows(url) == {"alembic_version": [(revision,)]}
 
 

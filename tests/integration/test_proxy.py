@@ -7,7 +7,6 @@ import re
 import socket
 import ssl
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -32,7 +31,8 @@ from flwr.superlink.main import create_app
 from flwr.supernode.fleet_http_client import FleetHttpClient
 from flwr.supernode.node_auth_http_interceptor import NodeAuthHttpInterceptor
 
-from deploy.local.supervisor import LauncherError
+from orchestrator.commands.output import CommandError
+from orchestrator.flower.command import CONNECTION
 from tests.integration.certificates import self_signed
 from tests.integration.flower_rig import BINARIES, FlowerRig, free_port, until
 from tier_global.flower.bundle import APP_FOLDER
@@ -148,7 +148,7 @@ def test_flwr_is_refused_from_outside_whatever_it_asks_for(rig: FlowerRig, tmp_p
 
     with ThreadPoolExecutor(2) as pool:
         answers = list(pool.map(lambda arguments: flwr(arguments, tmp_path), attempts))
-        assert "403" not in flwr(("list", "rig"), rig.client_home)
+        assert "403" not in flwr(("list", CONNECTION), rig.client_home)
     for arguments, answer in zip(attempts, answers, strict=True):
         assert "403" in answer, (arguments, answer)
 
@@ -164,7 +164,7 @@ def register(rig: FlowerRig, folder: Path) -> ec.EllipticCurvePrivateKey:
     key = folder / "key"
     subprocess.run(["ssh-keygen", "-q", "-t", "ecdsa", "-b", "384", "-N", "", "-f", key], check=True)
     subprocess.run(
-        [BINARIES / "flwr", "supernode", "register", key.with_suffix(".pub"), "rig"],
+        [BINARIES / "flwr", "supernode", "register", key.with_suffix(".pub"), CONNECTION],
         env=os.environ | {"FLWR_HOME": str(rig.client_home), "FLWR_TELEMETRY_ENABLED": "0"},
         check=True,
         capture_output=True,
@@ -415,23 +415,8 @@ def test_the_api_gets_no_large_headers_and_no_large_bodies(
 
 def test_without_nginx_one_is_told_what_to_install(rig: FlowerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda *_, **__: None)
-    with pytest.raises(LauncherError, match="apt-get install nginx-light"):
-        rig.proxy_settings.write()
-
-
-def test_the_proxy_ends_with_the_launcher_however_that_ends(rig: FlowerRig, tmp_path: Path) -> None:
-    port = free_port()
-    settings = replace(
-        rig.proxy_settings,
-        proxy_folder=tmp_path / "proxy",
-        proxy_listen=f"127.0.0.1:{port}",
-    )
-    start = "import subprocess, sys; subprocess.Popen(sys.argv[1:]).wait()"
-    launcher = subprocess.Popen([sys.executable, "-c", start, *settings.write()])
-    until(lambda: accepts("127.0.0.1", port), 30, "the proxy")
-    launcher.kill()
-    launcher.wait()
-    until(lambda: not accepts("127.0.0.1", port), 30, "its end")
+    with pytest.raises(CommandError, match="apt-get install nginx-light"):
+        rig.proxy_settings.command()
 
 
 def raw_answer(rig: FlowerRig, request: str) -> bytes:

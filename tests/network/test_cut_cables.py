@@ -113,7 +113,7 @@ class Run:
         with self.hosts[HUB].entered():
             done = subprocess.run(
                 [BIN / "collegium", *arguments, "--json"],
-                env=common_environment() | orchestrator_environment(self.layout, self.job.addresses),
+                env=common_environment() | orchestrator_environment(self.layout),
                 capture_output=True,
                 timeout=STEP_S,
                 check=False,

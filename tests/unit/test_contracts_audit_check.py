@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.audit import AuditRow, epoch_root
-from contracts.audit_check import AnchoredEpoch, check_log
+from contracts.audit_check import AnchoredEpoch, Gap, check_log, recorded_gaps
 from contracts.digests import ZERO_DIGEST
 from tests.unit.test_contracts_audit import ENTRY, rows
 
@@ -117,3 +117,21 @@ def test_a_beginning_that_follows_something_is_no_beginning() -> None:
 
 def test_rows_that_no_epoch_covers_are_named() -> None:
     assert said(LOG, EPOCHS[1:]) == [("unanchored", 1, 3)]
+
+
+def restored(kept: int, goes_on_at: int, **changes: object) -> list[AuditRow]:
+    """The first rows of the log, and behind them the row of a restore."""
+    facts = {"operation": "restore", "role": "host", "reason": Gap(kept + 1, goes_on_at - 1).reason}
+    before = LOG[kept - 1].model_copy(update={"number": goes_on_at - 1})
+    return [*LOG[:kept], AuditRow.after(before, ENTRY.model_copy(update=facts | changes))]
+
+
+def test_a_gap_passes_only_where_a_restore_says_so_and_an_epoch_ends() -> None:
+    assert said(restored(4, 8), EPOCHS) == []
+    assert recorded_gaps(restored(4, 8), EPOCHS) == (Gap(5, 7),)
+    for changes in ({"role": "admin"}, {"operation": "other"}, {"reason": "row 7 is lost"}):
+        assert said(restored(4, 8, **changes), EPOCHS) == [("dropped", 5, 7)]
+    assert ("dropped", 5, 6) in said(restored(4, 7), EPOCHS)
+    log = restored(4, 8)
+    assert said([*log[:3], log[-1]], EPOCHS) == [("dropped", 4, 7)]
+    assert said([*rewritten(LOG, 4)[:4], log[-1]], EPOCHS) == [("dropped", 5, 7)]

@@ -10,8 +10,6 @@ from flwr.superlink.federation import NoOpFederationManager
 from tier_global.superlink.pieces import Pieces
 from tier_global.superlink.registrations import RegisteredNodes
 
-UNITS = Path(__file__).parents[2] / "deploy" / "systemd"
-HOME = "/var/lib/collegium-superlink"
 KEY = b"-----BEGIN PUBLIC KEY-----\n" + b"a" * 160 + b"\n-----END PUBLIC KEY-----\n"
 
 
@@ -73,10 +71,6 @@ def test_the_proxy_can_look_as_another_user_and_read_nothing(folder: Path) -> No
     started().create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     (file,) = folder.iterdir()
     assert [stat.S_IMODE(each.stat().st_mode) for each in (folder, file)] == [0o711, 0o600]
-    unit = (UNITS / "collegium-superlink.service").read_text()
-    assert "\nStateDirectoryMode=0711\n" in unit
-    assert f"\nEnvironment=FLWR_HOME={HOME}\n" in unit
-    assert f"SUPERLINK_NODES={HOME}/nodes" in (UNITS.parents[1] / "docs/operations.md").read_text()
 
 
 def test_a_file_that_is_none_keeps_no_other_node_out(folder: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 import typer
-from alembic.script import ScriptDirectory
 from typer.testing import CliRunner
 
 from orchestrator.cli import app
 from orchestrator.commands import plugins
 from orchestrator.commands.output import ExitCode
+from orchestrator.migrations.migrate import migrate
 
 runner = CliRunner()
 
@@ -62,7 +62,7 @@ def other_packages(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_help_lists_other_packages_without_loading_them(other_packages: list[str]) -> None:
     shown = runner.invoke(app, ["--help"])
     assert shown.exit_code == 0
-    for name in ("serve", "worker", "deploy-contracts", "example", "absent"):
+    for name in ("serve", "tokens", "example", "absent"):
         assert name in shown.stdout
     assert other_packages == []
 
@@ -93,45 +93,19 @@ def test_an_unknown_command_is_bad_usage(other_packages: list[str]) -> None:
     assert runner.invoke(app, ["node", "nothing"]).exit_code == ExitCode.BAD_INPUT
 
 
-def test_migrate_and_bootstrap_answer_envelopes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/deep/hub.sqlite3")
-    monkeypatch.setenv("COLLEGIUM_TOKEN_FOLDER", str(tmp_path / "tokens"))
-    migrated = runner.invoke(app, ["migrate", "--json"])
-    assert migrated.exit_code == 0, migrated.output
-    head = ScriptDirectory("orchestrator/migrations").get_current_head()
-    assert json.loads(migrated.stdout) == {"ok": True, "data": {"revision": head}}
-    assert runner.invoke(app, ["migrate"]).exit_code == 0
-    exported = tmp_path / "audit.jsonl"
-    assert runner.invoke(app, ["audit", "export", "--from-database", "--out", str(exported)]).exit_code == 0
-    (row,) = map(json.loads, exported.read_text().splitlines())
-    assert (row["operation"], row["role"], row["outcome"]) == ("migrate", "host", "done"), (
-        "once: it changed once"
-    )
-    made = runner.invoke(app, ["tokens", "bootstrap", "--json"])
-    assert made.exit_code == 0, made.output
-    token = (tmp_path / "tokens" / "admin").read_text().strip()
-    assert len(token) > 40
-    assert token not in made.output
-    assert (tmp_path / "tokens" / "admin").stat().st_mode & 0o777 == 0o600
-
-
-def test_words_go_to_stderr_and_nothing_to_stdout_without_json(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
-    migrated = runner.invoke(app, ["migrate"])
-    assert migrated.stdout == ""
-    assert "revision" in migrated.stderr
+def test_words_go_to_stderr_and_an_envelope_to_stdout_only_with_json(tmp_path: Path) -> None:
+    command = ["council", "key", "--out", str(tmp_path / "key")]
+    plain = runner.invoke(app, command)
+    assert plain.stdout == ""
+    envelope = json.loads(runner.invoke(app, [*command, "--json"]).stdout)
+    assert envelope["ok"]
+    assert envelope["data"]["address"] in plain.stderr
 
 
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
-        (
-            ["deploy-contracts", "--out", "x", "--member", "x", "--threshold", "1"],
-            "bad_settings",
-            "COLLEGIUM_RPC_URL",
-        ),
+        (["node", "list"], "no_hub", "--url and --token-file"),
         (
             ["rounds", "watch", "--task", "1", "--url", "http://127.0.0.1:9", "--token-file", "no"],
             "bad_token_file",
@@ -182,9 +156,9 @@ def test_daemons_without_their_settings_say_what_is_missing(
         assert done.exit_code == ExitCode.BAD_INPUT
         return done.stderr
 
-    assert "collegium migrate" in said("worker")
+    assert "collegium hub upgrade" in said("worker")
     assert "COLLEGIUM_DEPLOYMENT_FILE" in said("serve")
-    assert runner.invoke(app, ["migrate"]).exit_code == 0
+    migrate(f"sqlite:///{tmp_path}/hub.sqlite3")
     assert "COLLEGIUM_DEPLOYMENT_FILE" in said("worker")
 
 

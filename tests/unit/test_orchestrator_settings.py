@@ -53,7 +53,7 @@ def test_a_limit_has_a_share_for_every_process(monkeypatch: pytest.MonkeyPatch) 
 def test_deployment_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     file = tmp_path / "deployment.json"
     monkeypatch.setenv("COLLEGIUM_DEPLOYMENT_FILE", str(file))
-    with pytest.raises(SettingsError, match="deploy-contracts"):
+    with pytest.raises(SettingsError, match="hub init"):
         load_settings().deployment()
     file.write_text("{}")
     with pytest.raises(ContractViolation):

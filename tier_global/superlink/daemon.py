@@ -19,11 +19,12 @@ from collections import Counter
 from datetime import datetime
 from http import HTTPStatus
 
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 from flwr.common.constant import TIMESTAMP_HEADER
 from flwr.proto.fleet_pb2 import PushMessagesRequest
 from flwr.proto.message_pb2 import ConfirmMessageReceivedRequest
 from flwr.server.superlink.linkstate import LinkState, linkstate_factory
-from flwr.supercore.constant import FLEET_HTTP_PUBLIC_KEY_HEADER
+from flwr.supercore.constant import FLEET_HTTP_PUBLIC_KEY_HEADER, NodeStatus
 from flwr.supercore.object_store import object_store_factory
 from flwr.supercore.utils import get_flwr_home
 from flwr.superlink import extensions
@@ -49,6 +50,7 @@ _HUB_ANNOUNCES = "/v1/runtime/push-messages"
 _HAS_RECEIVED = "/v1/fleet/confirm-message-received"
 _REGISTERS = "/v1/fleet/register-node"
 _OF_NODES = "/v1/fleet/"
+_ROLL = "/collegium/nodes"
 _LOOPBACK = "127.0.0.1"
 _MOST_SECONDS = 1e12
 _MOST_LOGGED_CHARACTERS = 1_000
@@ -95,6 +97,30 @@ class NodesOnly:
             self._named_in_minute[node_id] = minute
             logging.getLogger("flwr").warning("by a request in its name, %s", sentence)
         return sentence
+
+
+class Roll:
+    """Tells the hub's worker which keys are registered, and who is online. The proxy lets nobody else ask."""
+
+    def __init__(self, app: ASGIApp, knows_nodes: bool) -> None:
+        self._app = app
+        self._knows_nodes = knows_nodes
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer the worker, and pass on the others."""
+        app = self._app
+        if scope["type"] == "http" and scope["path"] == _ROLL:
+            nodes = scope["app"].state.linkstate_factory.state().get_node_info()
+            # Without authentication, keys are thrown away and names are empty.
+            nodes = nodes if self._knows_nodes else ()
+            keys = [_as_enrolled(node.public_key) for node in nodes if node.status != NodeStatus.UNREGISTERED]
+            online = [node.name for node in nodes if node.status == NodeStatus.ONLINE]
+            app = JSONResponse({"keys": keys, "online": online if self._knows_nodes else None})
+        await app(scope, receive, send)
+
+
+def _as_enrolled(key: bytes) -> str:
+    return load_pem_public_key(key).public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
 
 def _registered(spelled_key: str, state: LinkState) -> int | None:
@@ -220,7 +246,8 @@ def main() -> None:
     logging.getLogger("flwr").addFilter(FewWords())
     # A line for each request, strangers' too. (uvicorn's own settings would enable the logger again.)
     logging.getLogger("uvicorn.access").addFilter(lambda _: False)
-    extensions.get_middleware = lambda: (Middleware(NodesOnly), Middleware(AnswersOnly))
+    roll = Middleware(Roll, knows_nodes="--enable-supernode-auth" in flowers_own)
+    extensions.get_middleware = lambda: (roll, Middleware(NodesOnly), Middleware(AnswersOnly))
     flower_superlink()
 
 

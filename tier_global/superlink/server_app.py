@@ -17,7 +17,7 @@ from tier_global.logs import show_logs
 from tier_global.superlink.flower_answers import FlowerAnswers
 from tier_global.superlink.flower_mailbox import FlowerMailbox
 
-URL_VARIABLE = "COLLEGIUM_ORCHESTRATOR_URL"
+URL_VARIABLE = "COLLEGIUM_URL"
 TOKEN_VARIABLE = "COLLEGIUM_CONDUCTOR_TOKEN_FILE"
 DEPLOYMENT_VARIABLE = "COLLEGIUM_DEPLOYMENT_FILE"
 JOURNAL_VARIABLE = "COLLEGIUM_CONDUCTOR_JOURNAL"

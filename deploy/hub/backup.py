@@ -1,0 +1,142 @@
+"""``collegium hub backup``: the data of a running hub in one folder, and its keys in another."""
+
+import hashlib
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Literal
+
+from pydantic import BaseModel, ValidationError
+
+from contracts.deployment import Deployment
+from contracts.files import PARTIAL
+from deploy.hub import steps
+from deploy.hub.certificates import key_of
+from deploy.hub.database_copy import copy_name, save_database
+from deploy.hub.folders import PRIVATE, PUBLIC, put, require_no_restore
+from deploy.hub.settings_file import AUTHORITY
+from deploy.hub.users import User, user_of
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.commands.output import bad_input
+from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
+from orchestrator.composition import open_artifacts
+from orchestrator.settings import Settings
+
+_MANIFEST = "backup.json"
+_EVER_UNIX_S = 1 << 40
+
+
+class Backup(BaseModel):
+    """What a backup says of itself."""
+
+    format: Literal["collegium.backup/1"] = "collegium.backup/1"
+    time_unix_s: int
+    revision: str
+    deployment: Deployment
+    database: Literal["database.pgdump", "database.sqlite3"]
+    database_sha256: str
+    artifacts: tuple[str, ...]
+    damaged: tuple[str, ...]
+    """Artifacts whose bytes had another digest: they are left out."""
+
+    @classmethod
+    def read(cls, folder: Path) -> "Backup":
+        """That of a folder, whose database is as it was written. Raises OSError, CommandError."""
+        try:
+            backup = cls.model_validate_json((folder / _MANIFEST).read_bytes())
+        except (FileNotFoundError, ValidationError):
+            raise bad_input(
+                f"{folder} is no backup: name what `hub backup --out` made", "no_backup"
+            ) from None
+        if _sha256(folder / backup.database) != backup.database_sha256:
+            raise bad_input(f"{folder / backup.database} is damaged: take another backup", "damaged_backup")
+        return backup
+
+
+def artifacts_of(folder: Path) -> ArtifactStore:
+    """Those of a backup."""
+    return FolderArtifactStore(folder / "artifacts", 1 << 62)
+
+
+def save_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> Backup:
+    """Write database and artifacts into a new folder. Raises OSError, CommandError."""
+    require_no_restore(settings)
+    if (revision := steps.revision_in(settings)) is None:
+        raise bad_input("the database is empty, and there is nothing to save: check database_url", "no_hub")
+    with _new_folder(out) as folder:
+        time_unix_s, database = int(time.time()), folder / copy_name(settings)
+        # The database first: an artifact is stored before anything names it.
+        save_database(settings, database)
+        store, copies, saved, damaged = open_artifacts(settings), artifacts_of(folder), [], []
+        for digest in store.untouched_since(_EVER_UNIX_S) if with_artifacts else ():
+            try:
+                copies.put(digest, store.chunks(digest))
+                saved.append(digest)
+            except ArtifactDigestMismatch:
+                damaged.append(digest)
+            except NotFound:
+                continue  # swept meanwhile, because nothing names it
+        facts = {"database": database.name, "database_sha256": _sha256(database)}
+        backup = Backup.model_validate(
+            {"time_unix_s": time_unix_s, "revision": revision, "deployment": settings.deployment()}
+            | {"artifacts": saved, "damaged": damaged, **facts}
+        )
+        put(folder / _MANIFEST, backup.model_dump_json(indent=2).encode(), PRIVATE)
+    return backup
+
+
+def key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, User | None]]:
+    """By their names in a backup: the files that cannot be made again, each with its mode and owner."""
+    hub = user_of(settings)
+    files = {
+        "relayer": (settings.relayer_key_file, PRIVATE, hub),
+        "webhooks": (settings.webhook_key_file, PRIVATE, hub),
+        "oidc-client-secret": (settings.oidc_client_secret_file, PRIVATE, hub),
+        "artifact-credentials": (settings.artifact_credentials_file, PRIVATE, hub),
+        "certificate.pem": (settings.certificate_file, PUBLIC, None),
+        "certificate.key": (settings.certificate_key_file, PRIVATE, None),
+        "authority.pem": (settings.ca_file, PUBLIC, None),
+        "authority.key": (key_of(config.parent / AUTHORITY), PRIVATE, None),
+    }
+    return {name: (file, mode, owner) for name, (file, mode, owner) in files.items() if file is not None}
+
+
+def save_keys(settings: Settings, config: Path, out: Path) -> None:
+    """Write the keys into a new folder, with hub.toml and its passwords. Raises OSError, CommandError."""
+    with _new_folder(out) as folder:
+        put(folder / "hub.toml", config.read_bytes(), PRIVATE)
+        for name, (file, _, _) in key_files(settings, config).items():
+            if file.exists():
+                put(folder / name, file.read_bytes(), PRIVATE)
+
+
+def require_new(out: Path) -> None:
+    """Raises CommandError unless a backup can have that name."""
+    if out.exists():
+        raise bad_input(f"{out} exists already; a backup goes into a new folder", "bad_file")
+
+
+@contextmanager
+def _new_folder(out: Path) -> Iterator[Path]:
+    """A folder that has its name only when it is whole, and on the disk."""
+    require_new(out)
+    folder = out.with_name(PARTIAL + out.name)
+    shutil.rmtree(folder, ignore_errors=True)  # of a run that was killed
+    folder.mkdir(mode=0o700, parents=True)
+    try:
+        yield folder
+        folder.rename(out)
+        parent = os.open(out.parent, os.O_RDONLY)
+        os.fsync(parent)
+        os.close(parent)
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _sha256(file: Path) -> str:
+    with file.open("rb") as opened:
+        return hashlib.file_digest(opened, "sha256").hexdigest()

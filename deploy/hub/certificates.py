@@ -1,0 +1,185 @@
+"""Certificates that a hub makes itself, and a handshake that shows whether one will do.
+
+A key is written before its certificate and kept, so whoever is killed in between can go on.
+"""
+
+import ipaddress
+import ssl
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from contracts.checks import RENEW_DAYS
+from deploy.hub.folders import PRIVATE, PUBLIC, put
+from deploy.hub.users import User
+
+_CLOCK_SKEW = timedelta(days=1)
+_LONG = timedelta(days=3650)
+_SHOWN = timedelta(days=820)
+"""Apple's systems take no server's certificate that lasts more than 825 days."""
+_SIGNS_CERTIFICATES = x509.KeyUsage(
+    digital_signature=False,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    key_cert_sign=True,
+    crl_sign=False,
+    encipher_only=False,
+    decipher_only=False,
+)
+
+
+def key_of(certificate: Path) -> Path:
+    """Where the key of a certificate of the hub's own making is."""
+    return certificate.with_suffix(".key")
+
+
+def keep_authority(file: Path) -> bool:
+    """Make the hub's own authority, unless it is there; whether it was made. Raises OSError."""
+    if file.exists():
+        return False
+    key = _key(key_of(file))
+    name = _named(f"Collegium hub authority {x509.random_serial_number() % 16**8:08x}")
+    builder = (
+        _builder(name, name, key, key, _LONG)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_SIGNS_CERTIFICATES, critical=True)
+    )
+    put(file, builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC)
+    return True
+
+
+def keep_certificate(
+    file: Path, hosts: tuple[str, ...], authority: Path | None, owner: User | None = None
+) -> bool:
+    """Make a server's certificate, signed by itself without an authority; whether it was made.
+
+    One that is there is replaced only if it is of this making, and ends soon or has other names.
+
+    Raises:
+        OSError: a file cannot be read or written.
+        ValueError: a file is no certificate, or no key.
+    """
+    names = x509.SubjectAlternativeName([_alternative_name(host) for host in hosts])
+    issuer = None if authority is None else certificates_in(authority)[0]
+    if file.exists() and not _is_outdated(certificates_in(file)[0], names, issuer):
+        return False
+    key, name = _key(key_of(file), owner), _named(hosts[0][:64])
+    signer = key if authority is None else _read_key(key_of(authority))
+    builder = (
+        _builder(name, issuer.subject if issuer else name, key, signer, _SHOWN if issuer else _LONG)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        .add_extension(names, critical=False)
+    )
+    put(file, builder.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC)
+    return True
+
+
+def certificates_in(file: Path) -> list[x509.Certificate]:
+    """Those in a file, the server's first. Raises OSError, ValueError."""
+    try:
+        return x509.load_pem_x509_certificates(file.read_bytes())
+    except ValueError:
+        raise ValueError(f"{file} holds no certificate in PEM") from None
+
+
+def fault_of(certificate: Path, key: Path, authority: Path | None, host: str) -> str | None:
+    """Why a client that trusts the authority (None: the system's) would not take a server with these files.
+
+    Raises:
+        OSError, ValueError: a file cannot be read, or is no certificate.
+    """
+    for file in (certificate, *([authority] if authority else [])):
+        certificates_in(file)
+    key.open("rb").close()
+    of_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        of_server.load_cert_chain(certificate, key, password="")
+    except ssl.SSLError:
+        return f"{key} is not the key of the first certificate in {certificate}, or has a password"
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = ssl.create_default_context(cafile=authority).wrap_bio(to_client, to_server, server_hostname=host)
+    server = of_server.wrap_bio(to_server, to_client, server_side=True)
+    try:
+        for end in (client, server, client):
+            with suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+    except ssl.SSLCertVerificationError as error:
+        remedy = "get a new one"
+        if "issuer" in error.verify_message or "self" in error.verify_message:
+            remedy = "add the intermediate certificates to that file, or name a private authority in ca_file"
+        return f"clients would refuse {certificate} for {host} ({error.verify_message.rstrip('.')}): {remedy}"
+    return None
+
+
+def _is_outdated(
+    certificate: x509.Certificate, names: x509.SubjectAlternativeName, issuer: x509.Certificate | None
+) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer or certificate)
+        has = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
+        return False
+    return has != names or certificate.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS)
+
+
+def _alternative_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host.encode("idna").decode())
+
+
+def _key(file: Path, owner: User | None = None) -> ec.EllipticCurvePrivateKey:
+    if not file.exists():
+        key = ec.generate_private_key(ec.SECP256R1())
+        put(file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), PRIVATE, owner)
+    return _read_key(file)
+
+
+def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
+    with suppress(ValueError, TypeError):
+        if isinstance(key := load_pem_private_key(file.read_bytes(), None), ec.EllipticCurvePrivateKey):
+            return key
+    raise ValueError(f"{file} is no key of the hub's making")
+
+
+def _named(name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+
+
+def _builder(
+    name: x509.Name,
+    issuer: x509.Name,
+    key: ec.EllipticCurvePrivateKey,
+    signer: ec.EllipticCurvePrivateKey,
+    lasts: timedelta,
+) -> x509.CertificateBuilder:
+    now = datetime.now(UTC)
+    return (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - _CLOCK_SKEW)
+        .not_valid_after(now + lasts)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False
+        )
+    )

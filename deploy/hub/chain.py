@@ -1,0 +1,108 @@
+"""All that the hub's commands ask of the chain, or do there."""
+
+from collections.abc import Iterator, Sequence
+from typing import Annotated
+
+from pydantic import BaseModel, Field
+
+from contracts.audit_check import AnchoredEpoch
+from contracts.checks import Check, failed, note, ok
+from contracts.deployment import Deployment
+from contracts.key_file import read_key
+from contracts.rpc.client import Rpc
+from contracts.rpc.provider_check import check_provider
+from contracts.signatures import address_of
+from contracts.verify.anchors import read_anchors
+from contracts.verify.chain_source import ChainSource
+from contracts.verify.comparison import Comparison, Disagreement
+from contracts.verify.deployed import check_contracts
+from contracts.views import calldata
+from deploy.hub.endings import gas_ending, gas_price_wei, rounds_of_gas
+from orchestrator.chain.deploy import deploy
+from orchestrator.commands.output import CommandError, bad_input
+from orchestrator.settings import Settings
+
+DEPLOYMENT_GAS = 30_000_000
+"""Of all contracts together, with room to spare."""
+_CHECKS = {"ok": ok, "warning": note, "failed": failed}
+
+
+class Founding(BaseModel):
+    """What the contracts of a new consortium are made with."""
+
+    members: tuple[str, ...]
+    threshold: Annotated[int, Field(ge=1)]
+    helper: str | None = None
+    least_phase_s: int = 600
+    token: str | None = None
+    test_token_holder: str | None = None
+    collateral: int = 0
+
+
+def relayer_of(settings: Settings) -> str:
+    """The address of the hub's account. Raises ChainKeyError, SettingsError."""
+    return address_of(read_key(settings.relayer_key()))
+
+
+def found(settings: Settings, founding: Founding) -> Deployment:
+    """Deploy the contracts at the relayer's cost. Raises CommandError, ChainError."""
+    relayer, chain = relayer_of(settings), Rpc(settings.chain_rpc_url())
+    if relayer in founding.members:
+        raise bad_input("the relayer's key lies at the hub, so it cannot be a member", "bad_council")
+    for finding in check_provider(settings.chain_rpc_url(), None, for_hub=True):
+        if finding.status == "failed":
+            raise CommandError(f"rpc_url in hub.toml: {finding.sentence}", code="chain_error")
+    # A transaction offers twice the base fee.
+    needed_wei = 2 * DEPLOYMENT_GAS * gas_price_wei(chain)
+    if (balance_wei := chain.number("eth_getBalance", relayer, "latest")) < needed_wei:
+        raise CommandError(
+            f"the hub's account has too little gas for the contracts: pay {relayer} at least "
+            f"{(needed_wei - balance_wei) / 1e18:.3g} of the currency of chain "
+            f"{chain.number('eth_chainId')}, and more for rounds; then run `collegium hub init` again",
+            code="no_gas",
+        )
+    return deploy(
+        settings.chain_rpc_url(),
+        read_key(settings.relayer_key()),
+        founding.members,
+        founding.threshold,
+        helper=founding.helper or relayer,
+        least_phase_s=founding.least_phase_s,
+        token=founding.token,
+        test_token_holder=founding.test_token_holder,
+        collateral=founding.collateral,
+    )
+
+
+def require_contracts(rpc_url: str, deployment: Deployment) -> None:
+    """See that the chain has the deployment, with this version's code. Raises CommandError, ChainError."""
+    try:
+        check_contracts(ChainSource(rpc_url, deployment), deployment, Comparison())
+    except Disagreement as error:
+        message = f"the chain does not have this version's contracts where the deployment file says ({error})"
+        raise bad_input(f"{message}: check that file and rpc_url", "wrong_contracts") from error
+
+
+def chain_checks(settings: Settings) -> Iterator[Check]:
+    """Endpoints, clock, code, the relayer's right and its gas. Raises CommandError, ChainError."""
+    deployment, relayer = settings.deployment(), relayer_of(settings)
+    for setting, url in zip(("rpc_url", "second_rpc_url"), settings.chain_rpc_urls(), strict=False):
+        findings = check_provider(url, deployment, for_hub=True)
+        yield from (_CHECKS[each.status](f"{setting}, {each.name}", each.sentence) for each in findings)
+        if any(each.status == "failed" for each in findings):
+            return
+    require_contracts(settings.chain_rpc_url(), deployment)
+    yield ok("contracts", "they have this version's code")
+    chain = Rpc(settings.chain_rpc_url(), deployment.chain_id)
+    if chain.call(deployment.registry, calldata("Registry", "helper"))[12:].hex() != relayer[2:].lower():
+        yield failed("relayer", f"it may not request rounds: the council orders name_helper helper={relayer}")
+    rounds = rounds_of_gas(chain, relayer)
+    if sentence := gas_ending(rounds, relayer, ()):
+        yield (note if rounds else failed)("gas", sentence)
+    else:
+        yield ok("gas", f"{relayer} can pay for {rounds:,} rounds of eight networks at today's price")
+
+
+def anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
+    """What these accounts have anchored of the audit log. Raises ChainError."""
+    return read_anchors(settings.chain_rpc_url(), settings.deployment(), senders)

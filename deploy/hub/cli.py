@@ -1,0 +1,253 @@
+"""``collegium hub …``: set up, check, run, save and upgrade the hub on this machine."""
+
+import json
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from contracts.checks import all_pass, words_of
+from deploy.hub.chain import Founding
+from deploy.hub.errors import in_words
+from deploy.hub.parts import COLLEGIUM, Part, addresses, become_part
+from deploy.hub.units import TARGET
+from orchestrator.commands.inputs import deployment_in
+from orchestrator.commands.output import (
+    Answer,
+    CommandError,
+    Commands,
+    ExitCode,
+    JsonOption,
+    bad_input,
+    reporting,
+    say,
+)
+from orchestrator.commands.server import ConfigOption, record_here, require_schema, settings_or_error
+from orchestrator.common.settings_file import USUAL_FILE, settings_file
+from orchestrator.settings import Settings
+
+app = Commands(no_args_is_help=True, add_completion=False, help="The hub on this machine (docs/deploy.md).")
+
+_NEW, _CONTRACTS = "A new hub", "Its contracts"
+
+
+def _new(help: str, envvar: str | None = None) -> object:
+    return typer.Option(help=help, envvar=envvar, rich_help_panel=_NEW)
+
+
+def _contracts(help: str, least: int | None = None, most: int | None = None) -> object:
+    return typer.Option(help=help, min=least, max=most, rich_help_panel=_CONTRACTS)
+
+
+@app.answering("init")
+@in_words()
+def init(
+    public_url: Annotated[str | None, _new("Where others reach the hub.", "COLLEGIUM_PUBLIC_URL")] = None,
+    rpc_url: Annotated[str | None, _new("The chain's JSON-RPC.", "COLLEGIUM_RPC_URL")] = None,
+    database_url: Annotated[
+        str | None, _new("postgresql://…; else SQLite.", "COLLEGIUM_DATABASE_URL")
+    ] = None,
+    certificate_file: Annotated[Path | None, _new("The hub's certificate; else it makes one.")] = None,
+    certificate_key_file: Annotated[Path | None, _new("The key of that certificate.")] = None,
+    ca_file: Annotated[Path | None, _new("Its authority's certificate, if that is private.")] = None,
+    set: Annotated[list[str] | None, _new("NAME=VALUE: any other setting; repeat it.")] = None,
+    deployment: Annotated[Path | None, _contracts("The deployment file of contracts that exist.")] = None,
+    member: Annotated[
+        list[str] | None, _contracts("Or: the address of a council's member; repeat it.")
+    ] = None,
+    threshold: Annotated[int | None, _contracts("How many members must sign an order.", 1)] = None,
+    helper: Annotated[str | None, _contracts("Who may request rounds; else the relayer.")] = None,
+    least_phase_s: Annotated[int, _contracts("No phase may be shorter.", 1, 604_800)] = 600,
+    token: Annotated[str | None, _contracts("An ERC-20: with it, there is a treasury.")] = None,
+    test_token_holder: Annotated[str | None, _contracts("Or: who gets a new test token.")] = None,
+    collateral: Annotated[int, _contracts("Base units, for a seat.", 0, (1 << 96) - 1)] = 0,
+    _config: ConfigOption = None,
+) -> Answer:
+    """Make all that a hub needs and lacks. Run again, it goes on where it ended."""
+    from deploy.hub.init import checked_founding, initialise
+
+    if bool(member) != bool(threshold) or (member and deployment):
+        raise bad_input("name either --member and --threshold, or --deployment", "bad_council")
+    founding = None
+    if member and threshold:
+        founding = Founding(
+            members=tuple(member),
+            threshold=threshold,
+            helper=helper,
+            least_phase_s=least_phase_s,
+            token=token,
+            test_token_holder=test_token_holder,
+            collateral=collateral,
+        )
+        founding = checked_founding(founding)
+    files = {
+        "certificate_file": certificate_file,
+        "certificate_key_file": certificate_key_file,
+        "ca_file": ca_file,
+    }
+    urls = {
+        "public_url": public_url and public_url.rstrip("/"),
+        "rpc_url": rpc_url,
+        "database_url": database_url,
+    }
+    chosen: dict[str, object] = {
+        name: value for name, _, value in (each.partition("=") for each in set or ())
+    }
+    chosen |= {name: str(file.absolute()) for name, file in files.items() if file is not None}
+    chosen |= {name: url for name, url in urls.items() if url is not None}
+    config = _config_to_make()
+    made = _told(initialise(config, chosen, founding, deployment_in(deployment) if deployment else None))
+    there = "" if config == USUAL_FILE else f" --config '{config}'"
+    by_systemd = f"`systemctl enable --now {TARGET}` or " if config == USUAL_FILE else ""
+    words = f"Next: `collegium hub doctor{there}`, then {by_systemd}`collegium hub start{there}`"
+    return Answer({"config": str(config), "made": made}, words if made else f"all was there. {words}")
+
+
+@app.command()
+def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
+    """Try in small all that the hub will do, and say what to mend. Exit code 1: something failed."""
+    from contracts.checks import failed
+    from deploy.hub.doctor import examine
+
+    try:
+        with in_words():
+            found = examine(*_hub())
+    except CommandError as error:
+        found = iter([failed("settings", str(error))])
+    checks = []
+    for check in found:
+        say(words_of([check]))
+        checks.append(check)
+    if as_json:
+        typer.echo(json.dumps({"ok": all_pass(checks), "data": {"checks": [c.model_dump() for c in checks]}}))
+    raise typer.Exit(ExitCode.DONE if all_pass(checks) else ExitCode.FAILED)
+
+
+@app.command()
+@reporting
+@in_words()
+def start(
+    only: Annotated[Part | None, typer.Option(help="Be this part alone, as systemd's units do.")] = None,
+    _config: ConfigOption = None,
+) -> None:
+    """Run API, worker, SuperLink and proxy in the foreground; each is started again when it dies."""
+    from deploy.hub.folders import require_no_restore
+    from deploy.hub.ports import is_taken
+    from deploy.hub.proxy import find_nginx
+    from deploy.hub.supervisor import supervise
+    from deploy.hub.users import acting_as, user_of
+    from orchestrator.commands.server import require_strength
+    from orchestrator.monitoring.logs import configure_logs
+
+    settings, config = _hub()
+    os.environ["COLLEGIUM_CONFIG"] = str(config)
+    if only is not None:
+        become_part(only, settings)
+    # What no second start mends.
+    require_no_restore(settings)
+    find_nginx()
+    with acting_as(user_of(settings)):
+        require_strength(settings)
+        require_schema(settings)
+        settings.deployment()
+    for part, address in addresses(settings).items():
+        if is_taken(address):
+            raise CommandError(f"port {address[1]} of the {part} is taken: does the hub run already?")
+    configure_logs(settings.log_format == "lines")
+    supervise({part: [str(COLLEGIUM), "hub", "start", "--only", part] for part in Part})
+
+
+@app.answering("backup")
+@in_words()
+def backup(
+    out: Annotated[Path | None, typer.Option(help="A new folder for database and artifacts.")] = None,
+    keys_out: Annotated[Path | None, typer.Option(help="A new folder for keys and hub.toml.")] = None,
+    _config: ConfigOption = None,
+) -> Answer:
+    """Save the hub, while it runs. Keep the keys elsewhere than the data."""
+    from deploy.hub.backup import require_new, save_data, save_keys
+    from deploy.hub.users import acting_as, user_of
+
+    settings, config = _hub()
+    folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]
+    if not folders or (len(folders) == 2 and Path(os.path.commonpath(folders)) in folders):
+        raise bad_input("name --out, --keys-out, or both as folders that are apart", "bad_usage")
+    for folder in folders:
+        require_new(folder)
+    lines, saved = [], None
+    if out is not None:
+        saved = save_data(settings, out.absolute())
+        lines.append(f"the database and {len(saved.artifacts)} artifacts are in {out}")
+    if keys_out is not None:
+        save_keys(settings, config, keys_out.absolute())
+        lines.append(
+            f"the keys and hub.toml are in {keys_out}, not encrypted: keep them where nobody reads them"
+        )
+    with acting_as(user_of(settings)):
+        record_here(settings, "backup_keys" if keys_out else "backup")
+    if saved is not None and saved.damaged:
+        lines.append(f"but {', '.join(saved.damaged)} are damaged at the hub: take them from an older backup")
+        raise CommandError("; ".join(lines), code="damaged_artifacts")
+    facts = {"out": out and str(out), "keys_out": keys_out and str(keys_out)}
+    return Answer(facts | {"artifacts": saved and len(saved.artifacts)}, "\n".join(lines))
+
+
+@app.answering("restore")
+@in_words()
+def restore(
+    folder: Annotated[Path, typer.Argument(help="What `backup --out` made.")],
+    keys: Annotated[
+        Path | None, typer.Option(help="What `backup --keys-out` made: for a new machine.")
+    ] = None,
+    replace: Annotated[bool, typer.Option("--replace", help="Throw away what the database holds.")] = False,
+    _config: ConfigOption = None,
+) -> Answer:
+    """Make a hub that does not run what a backup says. It catches up with the chain when it is started."""
+    from deploy.hub.restore import restore as run
+
+    made = _told(run(_config_to_make(), folder.absolute(), keys, may_replace=replace))
+    return Answer({"made": made}, "Next: `collegium hub doctor`, start the hub, and give out new tokens")
+
+
+@app.answering("upgrade")
+@in_words()
+def upgrade(
+    backup_out: Annotated[Path | None, typer.Option(help="A new folder; else one in state_folder.")] = None,
+    _config: ConfigOption = None,
+) -> Answer:
+    """After another version was installed: save the database, migrate it, and make the files anew."""
+    from deploy.hub.upgrade import upgrade as run
+
+    made = _told(run(*_hub(), backup_out and backup_out.absolute()))
+    return Answer(
+        {"made": made}, "Next: `systemctl daemon-reload` where systemd runs the hub, and start it again"
+    )
+
+
+def _hub() -> tuple[Settings, Path]:
+    config = settings_file()
+    if config is None:
+        raise bad_input(
+            f"there is no {USUAL_FILE}: run `collegium hub init`, or name one with --config", "no_hub"
+        )
+    return settings_or_error(), config
+
+
+def _config_to_make() -> Path:
+    config = settings_file()
+    if config is None and os.geteuid() != 0:
+        message = (
+            f"only root can write {USUAL_FILE}: be root, or keep all in one folder with --config DIR/hub.toml"
+        )
+        raise bad_input(message, "not_root")
+    return config or USUAL_FILE
+
+
+def _told(made: Iterable[str]) -> list[str]:
+    lines = []
+    for line in made:
+        say(f"made {line}")
+        lines.append(line)
+    return lines

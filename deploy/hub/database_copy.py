@@ -1,0 +1,95 @@
+"""A database in one file, and back: by SQLite's and PostgreSQL's own means, which see one moment of it."""
+
+import os
+import shutil
+import sqlite3
+import subprocess
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+from sqlalchemy import MetaData, make_url
+
+from contracts.files import written_whole
+from deploy.hub.folders import sqlite_file
+from deploy.hub.users import acting_as, become, user_of
+from orchestrator.commands.output import CommandError
+from orchestrator.database.engine import open_engine
+from orchestrator.settings import Settings
+
+_TIMEOUT_S = 6 * 3600.0
+
+
+def copy_name(settings: Settings) -> str:
+    """What the copy of this kind of database is called."""
+    return "database.pgdump" if sqlite_file(settings) is None else "database.sqlite3"
+
+
+def save_database(settings: Settings, copy: Path) -> None:
+    """Write the copy; the hub may run meanwhile. Raises OSError, CommandError."""
+    if (file := sqlite_file(settings)) is None:
+        with written_whole(copy, is_private=True) as output:
+            _postgresql(settings, "pg_dump", "--format=custom", stdout=output)
+        return
+    try:
+        with closing(sqlite3.connect(file)) as source, closing(sqlite3.connect(copy)) as target:
+            source.backup(target)
+            # One file, which is whole by itself.
+            target.execute("PRAGMA journal_mode = DELETE")
+    except sqlite3.Error as error:
+        raise CommandError(f"{file} cannot be copied to {copy}: {error}") from error
+
+
+def load_database(settings: Settings, copy: Path) -> None:
+    """Put the copy in place of all that the database holds. Raises OSError, CommandError."""
+    file = sqlite_file(settings)
+    with copy.open("rb") as source:
+        if file is None:
+            _postgresql(settings, "pg_restore", "--version", stdout=None)
+            _drop_tables(settings)
+            _postgresql(
+                settings, "pg_restore", "--single-transaction", "--no-owner", "--no-acl", stdin=source
+            )
+            return
+        with acting_as(user_of(settings)), written_whole(file, is_private=True) as target:
+            shutil.copyfileobj(source, target)
+            for ending in ("-wal", "-shm"):
+                file.with_name(file.name + ending).unlink(missing_ok=True)
+
+
+def _drop_tables(settings: Settings) -> None:
+    """Also those of a later version, which the copy does not know."""
+    engine, tables = open_engine(settings.database_url, is_patient=True), MetaData()
+    try:
+        with acting_as(user_of(settings)), engine.begin() as connection:
+            tables.reflect(connection)
+            tables.drop_all(connection)
+    finally:
+        engine.dispose()
+
+
+def _postgresql(
+    settings: Settings,
+    program: str,
+    *options: str,
+    stdin: BinaryIO | None = None,
+    stdout: BinaryIO | None = None,
+) -> None:
+    if shutil.which(program) is None:
+        raise CommandError(f"{program} is missing: apt-get install postgresql-client")
+    url = make_url(settings.database_url)
+    # Every user sees a command line; the password goes by the environment.
+    address = url._replace(drivername="postgresql", password=None).render_as_string()
+    done = subprocess.run(
+        [program, *options, "--no-password", f"--dbname={address}"],
+        env=None if url.password is None else os.environ | {"PGPASSWORD": url.password},
+        preexec_fn=partial(become, user_of(settings)),
+        stdin=stdin or subprocess.DEVNULL,
+        stdout=stdout or subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        text=True,
+        timeout=_TIMEOUT_S,
+    )
+    if done.returncode:
+        raise CommandError(" ".join(done.stderr.split())[:500], code="database")

@@ -1,0 +1,100 @@
+"""Where the hub keeps what no setting names by itself, and whose each folder and file is."""
+
+import os
+from pathlib import Path
+from typing import TypeVar
+
+from sqlalchemy import make_url
+
+from contracts.files import written_whole
+from deploy.hub.users import SUPERLINK, User, user_of
+from orchestrator.commands.output import bad_input
+from orchestrator.settings import Settings
+
+PUBLIC, PRIVATE = 0o644, 0o600
+
+Value = TypeVar("Value")
+
+
+def required(value: Value | None, name: str) -> Value:
+    """A setting that a whole hub cannot do without. Raises CommandError."""
+    if value is None:
+        raise bad_input(
+            f"{name} is not set in hub.toml; `collegium hub init` writes a whole one", "bad_settings"
+        )
+    return value
+
+
+def superlink_folder(settings: Settings) -> Path:
+    """Flower's folder of the SuperLink."""
+    return settings.state_folder / "superlink"
+
+
+def proxy_folder(settings: Settings) -> Path:
+    """Where nginx's file is."""
+    return settings.state_folder / "proxy"
+
+
+def restore_marker(settings: Settings) -> Path:
+    """It is there from the first change of a restore to its last."""
+    return settings.state_folder / "restoring"
+
+
+def require_no_restore(settings: Settings) -> None:
+    """Refuse to work on half a restore. Raises CommandError."""
+    if restore_marker(settings).exists():
+        raise bad_input("a restore has not ended: run `collegium hub restore` again", "restoring")
+
+
+def sqlite_file(settings: Settings) -> Path | None:
+    """The database, if it is a file."""
+    url = make_url(settings.database_url)
+    return Path(url.database) if url.get_backend_name() == "sqlite" and url.database else None
+
+
+def written_folders(settings: Settings) -> list[Path]:
+    """Those that API and worker write to."""
+    files = (sqlite_file(settings), settings.conductor_token_file)
+    folders = (settings.artifact_folder, settings.flower_home, *(file and file.parent for file in files))
+    return [folder for folder in folders if folder is not None]
+
+
+def make_folders(settings: Settings) -> None:
+    """Make those that are missing. Raises OSError, CommandError."""
+    hub, superlink = user_of(settings), user_of(settings, SUPERLINK)
+    make_folder(settings.state_folder, 0o755)
+    make_folder(proxy_folder(settings), 0o755)
+    # The proxy looks there who is a registered node.
+    make_folder(superlink_folder(settings), 0o711, superlink)
+    conductor = required(settings.conductor_token_file, "conductor_token_file").parent
+    if hub is not None and superlink is not None:
+        # What the worker writes there gets the SuperLink's group.
+        make_folder(conductor, 0o2750, User(hub.name, hub.uid, superlink.gid))
+    keys = (
+        file.parent for file in (settings.relayer_key_file, settings.webhook_key_file) if file is not None
+    )
+    for folder in (*written_folders(settings), settings.token_folder, *keys):
+        if hub is None or folder != conductor:
+            make_folder(folder, 0o700, hub)
+
+
+def make_folder(folder: Path, mode: int, owner: User | None = None) -> None:
+    """Make a folder, or take an empty one; one with something in it is left as it is. Raises OSError."""
+    if not folder.parent.exists():
+        make_folder(folder.parent, 0o755)
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if not any(folder.iterdir()):
+        if owner is not None:
+            os.chown(folder, owner.uid, owner.gid)
+        folder.chmod(mode)
+
+
+def put(file: Path, data: bytes, mode: int, owner: User | None = None) -> None:
+    """Write a file in one step, with its rights. Raises OSError."""
+    if not file.parent.exists():
+        make_folder(file.parent, 0o755)
+    with written_whole(file, is_private=True) as new:
+        if owner is not None:
+            os.fchown(new.fileno(), owner.uid, owner.gid)
+        os.fchmod(new.fileno(), mode)
+        new.write(data)

@@ -1,0 +1,116 @@
+"""The four parts of a hub, and how a process becomes one of them.
+
+The files of nginx and of Flower follow from hub.toml and are written at each start: so they are never stale.
+"""
+
+import json
+import os
+import sys
+from enum import StrEnum
+from pathlib import Path
+from typing import NoReturn
+
+from contracts.confinement import UNCONFINED_VARIABLE
+from contracts.net.proxies import direct_to_loopback
+from deploy.hub import users
+from deploy.hub.certificates import key_of
+from deploy.hub.folders import PRIVATE, put, require_no_restore, required, superlink_folder
+from deploy.hub.proxy import ProxySettings
+from orchestrator.flower.command import CONNECTION
+from orchestrator.settings import Settings
+
+COLLEGIUM = Path(sys.executable).with_name("collegium")
+_PASSED_ON = (UNCONFINED_VARIABLE, "COLLEGIUM_CONDUCTOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
+"""Of our variables, to the parts that strangers talk to. Others may hold the database's password."""
+
+
+class Part(StrEnum):
+    """A process of the hub."""
+
+    API = "api"
+    WORKER = "worker"
+    SUPERLINK = "superlink"
+    PROXY = "proxy"
+
+    @property
+    def user_ending(self) -> str:
+        """What the name of its user ends in."""
+        return {Part.SUPERLINK: users.SUPERLINK, Part.PROXY: users.PROXY}.get(self, users.HUB)
+
+
+def addresses(settings: Settings) -> dict[Part, tuple[str, int]]:
+    """Where the parts listen."""
+    return {
+        Part.API: (settings.host, settings.port),
+        Part.SUPERLINK: ("127.0.0.1", settings.superlink_port),
+        Part.PROXY: (settings.proxy_host, settings.proxy_address[1]),
+    }
+
+
+def become_part(part: Part, settings: Settings) -> NoReturn:
+    """Replace this process by a part, as that part's user. Raises OSError, CommandError."""
+    require_no_restore(settings)
+    user = users.user_of(settings, part.user_ending)
+    if part is Part.PROXY:
+        # nginx itself gives root up, when it has its port and the certificate's key.
+        proxy = ProxySettings.of(settings)
+        proxy.write()
+        command = proxy.command()
+        os.execve(command[0], command, _without_settings())
+    users.become(user)
+    if part is Part.SUPERLINK:
+        os.execve(sys.executable, _superlink_command(settings), superlink_environment(settings))
+    if part is Part.WORKER:
+        write_flower_connection(settings)
+    os.execv(COLLEGIUM, [str(COLLEGIUM), "serve" if part is Part.API else "worker"])
+
+
+def flower_connection_file(settings: Settings) -> Path:
+    """What tells the worker's ``flwr`` where the SuperLink is. Raises CommandError."""
+    return required(settings.flower_home, "flower_home") / "config.toml"
+
+
+def write_flower_connection(settings: Settings) -> None:
+    """Write that file. Raises OSError, CommandError."""
+    certificate = required(settings.superlink_certificate_file, "superlink_certificate_file")
+    text = (
+        "# Made from hub.toml at each start of the worker.\n"
+        f'[superlink]\ndefault = "{CONNECTION}"\n\n[superlink.{CONNECTION}]\n'
+        f'address = "127.0.0.1:{settings.superlink_port}"\n'
+        f"root-certificates = {json.dumps(str(certificate), ensure_ascii=False)}\n"
+    )
+    put(flower_connection_file(settings), text.encode(), PRIVATE)
+
+
+def superlink_environment(settings: Settings) -> dict[str, str]:
+    """All that SuperLink and conductors learn of the settings. Raises CommandError."""
+    return _without_settings() | {
+        "FLWR_HOME": str(superlink_folder(settings)),
+        "FLWR_TELEMETRY_ENABLED": "0",
+        "FLWR_DISABLE_UPDATE_CHECK": "1",
+        **direct_to_loopback(settings.host),
+        "COLLEGIUM_URL": settings.local_url,
+        "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(
+            required(settings.conductor_token_file, "conductor_token_file")
+        ),
+        "COLLEGIUM_DEPLOYMENT_FILE": str(settings.deployment_file),
+        "COLLEGIUM_REGISTERED_NODES_ONLY": "1",
+    }
+
+
+def _superlink_command(settings: Settings) -> list[str]:
+    certificate = required(settings.superlink_certificate_file, "superlink_certificate_file")
+    return [
+        *(sys.executable, "-P", "-m", "tier_global.superlink", "--port", str(settings.superlink_port)),
+        *("--enable-supernode-auth", "--disable-runtime-dependency-installation"),
+        *("--ssl-certfile", str(certificate), "--ssl-keyfile", str(key_of(certificate))),
+        *("--ssl-ca-certfile", str(certificate)),
+    ]
+
+
+def _without_settings() -> dict[str, str]:
+    return {
+        name: value
+        for name, value in os.environ.items()
+        if name in _PASSED_ON or not name.startswith(("COLLEGIUM_", "PG"))
+    }

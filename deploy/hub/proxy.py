@@ -1,0 +1,94 @@
+"""The proxy before the hub: nginx's file, filled in, and the command that starts nginx with it."""
+
+import os
+import shutil
+import subprocess
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from string import Template
+
+from deploy.hub.folders import PUBLIC, proxy_folder, put, required, superlink_folder
+from deploy.hub.users import PROXY, user_of
+from orchestrator.commands.output import CommandError, bad_input
+from orchestrator.settings import Settings
+
+TEMPLATE = Path(__file__).parents[1] / "proxy" / "nginx.conf.template"
+_CHECK_TIMEOUT_S = 60.0
+
+
+def find_nginx() -> str:
+    """The program. Raises CommandError."""
+    # Debian keeps it where ordinary users do not look.
+    nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin")
+    if nginx is None:
+        raise CommandError("nginx, the proxy before the hub, is missing: apt-get install nginx-light")
+    return nginx
+
+
+@dataclass(frozen=True)
+class ProxySettings:
+    """What the template leaves open; each field is a name in its braces, in small letters."""
+
+    proxy_folder: Path
+    proxy_listen: str
+    proxy_certificate: Path
+    proxy_key: Path
+    superlink: str
+    superlink_certificates: Path
+    superlink_nodes: Path
+    api: str
+    user: str = "root"
+    """Whom nginx answers as, where root starts it."""
+
+    @classmethod
+    def of(cls, settings: Settings) -> "ProxySettings":
+        """Those of a hub. Raises CommandError."""
+        host, port, user = settings.proxy_host, settings.proxy_address[1], user_of(settings, PROXY)
+        listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return cls(
+            proxy_folder=proxy_folder(settings),
+            proxy_listen=f"{listen} ipv6only=off" if host == "::" else listen,
+            proxy_certificate=required(settings.certificate_file, "certificate_file"),
+            proxy_key=required(settings.certificate_key_file, "certificate_key_file"),
+            superlink=f"127.0.0.1:{settings.superlink_port}",
+            superlink_certificates=required(
+                settings.superlink_certificate_file, "superlink_certificate_file"
+            ),
+            superlink_nodes=superlink_folder(settings) / "nodes",
+            api=settings.local_url.removeprefix("http://"),
+            user="root" if user is None else user.name,
+        )
+
+    @property
+    def file(self) -> Path:
+        """nginx's."""
+        return self.proxy_folder / "nginx.conf"
+
+    def write(self, file: Path | None = None) -> None:
+        """Write nginx's file, or one like it. Raises OSError, CommandError."""
+        values = {name.upper(): str(value) for name, value in asdict(self).items()}
+        for value in values.values():
+            if set(value) & set('$"\\'):
+                raise bad_input(
+                    f'nginx takes no $, " or \\ in {value}: choose another folder', "bad_settings"
+                )
+        # nginx has variables of its own, which stay.
+        put(file or self.file, Template(TEMPLATE.read_text()).safe_substitute(values).encode(), PUBLIC)
+
+    def command(self, file: Path | None = None) -> list[str]:
+        """What starts nginx in the foreground. Raises CommandError."""
+        file = file or self.file
+        own = f'daemon off; pid "{file.with_name("nginx.pid")}";'
+        if os.geteuid() == 0:
+            own += f" user {self.user};"
+        return [find_nginx(), "-e", "stderr", "-c", str(file), "-g", own]
+
+    def check(self, file: Path) -> None:
+        """Write the file to another place, and have nginx read it. Raises OSError, CommandError."""
+        self.write(file)
+        done = subprocess.run(
+            [*self.command(file), "-t", "-q"], capture_output=True, text=True, timeout=_CHECK_TIMEOUT_S
+        )
+        if done.returncode:
+            said = done.stderr.strip().partition("\n")[0].partition(": ")[2]
+            raise CommandError(f"nginx refuses its settings ({said}): mend that in hub.toml")

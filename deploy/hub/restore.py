@@ -1,0 +1,158 @@
+"""``collegium hub restore``: a hub from a backup, which may be older than what the chain knows.
+
+Tasks, rounds and members are read from the chain again. The audit log cannot be: it goes on behind the last
+row that was anchored, with a row that says which are lost.
+"""
+
+from contextlib import closing
+from itertools import chain as joined
+from pathlib import Path
+
+from sqlalchemy import delete, select
+
+from contracts.audit import AuditRow
+from contracts.audit_check import RESTORE, Gap
+from contracts.toml_settings import read_settings
+from deploy.hub import chain, steps
+from deploy.hub.backup import Backup, artifacts_of, key_files
+from deploy.hub.database_copy import copy_name, load_database
+from deploy.hub.doctor import worker_runs
+from deploy.hub.folders import PUBLIC, make_folders, put, restore_marker, sqlite_file
+from deploy.hub.init import alone
+from deploy.hub.ports import is_taken
+from deploy.hub.users import acting_as, user_of
+from orchestrator.access.attempts import attempt_here
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.tables import AuditEpoch, AuditRowRow
+from orchestrator.commands.output import CommandError, ExitCode, bad_input
+from orchestrator.commands.server import trusting
+from orchestrator.common.clock import SystemClock
+from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
+from orchestrator.composition import open_artifacts, open_database
+from orchestrator.enrolment.tables import InviteRecord
+from orchestrator.identity.tables import SessionRecord, TokenRecord
+from orchestrator.lease.tables import Lease
+from orchestrator.migrations.migrate import migrate
+from orchestrator.migrations.revision import revisions
+from orchestrator.outbox.tables import IntentRow, TransactionRow
+from orchestrator.settings import Settings, settings_of
+
+
+def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool) -> steps.Made:
+    """Make the hub of a backup. Killed on the way, it leaves one that does not start, and can be run again.
+
+    Raises:
+        CommandError: the backup does not fit, the hub runs, or it has data and ``may_replace`` is not set.
+    """
+    backup = Backup.read(folder)
+    if keys is None and not config.exists():
+        raise bad_input(f"there is no {config}: name the backup of the keys with --keys", "no_hub")
+    source = config if keys is None or config.exists() else keys / "hub.toml"
+    settings = trusting(settings_of(read_settings(source, Settings.model_fields), config))
+    _require_fit(settings, backup)
+    with alone(config):
+        yield from steps.write_settings(config, source.read_bytes(), settings)
+        make_folders(settings)
+        for name, (file, mode, owner) in key_files(settings, config).items():
+            if keys is not None and (keys / name).exists() and not file.exists():
+                put(file, (keys / name).read_bytes(), mode, owner)
+                yield f"from the backup of the keys: {file}"
+        with acting_as(user_of(settings)):
+            relayer = chain.relayer_of(settings)
+        chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
+        require_stopped(settings)
+        if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
+            message = "the database is not empty: save it with `collegium hub backup`, then add --replace"
+            raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
+        yield from _load_artifacts(settings, backup, folder)
+
+        put(restore_marker(settings), f"{folder}\n".encode(), PUBLIC)
+        put(settings.deployment_file, backup.deployment.to_json(), PUBLIC)
+        load_database(settings, folder / backup.database)
+        with acting_as(user_of(settings)):
+            migrate(settings.database_url)
+            gap = _go_on(settings, backup, relayer)
+            for role in ("admin", "auditor"):
+                (settings.token_folder / role).unlink(missing_ok=True)
+        yield "the database; all tokens, sessions and open invites of before are worthless"
+        if gap is not None:
+            yield f"a row in the audit log that says: {gap.reason}"
+        yield from joined(
+            steps.make_keys(settings),
+            steps.make_certificates(settings, config),
+            steps.make_files(settings, config),
+            steps.make_tokens(settings),
+        )
+        restore_marker(settings).unlink()
+
+
+def require_stopped(settings: Settings) -> None:
+    """Raises CommandError while the API listens here, or a worker anywhere holds the lease."""
+    try:
+        # After half a restore the lease is the one that was saved.
+        has_lease = not (restore_marker(settings).exists() or _is_empty(settings))
+        runs = is_taken((settings.host, settings.port)) or (has_lease and worker_runs(settings))
+    except RecordsUnavailable:
+        runs = False  # a database that nobody can use; what is wrong with it shows in the next step
+    if runs:
+        message = f"the hub runs: stop it first (a worker that was killed counts for {settings.lease_s} s)"
+        raise CommandError(message, code="hub_runs", exit_code=ExitCode.REFUSED)
+
+
+def _is_empty(settings: Settings) -> bool:
+    file = sqlite_file(settings)
+    return not file.exists() if file is not None else steps.revision_in(settings) is None
+
+
+def _require_fit(settings: Settings, backup: Backup) -> None:
+    if backup.revision not in revisions():
+        raise bad_input("the backup is of another version of Collegium: install that one", "unknown_schema")
+    if backup.database != copy_name(settings):
+        raise bad_input(f"{backup.database} is of another kind of database than database_url", "other_hub")
+    if settings.deployment_file.exists() and settings.deployment() != backup.deployment:
+        raise bad_input(f"the backup is of other contracts than {settings.deployment_file}", "other_hub")
+
+
+def _load_artifacts(settings: Settings, backup: Backup, folder: Path) -> steps.Made:
+    """Add those of the backup; newer ones that are there stay."""
+    store, copies, user = open_artifacts(settings), artifacts_of(folder), user_of(settings)
+    for digest in backup.artifacts:
+        try:
+            chunks = copies.chunks(digest)
+            # The backup is root's: its file is open before this process is the hub's user.
+            first = next(chunks, b"")
+            with acting_as(user):
+                store.put(digest, joined([first], chunks))
+        except (NotFound, ArtifactDigestMismatch):
+            message = f"the artifact {digest} in {folder} is missing or damaged: copy it from another backup"
+            raise bad_input(message, "damaged_backup") from None
+    yield f"{len(backup.artifacts)} artifacts in {settings.artifact_folder}"
+
+
+def _go_on(settings: Settings, backup: Backup, relayer: str) -> Gap | None:
+    """End what may have been revoked since, and join the audit log to its anchors; what is lost of it."""
+    now_unix_s = SystemClock().now_unix_s()
+    with closing(open_database(settings)) as records:
+        with records.read() as unit:
+            senders = {relayer, *unit.scalars(select(TransactionRow.sender).distinct())}
+        epoch = max(
+            chain.anchored_epochs(settings, sorted(senders)), key=lambda each: each.last, default=None
+        )
+        with records.write() as unit:
+            for table in (SessionRecord, TokenRecord, Lease):
+                unit.execute(delete(table))
+            unit.execute(delete(InviteRecord).where(InviteRecord.enrolment.is_(None)))
+            last, closed, gap = unit[AuditRepository].last(), unit[AuditRepository].last_epoch(), None
+            if epoch is not None and (closed is None or closed.first <= epoch.last):
+                # The chain has all that this database still wants to anchor.
+                unit.execute(delete(AuditEpoch).where(AuditEpoch.first > epoch.first))
+                unit.merge(AuditEpoch(epoch.first, epoch.last, epoch.root, now_unix_s))
+                is_open = IntentRow.block_number.is_(None)
+                unit.execute(delete(IntentRow).where(IntentRow.key.startswith("anchor:"), is_open))
+            if epoch is not None and last is not None and last.number < epoch.last:
+                gap = Gap(last.number + 1, epoch.last)
+                last = last.model_copy(update={"number": gap.last})
+            entry = attempt_here(RESTORE).entry("done", now_unix_s)
+            facts = {"reason": gap and gap.reason, "body_digest": f"0x{backup.database_sha256}"}
+            unit.add(AuditRowRow(**AuditRow.after(last, entry.model_copy(update=facts)).model_dump()))
+    return gap

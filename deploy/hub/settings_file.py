@@ -1,0 +1,75 @@
+"""What a new hub.toml says, and ``docs/settings.md``: both from ``Settings`` itself."""
+
+import os
+import sys
+from pathlib import Path
+
+from contracts.settings_file import commented, reference
+from orchestrator.common.settings_file import USUAL_FILE
+from orchestrator.settings import Settings
+
+AUTHORITY, CERTIFICATE = "tls/authority.pem", "tls/hub.pem"
+"""Where the hub's own are, beside hub.toml. ``init`` makes them if the settings name these."""
+_HEAD = """\
+# The settings of a Collegium hub. Paths start at this file's folder.
+# A setting behind # shows what holds without it; "" is nothing.
+# COLLEGIUM_NAME in the environment goes before "name" here.
+# After a change: collegium hub doctor, then start the hub again.
+
+"""
+_PAGE = """\
+# The hub's settings
+
+`make tables` writes this page from `orchestrator/settings.py`.
+
+The hub has one settings file, `hub.toml`, which [`collegium hub init`](deploy.md) writes. Commands take the
+one that `--config` names, else `COLLEGIUM_CONFIG`, else `/etc/collegium/hub.toml`.
+
+* Paths start at the folder of that file. A name that is no setting is refused.
+* The environment goes first: `COLLEGIUM_RPC_URL` is `rpc_url`, and so for every setting. Errors may name a
+  setting in that way.
+* No key and no token is a setting: settings name their files. `database_url` and `rpc_url` may hold a
+  password, so other users must not read `hub.toml`.
+
+"""
+
+
+def first_settings(config: Path, chosen: dict[str, object]) -> dict[str, object]:
+    """What was chosen, and a place for all else: the system's for the usual file, else beside it."""
+    state = Path(str(chosen.get("state_folder", "/var/lib/collegium" if config == USUAL_FILE else ".")))
+    values: dict[str, object] = {
+        "state_folder": state,
+        "database_url": f"sqlite:///{state / 'database' / 'hub.sqlite3'}",
+        "artifact_folder": state / "artifacts",
+        "token_folder": state / "tokens",
+        "conductor_token_file": state / "conductor" / "token",
+        "flower_home": state / "flower",
+        "deployment_file": "deployment.json",
+        "relayer_key_file": "keys/relayer",
+        "webhook_key_file": "keys/webhooks",
+        "superlink_certificate_file": "tls/superlink.pem",
+        "trusted_proxies": chosen.get("host", "127.0.0.1"),
+    }
+    if "certificate_file" not in chosen:
+        values |= {
+            "ca_file": AUTHORITY,
+            "certificate_file": CERTIFICATE,
+            "certificate_key_file": "tls/hub.key",
+        }
+    if config == USUAL_FILE and os.geteuid() == 0:
+        values["user"] = "collegium"
+    return values | chosen
+
+
+def settings_text(values: dict[str, object]) -> str:
+    """Every setting under its explanation."""
+    return _HEAD + commented(Settings, values).replace(" = null\n", ' = ""\n')
+
+
+def settings_page() -> str:
+    """Every setting, in Markdown."""
+    return _PAGE + reference(Settings)
+
+
+if __name__ == "__main__":
+    sys.stdout.write(settings_page())

@@ -1,0 +1,176 @@
+"""Makes what a hub needs and lacks. Each step leaves alone what is there, and writes in one step."""
+
+import grp
+import secrets
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from sqlalchemy import delete
+
+from contracts.deployment import Deployment
+from contracts.signatures import new_private_key
+from deploy.hub import certificates, chain
+from deploy.hub.chain import Founding
+from deploy.hub.folders import PRIVATE, PUBLIC, make_folders, put, required
+from deploy.hub.parts import flower_connection_file, write_flower_connection
+from deploy.hub.proxy import ProxySettings
+from deploy.hub.settings_file import AUTHORITY, CERTIFICATE
+from deploy.hub.units import units
+from deploy.hub.users import SUPERLINK, User, acting_as, make_users, user_of
+from orchestrator.access.attempts import attempt_here, attempting
+from orchestrator.audit.service import AuditedRecords
+from orchestrator.commands.output import bad_input
+from orchestrator.commands.server import record_here, require_schema
+from orchestrator.common.clock import SystemClock
+from orchestrator.composition import open_database
+from orchestrator.database.engine import open_engine
+from orchestrator.identity.tables import TokenRecord
+from orchestrator.identity.tokens import TokenService
+from orchestrator.migrations.migrate import migrate
+from orchestrator.migrations.revision import revision_of
+from orchestrator.settings import Settings
+
+Made = Iterator[str]
+"""A line for each thing that was made, as soon as it is there."""
+
+
+def write_settings(config: Path, text: bytes, settings: Settings) -> Made:
+    """The users, and hub.toml. It may hold passwords: root writes it, and the hub's own user reads it."""
+    for name in make_users(settings):
+        yield f"the user {name}"
+    if not config.exists():
+        if settings.user is None:
+            put(config, text, PRIVATE)
+        else:
+            put(config, text, 0o640, User("root", 0, grp.getgrnam(settings.user).gr_gid))
+        yield f"the settings: {config}"
+
+
+def make_keys(settings: Settings) -> Made:
+    """The folders, the relayer's key and that of webhooks."""
+    make_folders(settings)
+    with acting_as(user_of(settings)):
+        if not settings.relayer_key().exists():
+            put(settings.relayer_key(), f"{new_private_key()}\n".encode(), PRIVATE)
+            yield f"the key of the relayer, {chain.relayer_of(settings)}: {settings.relayer_key()}"
+        if settings.webhook_key_file is not None and not settings.webhook_key_file.exists():
+            put(settings.webhook_key_file, f"{secrets.token_hex(32)}\n".encode(), PRIVATE)
+            yield f"the key of webhooks: {settings.webhook_key_file}"
+
+
+def has_own_authority(settings: Settings, config: Path) -> bool:
+    """Whether the hub signs its certificate itself."""
+    return (settings.ca_file, settings.certificate_file) == (
+        config.parent / AUTHORITY,
+        config.parent / CERTIFICATE,
+    )
+
+
+def make_certificates(settings: Settings, config: Path) -> Made:
+    """The SuperLink's, and the hub's unless it was given one; these are also renewed when they end soon."""
+    inner = required(settings.superlink_certificate_file, "superlink_certificate_file")
+    # The proxy asks for the name: nginx compares no address.
+    if certificates.keep_certificate(inner, ("localhost", "127.0.0.1"), None, user_of(settings, SUPERLINK)):
+        yield f"the SuperLink's certificate: {inner}"
+    if has_own_authority(settings, config):
+        authority, shown = config.parent / AUTHORITY, config.parent / CERTIFICATE
+        if certificates.keep_authority(authority):
+            yield f"an authority of the hub's own, for browsers and nodes to trust: {authority}"
+        if certificates.keep_certificate(shown, (public_host(settings),), authority):
+            yield f"the certificate for {public_host(settings)}: {shown}"
+
+
+def public_host(settings: Settings) -> str:
+    """The name that the hub's certificate must have. Raises CommandError."""
+    url = urlsplit(required(settings.public_url, "public_url"))
+    if not url.hostname or url.path.strip("/") or url.username or url.port == 0:
+        raise bad_input("public_url must be like https://hub.example.org, without a path", "bad_settings")
+    return url.hostname
+
+
+def make_files(settings: Settings, config: Path, *, anew: bool = False) -> Made:
+    """The files of nginx, Flower and systemd; ``anew`` also those that are there."""
+    proxy = ProxySettings.of(settings)
+    if anew or not proxy.file.exists():
+        proxy.write()
+        yield f"the proxy's file: {proxy.file}"
+    with acting_as(user_of(settings)):
+        if anew or not flower_connection_file(settings).exists():
+            write_flower_connection(settings)
+            yield f"Flower's connection: {flower_connection_file(settings)}"
+    for file, text in units(settings, config).items():
+        if not file.exists() or (anew and file.read_bytes() != text):
+            put(file, text, PUBLIC)
+            yield f"a unit: {file}"
+
+
+def revision_in(settings: Settings) -> str | None:
+    """The schema that the database has; None in an empty one. Raises UnknownSchema."""
+    engine = open_engine(settings.database_url)
+    try:
+        with acting_as(user_of(settings)), engine.connect() as connection:
+            return revision_of(connection)
+    finally:
+        engine.dispose()
+
+
+def migrate_database(settings: Settings) -> str:
+    """Bring the database to this version's schema, with a row in the audit log; the revision."""
+    entry = attempt_here("migrate").entry("done", SystemClock().now_unix_s())
+    with acting_as(user_of(settings)):
+        return migrate(settings.database_url, entry)
+
+
+def make_schema(settings: Settings) -> Made:
+    """The tables of an empty database. An older one is left to ``upgrade``, which saves it first."""
+    if revision_in(settings) is None:
+        yield f"the database's tables, revision {migrate_database(settings)}"
+    with acting_as(user_of(settings)):
+        require_schema(settings)
+
+
+def make_tokens(settings: Settings) -> Made:
+    """The first tokens whose files are missing; the one that was in such a file is worthless then."""
+    conductor, clock = required(settings.conductor_token_file, "conductor_token_file"), SystemClock()
+    with acting_as(user_of(settings)), closing(open_database(settings)) as plain:
+        records = AuditedRecords(plain, clock)
+        tokens = TokenService(records, clock)
+        for role in ("admin", "auditor"):
+            if not (file := settings.token_folder / role).exists():
+                with attempting(attempt_here("first_token")):
+                    with records.write() as unit:
+                        unit.execute(delete(TokenRecord).filter_by(name=f"first {role}", issued_by="the hub"))
+                    put(file, f"{tokens.issue(role, f'first {role}')}\n".encode(), PRIVATE)
+                yield f"the {role}'s token: {file}"
+        is_new = not conductor.exists()
+        tokens.keep_conductor(conductor)
+        if is_new:
+            yield f"the conductor's token: {conductor}"
+
+
+def founding_file(config: Path) -> Path:
+    """Keeps what the contracts are to be made with until the relayer can pay for them."""
+    return config.with_name("founding.json")
+
+
+def make_contracts(settings: Settings, config: Path, existing: Deployment | None) -> Made:
+    """The deployment file: of ``existing`` contracts, or of new ones as the founding file says."""
+    file, plan = settings.deployment_file, founding_file(config)
+    if not file.exists():
+        if existing is not None:
+            chain.require_contracts(settings.chain_rpc_url(), existing)
+            put(file, existing.to_json(), PUBLIC)
+        else:
+            founding = Founding.model_validate_json(plan.read_bytes())
+            # First, so that no deployment is lost because it cannot be written down.
+            put(trial := file.with_name(f".{file.name}.trial"), b"", PUBLIC)
+            trial.unlink()
+            with acting_as(user_of(settings)):
+                deployment = chain.found(settings, founding)
+            put(file, deployment.to_json(), PUBLIC)
+            with acting_as(user_of(settings)):
+                record_here(settings, "deploy_contracts")
+        yield f"where the contracts are, for the council's members to keep: {file}"
+    plan.unlink(missing_ok=True)

@@ -1,0 +1,35 @@
+"""``collegium hub upgrade``: after another version was installed."""
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+from deploy.hub import chain, steps
+from deploy.hub.backup import save_data
+from deploy.hub.folders import make_folders, require_no_restore
+from deploy.hub.init import alone
+from deploy.hub.restore import require_stopped
+from orchestrator.commands.output import bad_input
+from orchestrator.migrations.revision import revisions
+from orchestrator.settings import Settings
+
+
+def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Made:
+    """Save the database, migrate it, and make the files anew. Raises CommandError."""
+    with alone(config):
+        require_no_restore(settings)
+        if (revision := steps.revision_in(settings)) is None:
+            raise bad_input("the database is empty: run `collegium hub init`", "no_hub")
+        # Contracts never change: a version for other ones must not touch this hub.
+        chain.require_contracts(settings.chain_rpc_url(), settings.deployment())
+        is_old = revision != revisions()[-1]
+        if is_old:
+            require_stopped(settings)
+        out = out or settings.state_folder / "backups" / f"{datetime.now(UTC):%Y-%m-%dT%H%M%S}-{revision}"
+        # No upgrade changes an artifact.
+        save_data(settings, out, with_artifacts=False)
+        yield f"a backup of the database: {out}"
+        if is_old:
+            yield f"the database's tables, revision {steps.migrate_database(settings)}"
+        make_folders(settings)
+        yield from steps.make_certificates(settings, config)
+        yield from steps.make_files(settings, config, anew=True)

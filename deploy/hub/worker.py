@@ -1,0 +1,43 @@
+"""``collegium worker``: the orchestrator's worker, with the upkeep of the hub's machine."""
+
+from dataclasses import replace
+
+import typer
+
+from contracts.rpc.client import Endpoints, Rpc
+from deploy.hub.errors import in_words
+from deploy.hub.upkeep import Upkeep
+from orchestrator.commands.output import reporting
+from orchestrator.commands.server import ConfigOption, require_schema, require_strength, settings_or_error
+from orchestrator.composition import open_artifacts
+from orchestrator.settings import Settings
+from orchestrator.worker.loop import Worker, build_worker, run
+
+app = typer.Typer(add_completion=False)
+
+
+@app.command()
+@reporting
+@in_words()
+def worker(_config: ConfigOption = None) -> None:
+    """Follow the chain, relay what nodes signed, keep rounds moving, and renew or announce what ends."""
+    settings = settings_or_error()
+    require_strength(settings)
+    require_schema(settings)
+    run(settings, _with_upkeep)
+
+
+def _with_upkeep(settings: Settings) -> Worker:
+    built = build_worker(settings)
+    # A developer's hub without Flower has its rounds conducted by somebody else.
+    if settings.flower_home is not None or not settings.development:
+        outbox, chain = (
+            built.outbox,
+            Rpc(Endpoints(settings.chain_rpc_urls()), settings.deployment().chain_id),
+        )
+        upkeep = Upkeep(
+            settings, outbox.records, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
+        )
+        built.upkeep = upkeep.run_once
+        built.reconciler = replace(built.reconciler, can_play=upkeep.may_request)
+    return built

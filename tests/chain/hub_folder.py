@@ -1,0 +1,68 @@
+"""A hub in one folder, made by ``collegium hub init`` on a real chain; its commands run in this process."""
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from typer.testing import CliRunner
+
+from contracts.signatures import address_of, new_private_key
+from contracts.toml_settings import read_settings
+from deploy.local.ports import free_ports
+from orchestrator.cli import app
+from orchestrator.settings import Settings, settings_of
+from tests.chain.anvil import Anvil
+from tests.chain.world import MEMBERS, write_key
+
+COUNCIL = (*(f"--member={member}" for member in MEMBERS), "--threshold=2")
+
+
+@dataclass
+class HubFolder:
+    """``folder`` need not exist."""
+
+    folder: Path
+    anvil: Anvil
+
+    @property
+    def config(self) -> Path:
+        """Its hub.toml."""
+        return self.folder / "hub.toml"
+
+    @property
+    def settings(self) -> Settings:
+        """What that says."""
+        return settings_of(read_settings(self.config, Settings.model_fields), self.config)
+
+    def options(self) -> list[str]:
+        """What a new hub is told, but for its contracts."""
+        proxy, api, superlink = free_ports(3)
+        settings = {"port": api, "superlink_port": superlink, "proxy_host": "127.0.0.1", "confirmations": 0}
+        others = (f"--set={name}={value}" for name, value in settings.items())
+        return [f"--public-url=https://localhost:{proxy}", f"--rpc-url={self.anvil.rpc_url}", *others]
+
+    def give_relayer(self) -> str:
+        """Put a key with gas where ``init`` would make one; its address."""
+        (self.folder / "keys").mkdir(parents=True)
+        write_key(self.folder / "keys" / "relayer", key := new_private_key())
+        self.anvil.give_gas(address_of(key))
+        return address_of(key)
+
+    def envelope(self, *arguments: object) -> tuple[int, Any]:
+        """A command's exit code and answer."""
+        command = [*map(str, arguments), "--config", str(self.config), "--json"]
+        result = CliRunner().invoke(app, command, catch_exceptions=False)
+        return result.exit_code, json.loads(result.stdout or json.dumps(result.stderr))
+
+    def done(self, *arguments: object) -> Any:
+        """The data of a command that succeeds."""
+        code, answer = self.envelope(*arguments)
+        assert code == 0, answer
+        return answer["data"]
+
+    def refused(self, code: int, *arguments: object) -> str:
+        """The sentence of a command that ends with this code."""
+        found, answer = self.envelope(*arguments)
+        assert found == code, answer
+        return str(answer["error"]["message"])

@@ -1,0 +1,142 @@
+"""The drill: a backup that is older than the chain goes on, on both databases; and the upgrade."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from contracts.digests import sha256_digest
+from deploy.hub import restore
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.commands.server import record_here
+from orchestrator.common.clock import SystemClock
+from orchestrator.composition import open_artifacts, open_database
+from orchestrator.identity.tokens import TokenService
+from orchestrator.worker.loop import Worker, build_worker
+from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.hub_folder import COUNCIL, HubFolder
+from tests.chain.test_hub_init import Killed
+from tests.chain.world import wait_until
+from tests.integration.databases import Databases
+
+ARTIFACT = b"an adapter"
+DIGEST = sha256_digest(ARTIFACT)
+VERIFY = ("audit", "verify", "--from-database")
+
+
+@pytest.fixture(scope="module")
+def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
+    """Not the session's: other tests set its clock ahead, which ``init`` refuses."""
+    with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
+        yield running
+
+
+def new_hub(folder: Path, anvil: Anvil, *options: str) -> HubFolder:
+    hub = HubFolder(folder, anvil)
+    hub.give_relayer()
+    hub.done("hub", "init", *hub.options(), *COUNCIL, *options)
+    open_artifacts(hub.settings).put(DIGEST, [ARTIFACT])
+    return hub
+
+
+@contextmanager
+def worker_of(hub: HubFolder) -> Iterator[Worker]:
+    """One that anchors every row at once."""
+    worker = build_worker(hub.settings.model_copy(update={"flower_home": None, "mode": "development"}))
+    worker.anchoring = replace(worker.anchoring, epoch_s=0, epoch_rows=1)
+    assert worker.lease is not None
+    worker.lease.hold()
+    yield worker
+    worker.lease.release()
+    worker.lease.records.close()
+
+
+def anchor_all(hub: HubFolder, worker: Worker) -> int:
+    """Work until the whole log is on chain; the number of its last row."""
+
+    def is_anchored() -> bool:
+        worker.anchoring.run_once()
+        worker.run_once()
+        with worker.outbox.records.read() as unit:
+            return unit[AuditRepository].last().number == last_anchored(hub)
+
+    wait_until(is_anchored, "the anchors")
+    worker.outbox.run_once()
+    return last_anchored(hub)
+
+
+def last_anchored(hub: HubFolder) -> int:
+    epochs = restore.chain.anchored_epochs(hub.settings, ())
+    return epochs[-1].last if epochs else 0
+
+
+def test_an_older_backup_goes_on_behind_the_chains_head(
+    anvil: Anvil, tmp_path: Path, databases: Databases, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub = new_hub(tmp_path / "hub", anvil, f"--database-url={databases.empty(tmp_path / 'database')}")
+    backup, keys = tmp_path / "backup", tmp_path / "keys"
+    old_token = (hub.settings.token_folder / "admin").read_text().strip()
+    with worker_of(hub) as worker:
+        anchor_all(hub, worker)
+        # The backup has an epoch that is closed and not yet sent, and a row behind it.
+        record_here(hub.settings, "before")
+        assert worker.anchoring.run_once() is not None
+        record_here(hub.settings, "last_saved")
+        saved = hub.done(*VERIFY)["rows"]
+        hub.done("hub", "backup", "--out", backup, "--keys-out", keys)
+        record_here(hub.settings, "lost")
+        anchored = anchor_all(hub, worker)
+        assert "stop it first" in hub.refused(3, "hub", "restore", backup, "--replace")
+    relayer = hub.settings.relayer_key().read_bytes().strip()
+    assert not any(relayer in file.read_bytes() for file in backup.rglob("*") if file.is_file())
+
+    shutil.rmtree(hub.folder)
+    assert "--keys" in hub.refused(2, "hub", "restore", backup)
+    assert "--replace" in hub.refused(3, "hub", "restore", backup, "--keys", keys)
+    with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
+        patch.setattr(restore, "migrate", _die)
+        hub.done("hub", "restore", backup, "--replace")
+    assert "restore has not ended" in hub.refused(2, "hub", "init")
+    hub.done("hub", "restore", backup)
+
+    assert open_artifacts(hub.settings).read(DIGEST, 100) == ARTIFACT
+    with closing(open_database(hub.settings)) as records:
+        tokens = TokenService(records, SystemClock())
+        assert tokens.authenticate(old_token) is None
+        assert tokens.authenticate((hub.settings.token_folder / "admin").read_text().strip()) is not None
+    assert hub.done(*VERIFY)["gaps"] == [[saved + 1, anchored]]
+    with worker_of(hub) as worker:
+        assert anchor_all(hub, worker) > anchored
+    assert hub.done(*VERIFY)["gaps"] == [[saved + 1, anchored]]
+    hub.done("projection", "check")
+
+
+def _die(*_: object) -> None:
+    raise Killed
+
+
+def test_what_is_damaged_is_named_and_an_upgrade_saves_first(anvil: Anvil, tmp_path: Path) -> None:
+    hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
+    unit = hub.folder / "systemd" / "collegium-api.service"
+    made = unit.read_text()
+    unit.write_text("of the version before")
+    hub.done("hub", "upgrade")
+    assert unit.read_text() == made
+    (before,) = (hub.folder / "backups").iterdir()
+    hub.done("hub", "restore", before, "--replace")
+    assert hub.done(*VERIFY)["gaps"] == []
+
+    (stored,) = hub.settings.artifact_folder.glob(f"*/{DIGEST[2:]}")
+    stored.write_bytes(b"rotten")
+    assert DIGEST in hub.refused(1, "hub", "backup", "--out", backup)
+    assert "exists already" in hub.refused(2, "hub", "backup", "--out", backup)
+    assert "apart" in hub.refused(
+        2, "hub", "backup", "--out", tmp_path / "a", "--keys-out", tmp_path / "a/keys"
+    )
+    with (backup / "database.sqlite3").open("ab") as file:
+        file.write(b"\0")
+    assert "damaged" in hub.refused(2, "hub", "restore", backup, "--replace")
+    assert "no backup" in hub.refused(2, "hub", "restore", tmp_path, "--replace")

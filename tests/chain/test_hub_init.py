@@ -1,0 +1,155 @@
+"""``collegium hub init`` and ``doctor`` on a real chain. As root and behind systemd's units: tests/deploy."""
+
+import os
+import re
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deploy.hub import chain, doctor
+from deploy.hub.certificates import keep_authority, keep_certificate
+from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.hub_folder import COUNCIL, HubFolder
+from tests.chain.world import MEMBERS
+
+INIT = ("hub", "init")
+NO_CONTRACT = "0x" + "11" * 20
+
+
+@pytest.fixture(scope="module")
+def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
+    """Not the session's: other tests set its clock ahead, which ``init`` refuses."""
+    with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
+        yield running
+
+
+@pytest.fixture
+def hub(anvil: Anvil, tmp_path: Path) -> HubFolder:
+    return HubFolder(tmp_path / "Büro des Hubs", anvil)
+
+
+def files_of(hub: HubFolder) -> dict[Path, tuple[bytes, int]]:
+    files = (file for file in hub.folder.rglob("*") if file.is_file())
+    return {file: (file.read_bytes(), file.stat().st_mtime_ns) for file in files}
+
+
+def failures(hub: HubFolder) -> dict[str, str]:
+    code, answer = hub.envelope("hub", "doctor")
+    found = {each["name"]: each["detail"] for each in answer["data"]["checks"] if each["state"] == "failed"}
+    assert (code, answer["ok"]) == ((1, False) if found else (0, True))
+    return found
+
+
+def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) -> None:
+    options = [*hub.options(), *COUNCIL]
+    said = hub.refused(1, *INIT, *options)
+    relayer = chain.relayer_of(hub.settings)
+    (amount,) = re.findall(rf"pay {relayer} at least (\S+) ", said)
+    hub.anvil.ask("anvil_setBalance", relayer, hex(int(float(amount) * 1.01e18)))
+    assert len(hub.done(*INIT)["made"]) == 1
+    assert hub.settings.deployment().least_phase_s == 600
+    before = files_of(hub)
+    assert hub.done(*INIT, *options)["made"] == []
+    assert "another rpc_url" in hub.refused(2, *INIT, "--rpc-url=http://elsewhere")
+    assert files_of(hub) == before
+    hub.anvil.give_gas(relayer)
+    assert failures(hub) == {}
+
+    admin = hub.settings.token_folder / "admin"
+    admin.unlink()
+    assert hub.done(*INIT)["made"] == [f"the admin's token: {admin}"]
+    hub.settings.relayer_key().unlink()
+    assert "from the keys' backup" in hub.refused(2, *INIT)
+
+
+class Killed(BaseException):
+    """Nothing catches it."""
+
+
+def test_killed_before_each_of_its_files_it_goes_on(hub: HubFolder, monkeypatch: pytest.MonkeyPatch) -> None:
+    hub.give_relayer()
+    options, rename, died_at = [*hub.options(), *COUNCIL], os.replace, set()
+
+    def rename_or_die(source: Any, target: Any) -> None:
+        if target not in died_at:
+            died_at.add(target)
+            raise Killed
+        rename(source, target)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "replace", rename_or_die)
+        while not (hub.folder / "deployment.json").exists():
+            try:
+                hub.done(*INIT, *options)
+            except Killed:
+                continue
+    assert len(died_at) > 15
+    checks = hub.done("hub", "doctor")["checks"]
+    assert {each["name"] for each in checks if each["state"] != "ok"} <= {"users", "hub", "disk"}
+
+
+def test_a_wrong_founding_costs_no_gas(hub: HubFolder) -> None:
+    relayer, options = hub.give_relayer(), hub.options()
+    one = (f"--member={MEMBERS[0]}", "--threshold=1")
+    for rest, words in (
+        ((), "name the council"),
+        ((one[0], "--threshold=2"), "--threshold members"),
+        ((*one, f"--member={MEMBERS[0].lower()}"), "each once"),
+        ((*one, "--collateral=5"), "--token"),
+        ((*one, "--set=prot=1"), "the nearest is port"),
+        ((*one, "--public-url=http://hub.test"), "https"),
+        ((*one, "--public-url=hub.test"), "public_url must be like"),
+        ((*one, "--database-url=mysql://x"), "neither"),
+        ((*one, f"--certificate-file={__file__}", f"--certificate-key-file={__file__}"), "no certificate"),
+    ):
+        code, answer = hub.envelope(*INIT, *options, *rest)
+        assert (code > 0, words in answer["error"]["message"], hub.config.exists()) == (True, True, False), (
+            answer
+        )
+    assert "cannot be a member" in hub.refused(2, *INIT, *options, *one, f"--member={relayer}")
+    assert "no token" in hub.refused(3, *INIT, *one, f"--token={NO_CONTRACT}")
+    assert hub.anvil.ask("eth_getTransactionCount", relayer, "latest") == "0x0"
+
+
+def test_the_doctor_finds_what_would_stop_the_hub(
+    hub: HubFolder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = HubFolder(tmp_path / "first", hub.anvil)
+    first.give_relayer()
+    first.done(*INIT, *first.options(), *COUNCIL)
+    wrong = tmp_path / "wrong.json"
+    wrong.write_bytes(first.settings.deployment().model_copy(update={"lens": NO_CONTRACT}).to_json())
+    assert "code of Lens" in hub.refused(2, *INIT, *hub.options(), f"--deployment={wrong}")
+    hub.done(*INIT, f"--deployment={first.settings.deployment_file}")
+
+    # Building Flower's bundle takes seconds, and the other tests do it.
+    monkeypatch.setattr(doctor, "_conductor", lambda _settings: iter(()))
+    settings = hub.settings
+    keep_authority(other := tmp_path / "other.pem")
+    keep_certificate(tmp_path / "hub.pem", ("localhost",), other)
+    (tmp_path / "hub.key").replace(hub.folder / "tls" / "hub.key")
+    (settings.token_folder / "admin").chmod(0o644)
+    settings.artifact_folder.rmdir()
+    settings.artifact_folder.touch()
+    with socket.create_server(("127.0.0.1", settings.port)):
+        found = failures(hub)
+    expected = {
+        "settings": "chmod 600",
+        "artifacts": "",
+        "relayer": "name_helper",
+        "gas": "pay 0x",
+        "certificate": "is not the key",
+        "proxy": "nginx refuses",
+        "ports": f"listens at {settings.port}",
+    }
+    assert found.keys() == expected.keys()
+    assert [name for name, words in expected.items() if words not in found[name]] == []
+
+    monkeypatch.setenv("COLLEGIUM_RPC_URL", "http://127.0.0.1:9/v3/0123456789abcdef")
+    monkeypatch.setenv("COLLEGIUM_DATABASE_URL", "postgresql://hub:0123456789abcdef@127.0.0.1:9/hub")
+    found = failures(hub)
+    assert ("127.0.0.1:9" in found["rpc_url, endpoint"], "database_url" in found["database"]) == (True, True)
+    assert "0123456789abcdef" not in str(found)

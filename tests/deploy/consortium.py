@@ -1,0 +1,149 @@
+"""A consortium as ``docs/deploy.md`` leaves it: a chain, a council, and a hub that runs.
+
+Other pages go on from here, on further machines.
+"""
+
+import json
+import re
+import shlex
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import httpx
+
+from tests.chain.anvil import Anvil, start_anvil
+from tests.deploy.machines import Machine, machines
+from tests.deploy.pages import Page
+from tests.integration.flower_rig import until
+from tests.integration.network_hosts import NetworkHosts
+
+MEMBERS = ("ADA", "BEN", "EVA")
+WAIT_S = 300.0
+_ADDRESS = r"0x[0-9a-fA-F]{40}"
+
+
+@dataclass
+class Consortium:
+    """The members share the machine ``council``, each with a home folder."""
+
+    page: Page
+    hosts: NetworkHosts
+    machines: dict[str, Machine]
+    chain: Anvil
+
+    @property
+    def hub(self) -> Machine:
+        """The hub's machine."""
+        return self.machines["hub"]
+
+    def answer(self, command: str) -> Any:
+        """What a command on the hub's machine says under ``data``."""
+        return json.loads(self.hub.run(f"collegium {command} --json").splitlines()[-1])["data"]
+
+    def ask(self, method: str, path: str, **options: Any) -> httpx.Response:
+        """A request of the admin from another machine, through the proxy."""
+        trust = ssl.create_default_context(cafile=self.hub.file("/etc/collegium/tls/authority.pem"))
+        token = self.hub.file("/var/lib/collegium/tokens/admin").read_text().strip()
+        with (
+            self.hosts["council"].entered(),
+            httpx.Client(verify=trust, trust_env=False, timeout=60) as client,
+        ):
+            return client.request(
+                method,
+                f"https://{self.hub.host.address}{path}",
+                headers={"Authorization": f"Bearer {token}"},
+                extensions={"sni_hostname": "hub.example.org"},
+                **options,
+            )
+
+    def wait_until_ready(self) -> None:
+        """Until all four parts work, and the worker warns of nothing."""
+
+        def is_ready() -> bool:
+            try:
+                answer = self.ask("GET", "/readyz")
+            except httpx.TransportError:
+                return False
+            return answer.is_success and not answer.json()["warnings"] and self._listens(8000)
+
+        try:
+            until(is_ready, WAIT_S, "the hub")
+        except AssertionError as error:
+            raise AssertionError(
+                self.hub.attempt("tail -n 20 /var/log/collegium*; collegium hub doctor")[1]
+            ) from error
+
+    def let_members_in(self) -> None:
+        """Give two members their folders."""
+        for member in MEMBERS[:2]:
+            self.hub.run(self.page["let people in"], HOME=f"/root/{member}")
+            self.hub.copy(f"/root/{member}/for-ada", self.machines["council"])
+
+    def sign(self, digest: str) -> None:
+        """Two members sign an order."""
+        for member in MEMBERS[:2]:
+            council = self.machines["council"]
+            council.run(self.page["member signs"], typed="yes\n", HOME=f"/root/{member}", DIGEST=digest)
+
+    def pay(self, address: str) -> None:
+        """Give an account gas."""
+        with self.hosts["chain"].entered():
+            self.chain.give_gas(address)
+
+    def _listens(self, port: int) -> bool:
+        return self.hub.attempt(f"exec 3<>/dev/tcp/127.0.0.1/{port}")[0] == 0
+
+
+@contextmanager
+def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterator[Consortium]:
+    """Follow the page. ``settings`` go into hub.toml before the start, as by an editor."""
+    names, page = ["hub", "council", *more_machines], Page("deploy.md")
+    with (
+        NetworkHosts.made("chain", *names) as hosts,
+        machines(folder, hosts, names, ["chain"]) as made,
+        _chain(folder, hosts) as chain,
+    ):
+        whole = Consortium(page, hosts, made, chain)
+        _found(whole, settings)
+        yield whole
+
+
+@contextmanager
+def _chain(folder: Path, hosts: NetworkHosts) -> Iterator[Anvil]:
+    options = ("--block-time", "1", "--host", hosts["chain"].address)
+    with hosts["chain"].entered():
+        process, anvil = start_anvil(folder / "anvil.log", *options, port=8545)
+    try:
+        yield anvil
+    finally:
+        process.terminate()
+        process.wait()
+
+
+def _found(whole: Consortium, settings: dict[str, object]) -> None:
+    page, hub, council = whole.page, whole.hub, whole.machines["council"]
+    council.run(page["member installs"], online=True)
+    for member in MEMBERS:
+        (hub.variables[member],) = re.findall(
+            _ADDRESS, council.run(page["member makes a key"], HOME=f"/root/{member}")
+        )
+    hub.variables["RPC_URL"] = whole.chain.rpc_url.replace("127.0.0.1", "chain.example.org")
+    hub.run(page["prepare"], online=True)
+    hub.run(page["database"])
+    hub.run(page["install"], online=True)
+    code, said = hub.attempt(page["init"])
+    unpaid = re.search(rf"pay ({_ADDRESS}) at least", said)
+    assert code == 1, said
+    assert unpaid, said
+    whole.pay(unpaid[1])
+    hub.run(page["init"])
+    for name, value in settings.items():
+        hub.run(f"echo {shlex.quote(f'{name} = {json.dumps(value)}')} >> /etc/collegium/hub.toml")
+    hub.run(page["doctor"])
+    hub.run(page["start"])
+    whole.wait_until_ready()
+    whole.let_members_in()

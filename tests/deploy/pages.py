@@ -1,0 +1,26 @@
+"""The commands of a page of the documents: each block that follows ``<!-- step: NAME -->``."""
+
+import re
+from pathlib import Path
+
+DOCS = Path(__file__).parents[2] / "docs"
+_STEP = re.compile(r"^<!-- step: ([^\n]+) -->\n```bash\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+
+
+class Page:
+    """Gives a step's commands by its name, and knows which were never asked for."""
+
+    def __init__(self, name: str) -> None:
+        found = _STEP.findall((DOCS / name).read_text())
+        self._steps = dict(found)
+        assert len(self._steps) == len(found), f"two steps of {name} have one name"
+        self.not_run = set(self._steps)
+
+    def __getitem__(self, step: str) -> str:
+        self.not_run.discard(step)
+        return self._steps[step]
+
+
+def commands_in(step: str) -> list[str]:
+    """What a person types, one by one."""
+    return [line for line in step.replace("\\\n", "").splitlines() if line.strip()]

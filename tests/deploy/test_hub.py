@@ -1,0 +1,164 @@
+"""The hub's pages, command by command, on PostgreSQL and behind TLS. The tests follow one another."""
+
+import os
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import psutil
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from contracts.deployment import Deployment
+from contracts.digests import sha256_digest
+from orchestrator.dashboard.pages import VENDOR_FILES
+from tests.deploy.consortium import WAIT_S, Consortium, consortium
+from tests.deploy.pages import Page, commands_in
+from tests.integration.flower_rig import until
+from tests.integration.test_orchestrator_enrolment import ACCOUNT, statement
+
+pytestmark = pytest.mark.timeout(1800)
+
+BACKUP_PAGE = Page("backup.md")
+ARTIFACT = b"an adapter"
+
+
+@pytest.fixture(scope="module")
+def whole(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
+    settings = {"audit_epoch_minutes": 1, "audit_epoch_rows": 1, "confirmations": 1}
+    with consortium(tmp_path_factory.mktemp("deploy"), **settings) as made:
+        yield made
+
+
+def findings(whole: Consortium) -> dict[str, Any]:
+    checks = whole.answer("hub doctor")["checks"]
+    assert [check for check in checks if check["state"] != "ok"] == []
+    return {check["name"]: check["detail"] for check in checks}
+
+
+def registered(whole: Consortium) -> int:
+    return len(list(whole.hub.file("/var/lib/collegium/superlink/nodes").glob("[!.]*")))
+
+
+def parts(whole: Consortium) -> dict[int, str]:
+    """The processes of the hub by their ids, as this machine sees them."""
+    namespace, found = os.readlink(f"/proc/{whole.hub.first_process}/ns/pid"), {}
+    for process in psutil.process_iter():
+        try:
+            line = " ".join(process.cmdline())
+            is_there = os.readlink(f"/proc/{process.pid}/ns/pid") == namespace
+        except (OSError, psutil.Error):
+            continue
+        if is_there and re.search("/opt/collegium|nginx", line):
+            found[process.pid] = line
+    return found
+
+
+def test_four_commands_make_a_hub_that_its_doctor_finds_well(whole: Consortium) -> None:
+    assert sum(len(commands_in(whole.page[step])) for step in ("install", "init", "doctor", "start")) == 4
+    assert "https://hub.example.org answers" in findings(whole)["address"]
+    assert "all was there" in whole.hub.run(whole.page["init"])
+    assert not list(whole.hub.file("/opt/collegium/lib").glob("*/site-packages/torch"))
+    for name in VENDOR_FILES:
+        assert whole.ask("GET", f"/static/vendor/{name}").is_success, name
+
+
+def test_who_talks_to_strangers_reads_no_key(whole: Consortium) -> None:
+    secrets = ["/etc/collegium/keys/relayer", "/etc/collegium/hub.toml", "/var/lib/collegium/tokens/admin"]
+    for user in ("collegium-superlink", "collegium-proxy"):
+        for file in (*secrets, "/etc/collegium/tls/authority.key"):
+            assert whole.hub.attempt(f"test -f {file} && runuser -u {user} -- test ! -r {file}")[0] == 0, file
+    uids = {
+        line.split(":")[0]: line.split(":")[2]
+        for line in whole.hub.file("/etc/passwd").read_text().splitlines()
+    }
+    users = {
+        "tier_global.superlink": "collegium-superlink",
+        "nginx: worker": "collegium-proxy",
+        " serve": "collegium",
+    }
+    for words, user in users.items():
+        found = {psutil.Process(pid).uids() for pid, line in parts(whole).items() if words in line}
+        assert found == {(int(uids[user]),) * 3}, words
+
+
+def test_the_flower_key_of_an_admitted_network_is_registered_by_itself(whole: Consortium) -> None:
+    key = (
+        ec.generate_private_key(ec.SECP384R1())
+        .public_key()
+        .public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)
+    )
+    domain = Deployment.parse(whole.hub.file("/etc/collegium/deployment.json").read_bytes()).registry_domain
+    secret = whole.ask("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()[
+        "secret"
+    ]
+    body = statement(secret, domain=domain, flower_key=key.decode())
+    assert whole.ask("POST", "/v1/enrolments", json=body).is_success
+    digest = whole.answer("enrolment approve 1")["order"]
+    assert registered(whole) == 0
+    whole.sign(digest)
+    until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
+    assert [node["node"] for node in whole.answer("node list")["items"]] == [ACCOUNT]
+
+
+def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
+    hub, path = whole.hub, f"/v1/artifacts/{sha256_digest(ARTIFACT)}"
+    assert whole.ask("PUT", path, content=ARTIFACT).is_success
+    hub.run(BACKUP_PAGE["backup"])
+    authority = hub.file("/etc/collegium/tls/authority.pem").read_bytes()
+    whole.sign(whole.answer(f"node admit --name later --address 0x{'12' * 20} --group 2")["order"])
+    rows = whole.answer("audit verify")["rows"]
+    until(
+        lambda: whole.answer("audit verify")["anchored_rows"] >= rows, WAIT_S, "an anchor behind the backup"
+    )
+
+    hub.run(
+        "systemctl stop collegium-hub.target\n"
+        "rm -r /etc/collegium /var/lib/collegium /etc/systemd/system/collegium*\n"
+        "for user in collegium collegium-superlink collegium-proxy; do userdel $user; done\n"
+        "runuser -u postgres -- sh -c 'dropdb collegium && createdb --owner collegium collegium'"
+    )
+    hub.run(BACKUP_PAGE["restore"])
+    whole.wait_until_ready()
+    until(lambda: len(whole.ask("GET", "/v1/nodes").json()["items"]) == 2, WAIT_S, "what the backup lacks")
+    until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
+    assert whole.ask("GET", path).content == ARTIFACT
+    assert hub.file("/etc/collegium/tls/authority.pem").read_bytes() == authority
+    assert re.search(rf"gap: rows \d+ to {rows} are lost", hub.run(BACKUP_PAGE["verify"]))
+
+
+def test_an_upgrade_loses_nothing(whole: Consortium) -> None:
+    # Only npm and pip go out; the hub stays in its own network.
+    for command in commands_in(BACKUP_PAGE["upgrade"]):
+        whole.hub.run(command, online=command.startswith(("npm", "/opt/collegium/bin/pip")))
+    whole.wait_until_ready()
+    assert len(list(whole.hub.file("/var/lib/collegium/backups").iterdir())) == 1
+    assert "1 nodes are registered" in findings(whole)["superlink"]
+
+
+def test_in_the_foreground_each_part_comes_back_and_none_is_left(whole: Consortium) -> None:
+    whole.hub.run("systemctl stop collegium-hub.target")
+    until(lambda: not parts(whole), WAIT_S, "the units' end")
+    started = whole.hub.start(
+        f"exec > /var/log/collegium-hub.log 2>&1\n{whole.page['start without systemd']}"
+    )
+    whole.wait_until_ready()
+    assert "does the hub run already" in whole.hub.attempt("collegium hub start")[1]
+    ends = (" serve", "collegium worker", "-m tier_global.superlink --port", "nginx: master")
+    before = [pid for pid, line in parts(whole).items() if any(end in line for end in ends)]
+    assert len(before) == len(ends)
+    for pid in before:
+        psutil.Process(pid).kill()
+    until(lambda: not parts(whole).keys() & before, WAIT_S, "their end")
+    whole.wait_until_ready()
+    findings(whole)
+
+    (supervisor,) = (pid for pid, line in parts(whole).items() if re.match(r"/opt/.* hub start$", line))
+    psutil.Process(supervisor).kill()
+    until(lambda: not parts(whole), WAIT_S, "the end of every part")
+    started.communicate()
+
+
+def test_every_step_of_the_pages_was_run(whole: Consortium) -> None:
+    assert whole.page.not_run | BACKUP_PAGE.not_run == set()

@@ -1,0 +1,87 @@
+"""hub.toml as people edit it, its page, and what is made from it."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from contracts.errors import ContractViolation
+from deploy.hub.settings_file import first_settings, settings_page, settings_text
+from deploy.hub.units import units
+from orchestrator.common.settings_file import USUAL_FILE
+from orchestrator.database.engine import open_engine
+from orchestrator.settings import Settings, SettingsError, load_settings, settings_of
+
+
+@pytest.fixture
+def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    file = tmp_path / "Büro 100%41 ?" / "hub.toml"
+    file.parent.mkdir()
+    monkeypatch.setenv("COLLEGIUM_CONFIG", str(file))
+    return file
+
+
+def test_a_file_from_windows_is_read_and_its_paths_start_at_its_folder(config: Path) -> None:
+    config.write_bytes('\ufeffport = 81\r\nrelayer_key_file = "schlüssel/a b"\r\n'.encode())
+    settings = load_settings()
+    assert (settings.port, settings.relayer_key_file) == (81, config.parent / "schlüssel" / "a b")
+    assert settings.artifact_folder == config.parent / "artifacts"
+    engine = open_engine(settings.database_url)
+    engine.connect().close()
+    engine.dispose()
+    assert (config.parent / "collegium.sqlite3").exists()
+
+
+def test_the_environment_goes_first(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config.write_text('port = 81\nartifact_folder = "there"')
+    monkeypatch.setenv("COLLEGIUM_PORT", "82")
+    monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", "here")
+    assert (load_settings().port, load_settings().artifact_folder) == (82, Path("here"))
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ('rpc_uri = "x"', "no setting 'rpc_uri'; the nearest is rpc_url"),
+        ("COLLEGIUM_PORT = 1", "the nearest is port"),
+        ('port = "lots"', "port in .*hub.toml"),
+        ("\nrpc_url = https://secret", r"line 2"),
+        (None, "cannot be read"),
+    ],
+)
+def test_a_mistake_is_named(config: Path, text: str | None, words: str) -> None:
+    if text is not None:
+        config.write_text(text)
+    with pytest.raises((ContractViolation, SettingsError), match=words) as raised:
+        load_settings()
+    assert "secret" not in str(raised.value)
+
+
+def test_a_new_file_explains_every_setting_and_shows_what_holds(config: Path) -> None:
+    text = settings_text(first_settings(config, {}))
+    assert re.findall(r"^# .*\n#?(\w+) = ", text, re.MULTILINE) == list(Settings.model_fields)
+    config.write_text(text)
+    as_written = load_settings()
+    config.write_text(re.sub(r'^#(?=\w+ = (?!""))', "", text, flags=re.MULTILINE))
+    assert load_settings() == as_written
+
+
+def test_the_page_is_what_the_code_says() -> None:
+    assert (Path(__file__).parents[2] / "docs" / "settings.md").read_text() == settings_page(), "make tables"
+
+
+def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:
+    values = first_settings(USUAL_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
+    files = []
+    for file, text in units(settings_of(values, USUAL_FILE), USUAL_FILE).items():
+        files.append(tmp_path / file.name)
+        files[-1].write_bytes(text)
+    verified = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True)
+    assert (verified.returncode, verified.stderr) == (0, "")
+    services = [file for file in files if file.suffix == ".service"]
+    assert len(services) == 4
+    # An exposure of at most 2.5 of 10; a unit without hardening has 9.6.
+    command = ["systemd-analyze", "security", "--offline=true", "--threshold=25", *services]
+    judged = subprocess.run(command, capture_output=True, text=True)
+    assert judged.returncode == 0, re.findall("Overall.*", judged.stdout)
