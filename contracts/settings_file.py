@@ -1,4 +1,4 @@
-"""The one settings file of a node's or a hospital's machine: where it is, how it is read and written.
+"""The one settings file of a machine: where it is, how it is read and written.
 
 It is TOML. Its comments, and the reference in the documents, are the docstrings of its model's fields.
 """
@@ -7,7 +7,8 @@ import json
 import os
 import textwrap
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
@@ -28,7 +29,7 @@ _COMMENT_CHARACTERS = 100
 class InvalidSettings(ContractViolation):
     """A settings file is missing, is not TOML, or a setting in it is wrong."""
 
-    code = "invalid_settings"
+    code = "bad_settings"
 
 
 def usual_folder(machine: Machine) -> Path:
@@ -56,17 +57,28 @@ def read_settings(model: type[_Model], path: Path, table: str | None = None) -> 
     Raises:
         InvalidSettings: the message names the file and the line or the setting.
     """
+    document = _document(path)
     try:
-        document = tomllib.loads(read_text(path))
         settings = model.model_validate(document if table is None else document.get(table, {}))
-    except OSError as error:
-        raise InvalidSettings(f"the settings {path} cannot be read: {error.strerror}") from error
-    except tomllib.TOMLDecodeError as error:
-        raise InvalidSettings(f"{path} is not TOML: {error}") from error
     except ValidationError as error:
         where = "" if table is None else f"[{table}] "
         raise InvalidSettings(f"{path}, {where}{first_fault(error, 'the settings')}") from error
     return below(path.resolve().parent, settings)
+
+
+def read_values(path: Path, names: Collection[str]) -> dict[str, Any]:
+    """What a file sets, unchecked but for the names. Raises InvalidSettings."""
+    values = _document(path)
+    for name in values:
+        require_known(name, names, str(path))
+    return values
+
+
+def require_known(name: str, names: Collection[str], where: str) -> None:
+    """Refuse a name that is no setting, and say the nearest that is. Raises InvalidSettings."""
+    if name not in names:
+        (nearest,) = get_close_matches(name.lower().removeprefix("collegium_"), names, n=1, cutoff=0)
+        raise InvalidSettings(f"{where}: there is no setting {name!r}; the nearest is {nearest}")
 
 
 def below(folder: Path, settings: _Model) -> _Model:
@@ -99,6 +111,15 @@ def reference(model: type[BaseModel]) -> str:
             default = "none" if field.default is None else f"`{_toml(field.default)}`"
         rows.append(f"| `{name}` | {default} | {_explanation(field)} |")
     return "\n".join(rows) + "\n"
+
+
+def _document(path: Path) -> dict[str, Any]:
+    try:
+        return tomllib.loads(read_text(path))
+    except OSError as error:
+        raise InvalidSettings(f"the settings in {path} cannot be read: {error.strerror}") from error
+    except tomllib.TOMLDecodeError as error:
+        raise InvalidSettings(f'{path} is not TOML: {error}; a line is name = "text" or name = 12') from error
 
 
 def _of_the_system(machine: Machine) -> Path:

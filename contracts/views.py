@@ -1,4 +1,4 @@
-"""The contracts' views, typed: the one reader of nodes and verifier, by the committed ABI and without web3.
+"""The contracts' views, typed: the one reader of nodes and verifier, by the committed ABI.
 
 The caller brings the ``eth_call``, and with it the endpoint, the block and its own errors. Each dataclass has
 the fields of the Solidity struct of its name, in their order. A digest or a time that is not there is zero.

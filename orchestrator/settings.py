@@ -13,7 +13,7 @@ from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from contracts.deployment import Deployment
-from contracts.toml_settings import read_settings
+from contracts.settings_file import read_values
 from orchestrator.access.throttle import Limits
 from orchestrator.chain.ports import OutboxRules
 from orchestrator.common.private_files import PrivateFileError, read_private
@@ -264,9 +264,9 @@ class Settings(BaseSettings):
 
 
 def load_settings() -> Settings:
-    """The settings of this machine. Raises SettingsError, InvalidSettingsFile."""
+    """The settings of this machine. Raises SettingsError, InvalidSettings."""
     file = settings_file()
-    return settings_of({} if file is None else read_settings(file, Settings.model_fields), file)
+    return settings_of({} if file is None else read_values(file, Settings.model_fields), file)
 
 
 def settings_of(written: dict[str, Any], file: Path | None) -> Settings:

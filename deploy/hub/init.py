@@ -12,7 +12,7 @@ import typer
 
 from contracts.deployment import Deployment
 from contracts.orders import MAX_MEMBERS
-from contracts.toml_settings import read_settings, require_known
+from contracts.settings_file import read_values, require_known
 from deploy.hub import certificates, steps
 from deploy.hub.chain import Founding
 from deploy.hub.folders import PRIVATE, make_folder, put, require_no_restore, required
@@ -40,7 +40,7 @@ def initialise(
     for name in chosen:
         require_known(name, Settings.model_fields, "--set")
     if config.exists():
-        values = read_settings(config, Settings.model_fields)
+        values = read_values(config, Settings.model_fields)
         _require_the_same(settings_of(values, config), settings_of(values | chosen, config), config)
     else:
         chosen = chosen | {name: _ask(name) for name in _QUESTIONS if name not in chosen}

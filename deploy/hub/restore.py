@@ -12,7 +12,7 @@ from sqlalchemy import delete, select
 
 from contracts.audit import AuditRow
 from contracts.audit_check import RESTORE, Gap
-from contracts.toml_settings import read_settings
+from contracts.settings_file import read_values
 from deploy.hub import chain, steps
 from deploy.hub.backup import Backup, artifacts_of, key_files
 from deploy.hub.database_copy import copy_name, load_database
@@ -48,7 +48,7 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
     if keys is None and not config.exists():
         raise bad_input(f"there is no {config}: name the backup of the keys with --keys", "no_hub")
     source = config if keys is None or config.exists() else keys / "hub.toml"
-    settings = trusting(settings_of(read_settings(source, Settings.model_fields), config))
+    settings = trusting(settings_of(read_values(source, Settings.model_fields), config))
     _require_fit(settings, backup)
     with alone(config):
         yield from steps.write_settings(config, source.read_bytes(), settings)

@@ -66,12 +66,15 @@ def verify(
         list[str] | None,
         typer.Option(help="Who anchored the log; else the registry's helper. May be repeated."),
     ] = None,
+    accept_gap: Annotated[
+        list[str] | None, typer.Option(help="FIRST-LAST: rows that you know a restore has lost.")
+    ] = None,
     _config: ConfigOption = None,
 ) -> Answer:
     """Recompute every hash, and every root on chain; name each row that is not as it was written.
 
-    Exit code: 0 all rows are as written, 1 something is not, 2 it cannot be checked. Without --rpc-url and
-    --deployment the roots on chain are not looked at, and who rewrote the whole log is not found out.
+    Exit code: 0 all rows are as written, 1 something is not, 2 it cannot be checked, 3 rows were lost in a
+    restore. Without --rpc-url and --deployment, who rewrote the whole log is not found out.
     """
     from contracts.audit_check import check_log, recorded_gaps
 
@@ -89,6 +92,11 @@ def verify(
         more = f", and {len(found) - 1} more findings" if len(found) > 1 else ""
         raise CommandError(f"{found[0].sentence}{more}", code="tampered", exit_code=ExitCode.FAILED)
     gaps = recorded_gaps(rows, epochs or ())
+    for gap in gaps:
+        # Whoever holds the database can drop rows and call it a restore.
+        if (named := f"{gap.first}-{gap.last}") not in (accept_gap or ()):
+            message = f"{gap.sentence}, then add --accept-gap {named}"
+            raise CommandError(message, code="gap", exit_code=ExitCode.REFUSED)
     facts = {"rows": len(rows), "gaps": [[gap.first, gap.last] for gap in gaps]}
     words = "".join(f"{gap.sentence}\n" for gap in gaps) + f"{len(rows)} rows follow one another; "
     if epochs is None:

@@ -7,8 +7,8 @@ from typing import Any
 
 from typer.testing import CliRunner
 
+from contracts.settings_file import read_values
 from contracts.signatures import address_of, new_private_key
-from contracts.toml_settings import read_settings
 from deploy.local.ports import free_ports
 from orchestrator.cli import app
 from orchestrator.settings import Settings, settings_of
@@ -33,7 +33,7 @@ class HubFolder:
     @property
     def settings(self) -> Settings:
         """What that says."""
-        return settings_of(read_settings(self.config, Settings.model_fields), self.config)
+        return settings_of(read_values(self.config, Settings.model_fields), self.config)
 
     def options(self) -> list[str]:
         """What a new hub is told, but for its contracts."""

@@ -107,10 +107,12 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
         tokens = TokenService(records, SystemClock())
         assert tokens.authenticate(old_token) is None
         assert tokens.authenticate((hub.settings.token_folder / "admin").read_text().strip()) is not None
-    assert hub.done(*VERIFY)["gaps"] == [[saved + 1, anchored]]
+    lost = f"--accept-gap {saved + 1}-{anchored}"
+    assert lost in hub.refused(3, *VERIFY)
+    assert lost in hub.refused(3, *VERIFY, "--accept-gap", f"{saved + 2}-{anchored}")
     with worker_of(hub) as worker:
         assert anchor_all(hub, worker) > anchored
-    assert hub.done(*VERIFY)["gaps"] == [[saved + 1, anchored]]
+    assert hub.done(*VERIFY, *lost.split())["gaps"] == [[saved + 1, anchored]]
     hub.done("projection", "check")
 
 

@@ -125,7 +125,10 @@ def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
     until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
     assert whole.ask("GET", path).content == ARTIFACT
     assert hub.file("/etc/collegium/tls/authority.pem").read_bytes() == authority
-    assert re.search(rf"gap: rows \d+ to {rows} are lost", hub.run(BACKUP_PAGE["verify"]))
+    code, said = hub.attempt("collegium audit verify")
+    assert code == 3, said
+    (lost,) = re.findall(rf"--accept-gap (\d+-{rows})", said)
+    hub.run(BACKUP_PAGE["verify"], LOST=lost)
 
 
 def test_an_upgrade_loses_nothing(whole: Consortium) -> None:
