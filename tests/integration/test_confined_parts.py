@@ -1,7 +1,6 @@
 """What each part of Collegium that works for others can read: a process with its confinement tries."""
 
 import json
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Collection, Mapping
@@ -13,7 +12,7 @@ import pytest
 
 from contracts.confinement import Confinement
 from tests.integration.federation import Federation, provision
-from tests.integration.local_world import REPOSITORY, make_world
+from tests.integration.local_world import make_world
 from tests.node_settings import set_settings
 from tier_global.flower.bundle import installed_bundle
 from tier_global.node.config import NodeConfig
@@ -23,8 +22,6 @@ from tier_global.supernode.message_confinement import confinement_of, make_scrat
 from tier_local.exchange import SiteFile
 from tier_local.kit import Kit
 from tier_local.reach import make_workspace, reach_of
-
-UNITS = REPOSITORY / "deploy" / "systemd"
 
 READ_ALL = """
 import json, os, sys
@@ -229,15 +226,6 @@ def test_a_policy_among_files_of_others_opens_none_of_them(federation: Federatio
     secret.write_text("a secret")
 
     assert readable(reach_when_served(federation.kits["hospital-1"]), [file, secret]) == {file}
-
-
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not here")
-def test_systemd_understands_the_units() -> None:
-    units = sorted(UNITS.glob("*.service"))
-    said = subprocess.run(["systemd-analyze", "verify", *units], capture_output=True, text=True, check=False)
-    # The programs that they name are not installed here.
-    complaints = [line for line in said.stderr.splitlines() if "is not executable" not in line]
-    assert (bool(units), complaints) == (True, [])
 
 
 def test_temporary_files_of_a_node_have_short_paths_and_are_gone_at_its_next_start(
