@@ -132,7 +132,9 @@ def test_it_goes_on_from_its_file_as_if_without_a_break(
 
 
 @pytest.mark.parametrize("method", sorted(METHODS.keys() - {"full"}))
-def test_it_learns_beside_a_base_in_4_bits(llama: Path, method: str) -> None:
+def test_it_learns_beside_a_base_in_4_bits(llama: Path, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # As on the newest processors, whichever this one is.
+    monkeypatch.setattr("bitsandbytes.nn.modules.has_avx512bf16", lambda: True)
     spec = task_spec(adapter={"method": method} | METHODS[method])
     begun = genesis(spec.adapter, base(llama, "nf4"), seed=1)
     attached, model = adapted(llama, method, begun, "nf4")

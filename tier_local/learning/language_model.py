@@ -89,6 +89,11 @@ def _from_files(folder: Path, **options: Any) -> PreTrainedModel:
         raise JobFailed(f"the base model's {name} has not the shape that its {CONFIG_FILE} says")
     model.requires_grad_(False)
     model.eval()
+    for layer in model.modules():
+        # On processors with AVX-512 BF16, bitsandbytes repacks a layer at its first use without a gradient,
+        # into a form that is for answering only, and that not every shape has.
+        if hasattr(layer, "support_avx512bf16_for_cpu"):
+            setattr(layer, "support_avx512bf16_for_cpu", False)  # noqa: B010 (no attribute of a Module)
     return model
 
 
