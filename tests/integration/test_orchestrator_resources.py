@@ -128,7 +128,7 @@ NO_REPORTS = (
 def test_a_report_that_is_none_is_shown_as_none(
     rig: Rig, data: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rig.artifacts, "_limit_bytes", 1 << 20)
+    monkeypatch.setattr(rig.artifacts, "_space", replace(rig.artifacts._space, limit_bytes=1 << 20))
     digest = rig.put(data)
     with rig.records.read() as unit:
         state = unit[ProjectionRepository].round(1, 2)
