@@ -318,12 +318,13 @@ def test_strangers_keep_no_member_at_their_own_address_out(
 
 def test_who_says_nothing_gives_way_when_there_are_too_many(rig: FlowerRig, tmp_path: Path) -> None:
     port, most = free_port(), 64
-    command = replace(rig.proxy_settings, proxy_folder=tmp_path, proxy_listen=f"127.0.0.1:{port}").write()
+    settings = replace(rig.proxy_settings, proxy_folder=tmp_path, proxy_listen=f"127.0.0.1:{port}")
+    settings.write()
     file = tmp_path / "nginx.conf"
     few = file.read_text().replace("worker_processes 2;", "worker_processes 1;")
     file.write_text(re.sub("worker_connections [0-9]+;", f"worker_connections {most};", few))
     with ExitStack() as open_ones:
-        nginx = subprocess.Popen(command)
+        nginx = subprocess.Popen(settings.command())
         open_ones.callback(nginx.wait)
         open_ones.callback(nginx.terminate)
         until(lambda: accepts("127.0.0.1", port), 30, "the proxy")
