@@ -29,9 +29,12 @@ def spec_file(tmp_path: Path) -> Path:
     return file
 
 
+NETWORK = {"name": "west", "model_cache": "models", "sites": [{"name": "one", "data_folder": "one"}]}
+
+
 def arguments(tmp_path: Path, spec_file: Path, command: str) -> list[str]:
     (tmp_path / "parent.safetensors").write_bytes(MANIFEST.encode(PARENT))
-    (tmp_path / "network.json").write_text('{"name": "west"}')
+    (tmp_path / "network.json").write_text(json.dumps(NETWORK))
     return [
         *("poison.py", "poison"),
         command,
