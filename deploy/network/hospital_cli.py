@@ -72,12 +72,12 @@ def init(
                 }
             )
         make_folder(home, user or ("collegium-hospital" if is_of_system else None))
-        made = by_owner_of(home, lambda: hospitals.make_hospital(file, text))
+        made = by_owner_of(home, hospitals.Hospital, lambda: hospitals.make_hospital(file, text))
         texts = units.hospital_units(file, made)
         if is_of_system:
             units.write_units(texts, units.SYSTEM_UNITS)
         else:
-            by_owner_of(home, lambda: units.write_units(texts, home / "systemd"))
+            by_owner_of(home, type(None), lambda: units.write_units(texts, home / "systemd"))
         key = read_request(made.request_file).public_key_sha256
     lines = [
         f"{made.name} is in {home}, with its settings in {file.name}" + ("." if text else " as they were."),

@@ -9,9 +9,11 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
+from types import GenericAlias
+from typing import Any, TypeVar
 
 import typer
+from pydantic import ConfigDict, TypeAdapter
 
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.errors import ContractViolation
@@ -21,13 +23,15 @@ from tier_local.output import fail
 
 _T = TypeVar("_T")
 _OTHERS_PASS = 0o711
+_BYTES_AS_TEXT = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+_FAILED, _FAILURE = b"failed ", TypeAdapter(tuple[str, ExitCode])
 
 
 class Failure(Exception):
-    """A sentence for a person, and the command's exit code; it can pass from one process to another."""
+    """A sentence for a person, and the command's exit code."""
 
     def __init__(self, words: str, exit_code: ExitCode = ExitCode.BAD_INPUT) -> None:
-        super().__init__(words, exit_code)
+        super().__init__(words)
         self.words, self.exit_code = words, exit_code
 
 
@@ -104,8 +108,10 @@ def owner_of(path: Path) -> str:
         return str(uid)
 
 
-def by_owner_of(folder: Path, work: Callable[[], _T]) -> _T:
+def by_owner_of(folder: Path, kind: type[_T], work: Callable[[], _T]) -> _T:
     """Have the folder's owner do the work, alone; root does not write where another user lays links.
+
+    Its result comes back as JSON of that ``kind``: what root unpickled, that user could make it run.
 
     Raises:
         Failure: as ``as_failures``, or another command is at work there.
@@ -114,28 +120,31 @@ def by_owner_of(folder: Path, work: Callable[[], _T]) -> _T:
         with as_failures(), _alone_in(folder):
             return work()
     here, there = multiprocessing.Pipe(duplex=False)
+    # In a tuple, because a model or a dataclass by itself takes no settings from outside.
+    wrapped: Any = GenericAlias(tuple, (kind,))
+    done: TypeAdapter[tuple[_T]] = TypeAdapter(wrapped, config=_BYTES_AS_TEXT)
 
     def as_owner() -> None:
         try:
             with as_failures():
                 become_owner_of(folder)
                 with _alone_in(folder):
-                    there.send(work())
+                    there.send_bytes(done.dump_json((work(),)))
         except Failure as failure:
-            there.send(failure)
+            there.send_bytes(_FAILED + _FAILURE.dump_json((failure.words, failure.exit_code)))
 
     child = multiprocessing.get_context("fork").Process(target=as_owner)
     child.start()
     there.close()
     try:
-        result: _T | Failure = here.recv()
+        said = here.recv_bytes()
     except EOFError:
         raise Failure(f"the work in {folder} broke off; run this again", ExitCode.FAILED) from None
     finally:
         child.join()
-    if isinstance(result, Failure):
-        raise result
-    return result
+    if said.startswith(_FAILED):
+        raise Failure(*_FAILURE.validate_json(said.removeprefix(_FAILED)))
+    return done.validate_json(said)[0]
 
 
 @contextmanager

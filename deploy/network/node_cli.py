@@ -76,7 +76,7 @@ def init(
         except SetupError as error:
             raise Failure(str(error)) from error
         make_folder(home, user)
-        made = by_owner_of(home, lambda: node_setup.make_node(home, letter, new, owner))
+        made = by_owner_of(home, node_setup.Made, lambda: node_setup.make_node(home, letter, new, owner))
         # Not where node.toml says: the node's user may have written that.
         kit = home / node_setup.SERVER
         if (
@@ -89,7 +89,7 @@ def init(
         if is_of_system:
             units.write_units(texts, units.SYSTEM_UNITS)
         else:
-            by_owner_of(home, lambda: units.write_units(texts, home / "systemd"))
+            by_owner_of(home, type(None), lambda: units.write_units(texts, home / "systemd"))
     lines = [
         f"{made.network} is in {home}, with its settings in {settings_file.name}"
         + (" as they were." if new is None else "."),
@@ -136,7 +136,7 @@ def certify(
     with telling(as_json):
         file, asked = find_settings("node", config), request.read_bytes()
         answer, authority = by_owner_of(
-            file.parent, lambda: node_setup.certify(file, hospital, asked, fingerprint)
+            file.parent, tuple[bytes, str], lambda: node_setup.certify(file, hospital, asked, fingerprint)
         )
         out = request.with_name(hospital + ANSWER_SUFFIX)
         write_whole(out, answer)

@@ -147,9 +147,9 @@ def renew(settings_file: Path) -> datetime:
         file.write_bytes(answer)
         return provision.install(file.parent, file, fingerprint, kit).certificate().valid_until
 
-    asked = by_owner_of(kit, ask)
-    answer, fingerprint = by_owner_of(settings_file.parent, vouch)
-    return by_owner_of(kit, take)
+    asked = by_owner_of(kit, tuple[str, bytes, str], ask)
+    answer, fingerprint = by_owner_of(settings_file.parent, tuple[bytes, str], vouch)
+    return by_owner_of(kit, datetime, take)
 
 
 def _answer(authority: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:

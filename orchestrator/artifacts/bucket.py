@@ -153,14 +153,16 @@ class BucketArtifactStore(ArtifactStore):
 
     def untouched_since(self, unix_s: int) -> Iterator[str]:
         """The digests of the artifacts that nobody has put since a time."""
-        return (key.removeprefix("wanted/") for key in self._older("wanted/", unix_s))
+        # One that somebody copied into the bucket has no mark.
+        stored, wanted = self._times_unix_s("stored/"), self._times_unix_s("wanted/")
+        return (digest for digest, at in stored.items() if max(at, wanted.get(digest, 0)) < unix_s)
 
     def remove_untouched(self, digest: str, unix_s: int) -> bool:
         """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
         with suppress(NotFound):
             # Set aside first: who puts it from now on stores it anew, who did before is seen by the time.
             self._move(f"stored/{digest}", f"removed/{digest}")
-            if not self._older(f"wanted/{digest}", unix_s):
+            if any(at >= unix_s for at in self._times_unix_s(f"wanted/{digest}").values()):
                 self.put_back()
                 return False
             self._delete(f"removed/{digest}")
@@ -175,8 +177,9 @@ class BucketArtifactStore(ArtifactStore):
 
     def remove_parts(self, unix_s: int) -> None:
         """Remove the pieces of unfinished uploads that came before a time."""
-        for key in self._older("incoming/", unix_s):
-            self._ask("delete_object", Key=key)
+        for name, at in self._times_unix_s("incoming/").items():
+            if at < unix_s:
+                self._ask("delete_object", Key=f"incoming/{name}")
 
     @contextmanager
     def _file(self, expected_bytes: int) -> Iterator[FileIO]:
@@ -218,8 +221,10 @@ class BucketArtifactStore(ArtifactStore):
         for each in self._list(prefix):
             self._ask("delete_object", Key=each["Key"])
 
-    def _older(self, prefix: str, unix_s: int) -> list[str]:
-        return [each["Key"] for each in self._list(prefix) if each["LastModified"].timestamp() < unix_s]
+    def _times_unix_s(self, prefix: str) -> dict[str, float]:
+        """When each object was written, by what follows the prefix in its key."""
+        found = self._list(prefix)
+        return {each["Key"].removeprefix(prefix): each["LastModified"].timestamp() for each in found}
 
     def _list(self, prefix: str) -> list[dict[str, Any]]:
         with self._errors():

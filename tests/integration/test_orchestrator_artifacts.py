@@ -369,6 +369,13 @@ def test_another_machine_goes_on_with_an_upload(s3: S3Server, tmp_path: Path) ->
     assert [key.partition("/")[0] for key in s3.keys(url)] == ["stored", "wanted"]
 
 
+def test_what_was_copied_into_the_bucket_is_listed_for_a_backup(s3: S3Server, tmp_path: Path) -> None:
+    store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
+    store._ask("put_object", Key=f"stored/{digest}", Body=DATA)
+    assert (list(store.untouched_since(NOW - 1_000)), list(store.untouched_since(LATER))) == ([], [digest])
+    assert store.remove_untouched(digest, LATER)
+
+
 @pytest.mark.parametrize("is_killed", [False, True], ids=["put meanwhile", "killed meanwhile"])
 def test_what_is_set_aside_comes_back(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_killed: bool
@@ -376,14 +383,14 @@ def test_what_is_set_aside_comes_back(
     store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
     store.put(digest, [DATA])
 
-    def no_old_mark(*_: object) -> list[str]:
+    def new_mark(*_: object) -> dict[str, int]:
         with pytest.raises(NotFound):
             store.size_bytes(digest)
         if is_killed:
             raise SystemExit
-        return []
+        return {"": LATER}
 
-    monkeypatch.setattr(store, "_older", no_old_mark)
+    monkeypatch.setattr(store, "_times_unix_s", new_mark)
     with suppress(SystemExit):
         assert not store.remove_untouched(digest, LATER)
     if is_killed:
