@@ -231,7 +231,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     assert all(f"note   {name}" in said for name in ("node", "admission", "Flower", "certificate of the hub"))
     statement = consortium.admit(node["enrolment"])
     assert "FAILED Flower" in at_node.says("node", "doctor", exit_code=1)
-    register_node(consortium.rig.client_home, "rig", statement["node"], statement["flower_key"])
+    register_node(consortium.rig.client_home, statement["node"], statement["flower_key"])
     running = at_node.start("node", "start")
 
     # The policy names the folder where the records were, and none are held out.
