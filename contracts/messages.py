@@ -5,6 +5,7 @@ Amounts of time are unix seconds, scores are millionths of a nat (micronats) per
 """
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Annotated, ClassVar, Literal, Self
 
 from eth_utils.address import is_address, to_checksum_address
@@ -44,6 +45,8 @@ ZERO_ADDRESS = "0x" + "00" * 20
 _NAME, _VERSION = "Collegium", "2"
 
 
+# A checksum costs a hash, and every round names the same nodes again.
+@lru_cache(maxsize=4096)
 def _checksum_address(text: str) -> str:
     if not is_address(text):
         raise ValueError("not an EVM address")

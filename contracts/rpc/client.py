@@ -19,6 +19,8 @@ _ORDINALS = ("first", "second", "third", "fourth")
 _DATE_LAG_S = 2.0
 """HTTP's dates have whole seconds, and servers renew them once a second."""
 
+_SELECTOR_CHARACTERS = len("0x12345678")
+
 logger = logging.getLogger(__name__)
 
 
@@ -101,9 +103,28 @@ class Rpc:
         return [_result(answer) for answer in self._all_answers(requests)]
 
     def estimates(self, calls: Iterable[dict[str, Any]]) -> list[int | CallRefused]:
-        """The gas that each call would take in the next block, or the contract's refusal."""
-        answers = self._all_answers([("eth_estimateGas", (call, "pending")) for call in calls])
-        return [each if isinstance(each, CallRefused) else quantity(each, "estimate") for each in answers]
+        """The gas that each call would take in the next block, or the contract's refusal.
+
+        A node runs a call some twenty times for an estimate. So of calls of one function and one size only
+        the first is estimated, and its gas stands for all; the others are run once, to see who is refused.
+        """
+        calls = list(calls)
+        kinds = [(call["to"], call["data"][:_SELECTOR_CHARACTERS], len(call["data"])) for call in calls]
+        firsts = [kinds.index(kind) for kind in kinds]
+        methods = ["eth_estimateGas" if first == place else "eth_call" for place, first in enumerate(firsts)]
+        answers = self._all_answers(
+            [(method, (call, "pending")) for method, call in zip(methods, calls, strict=True)]
+        )
+        found: list[int | CallRefused] = []
+        for call, answer, first in zip(calls, answers, firsts, strict=True):
+            if isinstance(answer, CallRefused):
+                found.append(answer)
+                continue
+            if isinstance(answers[first], CallRefused):
+                (answers[first],) = self._all_answers([("eth_estimateGas", (call, "pending"))])
+            gas = answers[first]
+            found.append(gas if isinstance(gas, CallRefused) else quantity(gas, "estimate"))
+        return found
 
     def head(self) -> dict[str, Any]:
         """The newest block's header."""

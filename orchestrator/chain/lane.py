@@ -45,7 +45,7 @@ class RpcTransactionLane(SendingAccount):
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
         """Estimate, price and sign one transaction that carries as many of the calls as may share one.
 
-        Each call is estimated by itself, which also says which the contract refuses. The sum has every
+        Each call is tried by itself, which says which the contract refuses. The sum of their gas has every
         call's own base cost in it, so it is more than the batch takes.
         """
         messages: dict[int, CallData] = {}

@@ -1,6 +1,6 @@
 """What the log's lines say of the intents that they are about."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from structlog.contextvars import bound_contextvars
@@ -20,3 +20,9 @@ def about(*intents: Intent) -> Iterator[None]:
         facts["correlation_ids"] = [each.correlation_id for each in intents]
     with bound_contextvars(**facts):
         yield
+
+
+def named(intents: Sequence[Intent]) -> str:
+    """The first of some intents by number and key, and how many more there are; ``about`` names them all."""
+    more = f" and {len(intents) - 1} more" if len(intents) > 1 else ""
+    return f"intent {intents[0].id} ({intents[0].key}){more}"

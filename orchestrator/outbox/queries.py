@@ -29,6 +29,8 @@ _ERROR_LENGTH = 500
 _CHANGING = tuple(field.name for field in fields(Intent) if field.name not in ("id", "key", "call", "status"))
 """Fields of an intent that are stored as they are, each in the column of its name."""
 _APPROVAL = "approval"
+# Not by the ORM, which takes several times as long for a row.
+_ADD = insert(IntentRow.__table__).returning(IntentRow.__table__.c.id)  # type: ignore[arg-type]
 
 
 class OutboxRepository(Repository):
@@ -46,12 +48,9 @@ class OutboxRepository(Repository):
         intent = Intent(0, key, call, IntentStatus.QUEUED, 1, now_unix_s, correlation_id=correlation_id)
         fixed = {"key": key, "payload": encode_call(call), "created_unix_s": now_unix_s, "is_charged": False}
         values = _values(intent) | vars(subject_of(call, round_number)) | fixed
-        # Not by the ORM, which takes several times as long for a row.
-        table = IntentRow.__table__
-        statement = insert(table).returning(table.c.id)  # type: ignore[arg-type]
         # What else waits to be written (rows of the audit log) can be written all at once later.
         with self._session.no_autoflush:
-            return replace(intent, id=self._session.execute(statement, values).scalar_one())
+            return replace(intent, id=self._session.execute(_ADD, values).scalar_one())
 
     def by_key(self, key: str) -> Intent | None:
         """The intent of that key."""

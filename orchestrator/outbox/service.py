@@ -29,7 +29,7 @@ from orchestrator.common.tracing import Attribute, span
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.outbox.logs import about
+from orchestrator.outbox.logs import about, named
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.outbox.rules import (
     COMING_BACK,
@@ -241,9 +241,8 @@ class OutboxProcessor:
             ]
             with self.records.write() as unit:
                 unit[OutboxRepository].save_all(sent, slot.status)
-            for intent in sent:
-                with about(intent):
-                    logger.info("intent %d (%s) is sent as %s", intent.id, intent.key, slot.current.hash)
+            with about(*sent):
+                logger.info("%s: sent as %s", named(sent), slot.current.hash)
 
     def _look_after_lost_nonce(self, slot: Slot) -> None:
         """A transaction with the slot's nonce is in a block: one of its own, or another program's."""
@@ -282,16 +281,16 @@ class OutboxProcessor:
             for intent, gas in zip(slot.intents, shares, strict=True)
         ]
         reasons = {intent.id: _reason(receipt, slot, intent) for intent in mined}
+        taken = [each for each in mined if reasons[each.id] is None]
         with self.records.write() as unit:
-            unit[OutboxRepository].save_all([each for each in mined if reasons[each.id] is None], slot.status)
+            unit[OutboxRepository].save_all(taken, slot.status)
             for intent in mined:
-                with about(intent):
-                    if (reason := reasons[intent.id]) is None:
-                        logger.info(
-                            "intent %d (%s) is in block %d", intent.id, intent.key, receipt.block_number
-                        )
-                    else:
+                if (reason := reasons[intent.id]) is not None:
+                    with about(intent):
                         _save_failure(unit, intent, slot.status, reason)
+        if taken:
+            with about(*taken):
+                logger.info("%s: in block %d", named(taken), receipt.block_number)
         return True
 
     # --- what waits

@@ -18,6 +18,7 @@ class IntentRow(Base):
         Index("ix_outbox_status", "status"),
         Index("ix_outbox_round", "task", "round"),
         Index("ix_outbox_block_number", "block_number"),
+        Index("ix_outbox_not_final", "is_final", "block_number"),
         Index("ix_outbox_node", "node", "changed_unix_s"),
     )
 

@@ -1,7 +1,8 @@
 """What the sending account does for the outbox: batches, replacements, limits."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -9,6 +10,7 @@ from contracts.events import Committed
 from contracts.messages import Commit
 from contracts.orders import CreateTask
 from contracts.rpc.client import Rpc
+from contracts.rpc.endpoint import Endpoint, Request
 from orchestrator.chain.factory import open_lane
 from orchestrator.chain.ports import (
     Advance,
@@ -148,3 +150,26 @@ def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path)
     with pytest.raises(ChainError, match="above the limit"):
         lane_up_to(base_fee_wei - 1).sign(Advance(task), 0)
     assert lane_up_to(base_fee_wei + 5).sign(Advance(task), 0).fees.most_wei == base_fee_wei + 5
+
+
+def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    task = world.create_task()
+    number = world.open_round(task)
+    world.propose_all(task, number, Script())
+    world.close_phase(task)
+    world.open_all(task, number, Script())
+    world.close_phase(task)
+    domain = world.deployment.rounds_domain
+    commits = [reveal.commit() for reveal in world.reveals(task, number, Script())]
+    signed = [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
+    asked: list[str] = []
+    answer = Endpoint.answer
+
+    def noted(endpoint: Endpoint, requests: Sequence[Request], timeout_s: float) -> list[Any]:
+        asked.extend(method for method, _ in requests)
+        return answer(endpoint, requests, timeout_s)
+
+    monkeypatch.setattr(Endpoint, "answer", noted)
+    batch = world.lane.sign_batch([*signed, RelayCommit(commits[0], signed[1].signature)], 0)
+    assert (batch.taken, batch.refused) == (tuple(range(len(signed))), {len(signed): "WrongSignature"})
+    assert (asked.count("eth_estimateGas"), asked.count("eth_call")) == (1, len(signed))

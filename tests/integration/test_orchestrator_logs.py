@@ -84,7 +84,7 @@ def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig
         assert settled["correlation_id"] == f"ticket-{i}"
         about_it = [line for line in heard.lines if line[1] == f"ticket-{i}"]
         assert any(settled["transaction_hash"] in said for said, _ in about_it)
-        assert any("is in block" in said for said, _ in about_it)
+        assert any(": in block" in said for said, _ in about_it)
     assert {identifier for _, identifier in heard.lines} >= {"ticket-0", "ticket-1"}
 
 
