@@ -18,6 +18,7 @@ class AbsenceReason(StrEnum):
     POLICY_REFUSED = "policy_refused"
     NOT_APPROVED = "not_approved"
     CHAIN_UNAVAILABLE = "chain_unavailable"
+    HUB_UNAVAILABLE = "hub_unavailable"
     WRONG_KEY = "wrong_key"
     SIGNER_UNAVAILABLE = "signer_unavailable"
     ANSWER_REFUSED = "answer_refused"

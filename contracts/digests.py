@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+from pathlib import Path
 from typing import Annotated
 
 from pydantic import StringConstraints
@@ -21,6 +22,12 @@ def digest_text(digest: bytes) -> str:
 def sha256_digest(data: bytes | memoryview) -> str:
     """SHA-256 of ``data`` (FIPS 180-4) as digest text."""
     return "0x" + hashlib.sha256(data).hexdigest()
+
+
+def file_digest(path: Path) -> str:
+    """The same of a file of any size. Raises OSError."""
+    with path.open("rb") as file:
+        return digest_text(hashlib.file_digest(file, "sha256").digest())
 
 
 def is_digest(text: str) -> bool:

@@ -9,9 +9,10 @@ manifest asks for needs no parser; any other is read with the library, to say wh
 Nothing here touches a disk: callers pass bytes.
 """
 
+import hashlib
 import json
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Annotated, Literal, NoReturn, Self, cast
 
 import numpy as np
@@ -20,7 +21,7 @@ from numpy.typing import NDArray
 from pydantic import Field, StringConstraints, model_validator
 from safetensors import SafetensorError
 
-from contracts.digests import sha256_digest
+from contracts.digests import digest_text, sha256_digest
 from contracts.errors import (
     DigestMismatch,
     NotCanonical,
@@ -38,6 +39,7 @@ Buffer = bytes | memoryview
 FloatArray = NDArray[np.float32] | NDArray[np.float16]
 Tensors = Mapping[str, FloatArray]
 """Tensor name → float32 or float16 array."""
+Named = tuple[str, FloatArray]
 
 MOMENTUM_PREFIX = "outer_momentum."
 """Begins the names of an outer optimiser's tensors, which a parent carries and an adapter never does."""
@@ -50,6 +52,9 @@ _NUMPY_DTYPE: dict[DtypeName, np.dtype[np.float32] | np.dtype[np.float16]] = {
 }
 _HEADER_ALIGNMENT_BYTES = 8
 _LENGTH_BYTES = 8
+_STEP_BYTES = 1 << 20
+_EXPLAINED_BYTES = 16 << 20
+"""A wrong file up to this size is read whole, to say what is wrong with it."""
 
 TensorName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_.\-]{1,256}$")]
 Dimension = Annotated[int, Field(ge=1, le=1 << 24)]
@@ -183,17 +188,51 @@ class Manifest(Part):
             InvalidAdapter: as ``check``.
         """
         if digest is not None and sha256_digest(data) != digest:
-            raise DigestMismatch(f"the adapter's bytes do not have the digest {digest}")
+            raise _other_digest(digest)
         head = self.head()
         if len(data) != len(head) + self._values_bytes or data[: len(head)] != head:
             self._refuse(data)
-        tensors = {}
-        start = len(head)
-        for spec in self.tensors:
-            tensors[spec.name] = _view(data, start, spec)
-            start += spec.size_bytes
+        tensors = self.views(data)
         self.check(tensors)
         return tensors
+
+    def views(self, data: Buffer) -> dict[str, FloatArray]:
+        """The tensors of a file that was checked before, as read-only views; no value is looked at."""
+        return {spec.name: _view(data, start, spec) for spec, start in self.starts()}
+
+    def starts(self) -> Iterator[tuple[TensorSpec, int]]:
+        """Each tensor, and the byte of the file at which its values begin."""
+        start = len(self.head())
+        for spec in self.tensors:
+            yield spec, start
+            start += spec.size_bytes
+
+    def check_file(self, size_bytes: int, pieces: Iterable[bytes], *, digest: str | None = None) -> None:
+        """Refuse what ``decode`` refuses, with a piece or two of the file in memory at a time.
+
+        Raises:
+            InvalidAdapter: as ``decode``. Of a large file with another head, only that it has one.
+        """
+        file, head = _Reader(pieces), self.head()
+        begin = file.read(len(head))
+        if size_bytes != self.file_bytes or begin != head:
+            if size_bytes <= _EXPLAINED_BYTES:
+                self.decode(begin + file.read(size_bytes), digest=digest)
+            raise NotCanonical(
+                f"the adapter's file has {size_bytes} bytes and is not the one of the task's tensors, "
+                f"which has {self.file_bytes}"
+            )
+        not_finite = None
+        for spec in self.tensors:
+            for start in range(0, spec.size_bytes, _STEP_BYTES):
+                values = np.frombuffer(file.read(min(_STEP_BYTES, spec.size_bytes - start)), spec.numpy_dtype)
+                if not np.isfinite(values).all():
+                    not_finite = not_finite or spec.name
+        # First: bytes that went bad on a disk say nothing about who made the adapter.
+        if digest is not None and digest_text(file.sha256.digest()) != digest:
+            raise _other_digest(digest)
+        if not_finite is not None:
+            raise NotFinite(f"tensor {not_finite} holds NaN or an infinity")
 
     def _refuse(self, data: Buffer) -> NoReturn:
         """Say what is wrong with a file that does not have the canonical head and length."""
@@ -224,6 +263,28 @@ class Manifest(Part):
             offset = end
         header = json.dumps(entries, separators=(",", ":"), ensure_ascii=True).encode()
         return header + b" " * (-len(header) % _HEADER_ALIGNMENT_BYTES)
+
+
+class _Reader:
+    """Pieces of any size, read by the byte; ``sha256`` is of the pieces that were begun."""
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._pieces = iter(pieces)
+        self._rest = bytearray()
+        self.sha256 = hashlib.sha256()
+
+    def read(self, size_bytes: int) -> bytes:
+        """So many bytes, or what is left."""
+        while len(self._rest) < size_bytes and (piece := next(self._pieces, None)) is not None:
+            self.sha256.update(piece)
+            self._rest += piece
+        data = bytes(memoryview(self._rest)[:size_bytes])
+        del self._rest[:size_bytes]
+        return data
+
+
+def _other_digest(digest: str) -> DigestMismatch:
+    return DigestMismatch(f"the adapter's bytes do not have the digest {digest}")
 
 
 def adapter_digest(data: bytes) -> str:

@@ -40,6 +40,7 @@ BROKEN_SCORE = -(2**31)
 """Sentinel: I hold bytes that match the digest, and they break the manifest or give no finite loss."""
 UNAVAILABLE_SCORE = BROKEN_SCORE + 1
 """Sentinel: I could not get bytes that match the digest."""
+MAX_REPORT_BYTES = 1 << 20
 MAX_PROPOSERS = 16
 ZERO_ADDRESS = "0x" + "00" * 20
 _NAME, _VERSION = "Collegium", "2"

@@ -6,15 +6,17 @@ of a task carries none, which means zeros. Proposals never carry any: what is tr
 adapter.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 import numpy as np
 
-from contracts.aggregation import Contribution, aggregate
+from contracts.adapter_file import FileTensors
+from contracts.aggregation import Contribution, aggregate_in_turn
 from contracts.aggregation.outer_optimiser import new_momentum, step
 from contracts.aggregation.spec import NoOuterOptimiser
-from contracts.manifest import MOMENTUM_PREFIX, Buffer, Tensors, adapter_digest
+from contracts.manifest import MOMENTUM_PREFIX, Buffer, Manifest, Named, Tensors, adapter_digest
 from contracts.task import TaskSpec
 
 
@@ -35,8 +37,15 @@ def read_parent(spec: TaskSpec, digest: str, data: Buffer) -> Parent:
         InvalidAdapter: the bytes have another digest, or are not a parent of the task: with an outer
             optimiser, every one but the first has momentum, and no other ever has.
     """
-    manifest = spec.manifest if digest == spec.genesis_digest else spec.parent_manifest
-    return _parent(digest, data, manifest.decode(data, digest=digest))
+    return _parent(digest, data, _manifest(spec, digest).decode(data, digest=digest))
+
+
+def open_parent(spec: TaskSpec, digest: str, path: Path) -> Parent:
+    """The same from a file that is known to have the digest; its tensors stay there. Errors as above."""
+    tensors = FileTensors(_manifest(spec, digest), path)
+    names = [tensor.name for tensor in spec.manifest.tensors]
+    momentum = tensors.part(names, MOMENTUM_PREFIX) if len(tensors) > len(names) else None
+    return Parent(digest, tensors.data, tensors.part(names), momentum)
 
 
 def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]) -> Parent:
@@ -46,20 +55,23 @@ def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribu
         ValueError: there is no contribution.
         InvalidAdapter: the result is not finite.
     """
-    combined = aggregate(spec.aggregation, contributions, parent=parent.adapter)
+    tensors = dict(next_tensors(spec, parent, contributions))
+    data = spec.parent_manifest.encode(tensors)
+    return _parent(adapter_digest(data), data, tensors)
+
+
+def next_tensors(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]) -> Iterator[Named]:
+    """The tensors of ``next_parent``'s file one after the other, in no order. Errors as there."""
     optimiser = spec.outer_optimiser
-    if isinstance(optimiser, NoOuterOptimiser):
-        data = spec.manifest.encode(combined)
-        return Parent(adapter_digest(data), data, combined, None)
-    before = parent.momentum or {
-        name: np.zeros(tensor.shape, dtype=np.float32) for name, tensor in parent.adapter.items()
-    }
-    momentum = new_momentum(optimiser, parent.adapter, combined, before)
-    adapter = step(optimiser, parent.adapter, combined, momentum)
-    data = spec.parent_manifest.encode(
-        adapter | {MOMENTUM_PREFIX + name: tensor for name, tensor in momentum.items()}
-    )
-    return Parent(adapter_digest(data), data, adapter, momentum)
+    for name, tensor in aggregate_in_turn(spec.aggregation, contributions, parent=parent.adapter):
+        if isinstance(optimiser, NoOuterOptimiser):
+            yield name, tensor
+            continue
+        start, combined = {name: parent.adapter[name]}, {name: tensor}
+        before = np.zeros(tensor.shape, np.float32) if parent.momentum is None else parent.momentum[name]
+        momentum = new_momentum(optimiser, start, combined, {name: before})
+        yield name, step(optimiser, start, combined, momentum)[name]
+        yield MOMENTUM_PREFIX + name, momentum[name]
 
 
 def adapter_of(spec: TaskSpec, data: Buffer) -> Tensors:
@@ -71,6 +83,10 @@ def adapter_of(spec: TaskSpec, data: Buffer) -> Tensors:
     has_momentum = len(data) == spec.parent_manifest.file_bytes
     manifest = spec.parent_manifest if has_momentum else spec.manifest
     return _parent("", data, manifest.decode(data)).adapter
+
+
+def _manifest(spec: TaskSpec, digest: str) -> Manifest:
+    return spec.manifest if digest == spec.genesis_digest else spec.parent_manifest
 
 
 def _parent(digest: str, data: Buffer, tensors: Tensors) -> Parent:

@@ -6,6 +6,7 @@ from contracts.deployment import Deployment
 from orchestrator.access.throttle import Throttle
 from orchestrator.access.turns import Places
 from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.space import Space
@@ -73,7 +74,9 @@ def build_services(
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
         ModelService(records, artifacts),
         EventFeed(records),
-        ArtifactService(records, artifacts, clock, options.artifact_daily_bytes),
+        ArtifactService(
+            records, artifacts, Grants(records, artifacts, tokens), clock, options.artifact_daily_bytes
+        ),
         MessageService(records, artifacts, deployment, clock, signatures, allowance),
         DeclarationService(records, clock),
         SessionService(records, clock),

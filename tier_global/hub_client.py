@@ -1,6 +1,10 @@
 """The orchestrator's REST API as nodes and conductors use it: rounds, artifacts, signed messages."""
 
+import logging
 from collections.abc import Mapping, Sequence
+from http import HTTPStatus
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Protocol
 
 import httpx
@@ -9,11 +13,11 @@ from pydantic import BaseModel, ConfigDict
 from contracts.absence import AbsenceReason
 from contracts.api.client import artifacts
 from contracts.api.client.api import Client
-from contracts.api.client.session import parsed
+from contracts.api.client.errors import HubError, HubRefused
+from contracts.api.client.session import Session, parsed
 from contracts.api.enrolment import EnrolmentAnswer
 from contracts.api.nodes import SignatureCheckAnswer
-from contracts.api.rounds import RoundAnswer
-from contracts.digests import sha256_digest
+from contracts.api.rounds import GrantAnswer, RoundAnswer
 from contracts.messages import (
     Address,
     Approval,
@@ -28,11 +32,16 @@ from contracts.messages import (
     UnixSeconds,
 )
 from contracts.phase import Phase
+from contracts.task import MAX_SPEC_BYTES
+from tier_global.rounds.files import Store
 
 NodeMessage = Approval | Revocation | Rotation
 """What a node says outside rounds."""
 _TIMEOUT_S = 20.0
-MAX_ARTIFACT_BYTES = 1 << 30
+_STORING_S = 120.0
+"""The hub is silent while it checks a whole upload and hands it on to its store."""
+
+log = logging.getLogger("collegium.node")
 
 
 class AbsenceNote(BaseModel):
@@ -45,7 +54,7 @@ class AbsenceNote(BaseModel):
     since_unix_s: UnixSeconds
 
 
-class Hub(Protocol):
+class Hub(Store, Protocol):
     """What the conductor asks the orchestrator. Every method may raise HubUnavailable or HubRefused."""
 
     def round(self, task: int, round_number: int) -> RoundAnswer:
@@ -60,11 +69,11 @@ class Hub(Protocol):
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         """Whether the chain would take a signature over a digest as the node's signing key's."""
 
-    def artifact(self, digest: str) -> bytes:
-        """The artifact with this digest; its bytes are checked."""
+    def has_artifact(self, digest: str) -> bool:
+        """Whether the store has it."""
 
-    def store_artifact(self, data: bytes) -> str:
-        """Store an artifact; returns its digest."""
+    def grant(self, task: int, round_number: int, node: str) -> str:
+        """A token with which a drawn node moves the round's files; the node's last one ends."""
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         """Hand in a signed proposal; the hub keeps the opening, and sends it in its phase."""
@@ -85,10 +94,38 @@ class Hub(Protocol):
         """Say what keeps those who have handed nothing in, in place of what was said before."""
 
 
-class HttpHub:
-    """The orchestrator over HTTP. It asks once: the caller knows for how long to try again."""
+class HttpStore:
+    """The hub's artifacts. A cache is asked first; what it does not give, the hub is asked for."""
+
+    def __init__(
+        self,
+        url: str,
+        token: str | None,
+        transport: httpx.BaseTransport | None = None,
+        *,
+        cache_url: str | None = None,
+    ) -> None:
+        self._files = Session(url, token, timeout_s=_STORING_S, transport=transport)
+        self._cache = None if cache_url is None else Session(cache_url, token, timeout_s=_TIMEOUT_S)
+
+    def download(self, digest: str, file: Path, most_bytes: int) -> None:
+        if self._cache is not None:
+            try:
+                artifacts.download(self._cache, digest, file, most_bytes)
+                return
+            except HubError as error:
+                log.warning("the cache does not give %s, so the hub is asked: %s", digest, error)
+        artifacts.download(self._files, digest, file, most_bytes)
+
+    def upload(self, digest: str, file: Path) -> None:
+        artifacts.upload(self._files, digest, file)
+
+
+class HttpHub(HttpStore):
+    """The orchestrator over HTTP. But for files it asks once: the caller knows for how long to try again."""
 
     def __init__(self, url: str, token: str | None, transport: httpx.BaseTransport | None = None) -> None:
+        super().__init__(url, token, transport)
         self._api = Client(url, token, timeout_s=_TIMEOUT_S, tries=1, transport=transport)
 
     def round(self, task: int, round_number: int) -> RoundAnswer:
@@ -105,12 +142,24 @@ class HttpHub:
         answer = self._api.post(f"/v1/nodes/{node}/signature-checks", body)
         return parsed(SignatureCheckAnswer, answer).is_accepted
 
-    def artifact(self, digest: str) -> bytes:
-        return artifacts.read(self._api, digest, MAX_ARTIFACT_BYTES)
+    def spec_bytes(self, digest: str) -> bytes:
+        """A task's spec, checked against its digest."""
+        with TemporaryDirectory() as folder:
+            self.download(digest, file := Path(folder, digest), MAX_SPEC_BYTES)
+            return file.read_bytes()
 
-    def store_artifact(self, data: bytes) -> str:
-        self._api.upload_bytes(digest := sha256_digest(data), data)
-        return digest
+    def has_artifact(self, digest: str) -> bool:
+        try:
+            self._api.send("HEAD", f"/v1/artifacts/{digest}")
+        except HubRefused as refusal:
+            if refusal.status != HTTPStatus.NOT_FOUND:
+                raise
+            return False
+        return True
+
+    def grant(self, task: int, round_number: int, node: str) -> str:
+        answer = self._api.post(f"/v1/tasks/{task}/rounds/{round_number}/grants", {"node": node})
+        return parsed(GrantAnswer, answer).secret
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         self._hand_in(

@@ -1,6 +1,6 @@
 """The contributions of a round and their aggregate: what holds for every rule."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from contracts.aggregation import inner_products
@@ -25,10 +25,12 @@ from contracts.aggregation.spec import (
 from contracts.aggregation.trimmed_mean import trimmed_mean
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.errors import TensorMissing, TensorUnexpected, WrongDtype, WrongShape
-from contracts.manifest import FloatArray, Tensors
+from contracts.manifest import FloatArray, Named, Tensors
 
 MAX_WEIGHT = 1 << 29
 """Weights stay below this: their products with a float32 are then exact in float64."""
+_GROUP_BYTES = 4 << 20
+"""Of each adapter, what is folded at a time; a larger tensor goes alone."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +62,13 @@ def aggregate(
             holds NaN or an infinity.
         BrokenArithmetic: this process does not compute as IEEE 754 says.
     """
+    return dict(aggregate_in_turn(rule, contributions, parent=parent))
+
+
+def aggregate_in_turn(
+    rule: AggregationRule, contributions: Sequence[Contribution], *, parent: Tensors
+) -> Iterator[Named]:
+    """The tensors of ``aggregate`` one after the other, for who has no room for all. Errors as there."""
     require_ieee_arithmetic()
     distinct = _distinct_in_node_order(contributions)
     if not distinct:
@@ -69,12 +78,12 @@ def aggregate(
     adapters_N = [contribution.tensors for contribution in distinct]
     match rule:
         case CoordinateMedian():
-            return coordinate_median(adapters_N)
+            return _by_groups(coordinate_median, adapters_N)
         case TrimmedMean(trim=trim):
-            return trimmed_mean(adapters_N, trim)
+            return _by_groups(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
         case Mean(space="factors"):
             # The weighted mean gives the same bytes, in more time.
-            return mean(adapters_N)
+            return _by_groups(mean, adapters_N)
     weights_N = [contribution.weight for contribution in distinct]
     if isinstance(rule, Mean) or not any(weights_N):
         weights_N = [1] * len(distinct)
@@ -84,8 +93,25 @@ def aggregate(
     shares = [(parent, total - _total(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
     points, coefficients = zip(*(share for share in shares if share[1]), strict=True)
     if rule.space == "factors":
-        return weighted_mean(points, coefficients, total)
-    return dict(refit(points, [coefficient / total for coefficient in coefficients], parent))
+        return _by_groups(lambda some_N: weighted_mean(some_N, coefficients, total), points)
+    return refit(points, [coefficient / total for coefficient in coefficients], parent)
+
+
+def _by_groups(
+    fold: Callable[[Sequence[Tensors]], Tensors], adapters_N: Sequence[Tensors]
+) -> Iterator[Named]:
+    """What an elementwise rule makes of the adapters, a few tensors at a time."""
+    groups: list[list[str]] = []
+    room_bytes = 0
+    for name in sorted(adapters_N[0]):
+        size_bytes = adapters_N[0][name].nbytes
+        if not groups or size_bytes > room_bytes:
+            groups.append([])
+            room_bytes = _GROUP_BYTES
+        groups[-1].append(name)
+        room_bytes -= size_bytes
+    for names in groups:
+        yield from fold([{name: adapter[name] for name in names} for adapter in adapters_N]).items()
 
 
 def _coefficients(

@@ -19,14 +19,13 @@ import numpy as np
 from contracts.aggregation.blocks import Wide
 from contracts.aggregation.exact_products import blas_in_one_thread, product, round_to, unit_of
 from contracts.aggregation.factors import Stack, factor_names, rooms_for
-from contracts.manifest import FloatArray, Tensors
+from contracts.manifest import FloatArray, Named, Tensors
 
 DAMPING = 2.0**-24
 """Of a row's square. What a row has outside the span of the others counts from 2^-12 of its length on."""
 MODULES_AT_A_TIME = 2
 """A thread for each, with one module's factors of all contributions in float64."""
 
-Named = tuple[str, FloatArray]
 FloatDtype = np.dtype[np.float32] | np.dtype[np.float16]
 
 

@@ -59,6 +59,12 @@ class PhaseAnswer(Answer):
     started_unix_s: int
 
 
+class GrantAnswer(Answer):
+    """A token with which a drawn node fetches a round's files, and a proposer stores its own."""
+
+    secret: str = Field(repr=False)
+
+
 class RoundAnswer(Answer):
     """A round. ``deadline_unix_s`` is 0 where the phase has none.
 

@@ -42,6 +42,10 @@ _WORDS = {
         "its node cannot read the chain",
         "Its operator checks rpc_url in its node.toml.",
     ),
+    AbsenceReason.HUB_UNAVAILABLE: (
+        "its node could not get the round's files from the hub, or give its own",
+        'Its operator sees why with "collegium node status"; the fault may be the hub\'s.',
+    ),
     AbsenceReason.WRONG_KEY: (
         "its node signs with another key than the chain knows",
         'Its operator compares the keys with "collegium node status".',

@@ -52,7 +52,8 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "rotate_signer": _NODES,
     # Rounds.
     "check_signature": _ROUNDS,
-    "put_artifact": _ROUNDS,
+    "give_grant": _ROUNDS,
+    "put_artifact": _NODES,  # an operator with a proposer's grant only
     "propose": _ROUNDS,
     "open_proposal": _ROUNDS,
     "commit": _ROUNDS,

@@ -1,12 +1,12 @@
 """A task's spec and adapters in the store, held against what is said of them."""
 
+from contextlib import closing
+
 from contracts.manifest import Manifest
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.terms import Terms
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.common.errors import NotFound, Unacceptable
-
-_SLACK_BYTES = 1 << 20
 
 
 def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
@@ -58,13 +58,12 @@ def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: s
 
     Raises:
         Unacceptable: it is not stored.
-        TooLarge, InvalidAdapter: it is not an adapter of this manifest.
+        InvalidAdapter: it is not an adapter of this manifest.
     """
     try:
-        # Room for a wrong adapter that is somewhat larger, so that the error can say what is wrong with it.
-        data = artifacts.read(digest, 2 * manifest.file_bytes + _SLACK_BYTES)
+        with closing(artifacts.chunks(digest)) as chunks:
+            manifest.check_file(artifacts.size_bytes(digest), chunks, digest=digest)
     except NotFound as error:
         raise Unacceptable(
             f"the adapter {digest} is not stored; upload it first", code="artifact_missing"
         ) from error
-    manifest.decode(data, digest=digest)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from orchestrator.access import permissions
 from orchestrator.access.principal import Principal
+from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore, UploadPiece, UploadProgress
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import logged_digest
@@ -24,6 +25,7 @@ class ArtifactService:
 
     records: Records
     store: ArtifactStore
+    grants: Grants
     clock: Clock
     daily_bytes: int
     """What one caller may store in a day."""
@@ -34,9 +36,10 @@ class ArtifactService:
         """Store bytes under their digest; True when they are new.
 
         Raises:
-            TooManyRequests: the caller has stored all that it may today. Others as ``ArtifactStore.put``.
+            TooManyRequests: the caller has stored all that it may today.
+            OrchestratorError: as ``Grants.require`` and ``ArtifactStore.put``.
         """
-        self._require_allowance(principal)
+        self._require_allowance(principal, digest, length_bytes)
         is_new = self.store.put(digest, chunks, length_bytes)
         self._note(digest, principal, is_new=is_new)
         return is_new
@@ -45,19 +48,21 @@ class ArtifactService:
         self, digest: str, principal: Principal, piece: UploadPiece, chunks: Iterable[bytes]
     ) -> UploadProgress:
         """Add a piece to what the caller has sent. Errors as ``put`` and ``ArtifactStore.append``."""
-        self._require_allowance(principal)
+        self._require_allowance(principal, digest, piece.total_bytes)
         progress = self.store.append(digest, principal.account, piece, chunks)
         if progress.is_complete:
             self._note(digest, principal, is_new=progress.is_new)
         return progress
 
-    def _require_allowance(self, principal: Principal) -> None:
+    def _require_allowance(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
         """Before anything is stored. A day's last artifact may go beyond it: only the store judges sizes."""
         now_unix_s = self.clock.now_unix_s()
         with self.records.read() as unit:
             usage = unit[UsageRepository].today(principal.account, now_unix_s)
             require_changes_within(usage.changes + 1, principal.role, now_unix_s)
             require_within(usage.stored_bytes + 1, self.daily_bytes, "store {} bytes", now_unix_s)
+        if principal.node is not None:
+            self.grants.require(principal, digest, size_bytes)
 
     def _note(self, digest: str, principal: Principal, *, is_new: bool) -> None:
         """Have the audit log say that an artifact is there now.

@@ -20,6 +20,8 @@ PIECE_BYTES = 1 << 16
 CHUNK_BYTES = 1 << 20
 MOST = 16
 MOST_OF_ONE = 12
+MOST_OF_A_NODE = 2
+"""Beside the others, so that no proposer takes another's place; only proposers get to send a body."""
 PIECE_DEADLINE_S = 20.0
 _LATER_S = 5
 
@@ -33,7 +35,7 @@ class Uploads:
         self.piece_deadline_s = piece_deadline_s
         self._most = most
         self._of_one = Counter[str]()
-        self._threads: anyio.CapacityLimiter | None = None
+        self._shared = 0
 
     async def run(
         self, request: Request, principal: Principal, work: Callable[[Iterable[bytes]], Result]
@@ -46,17 +48,19 @@ class Uploads:
             TooSlow: the body stopped coming, or trickles.
             ClientDisconnect: the client is gone.
         """
-        if self._of_one[principal.account] >= MOST_OF_ONE:
-            raise TooManyRequests(f"you send {MOST_OF_ONE} artifacts already; wait for one", _LATER_S)
-        if self._of_one.total() >= self._most:
+        shares = principal.node is None
+        if self._of_one[principal.account] >= (most := MOST_OF_ONE if shares else MOST_OF_A_NODE):
+            raise TooManyRequests(f"you send {most} artifacts already; wait for one", _LATER_S)
+        if shares and self._shared >= self._most:
             raise Unavailable("too many uploads are under way already; try again later")
-        if self._threads is None:
-            self._threads = anyio.CapacityLimiter(self._most)
         self._of_one[principal.account] += 1
+        self._shared += shares
         try:
-            return await anyio.to_thread.run_sync(work, self._pieces(request), limiter=self._threads)
+            own_thread = anyio.CapacityLimiter(1)
+            return await anyio.to_thread.run_sync(work, self._pieces(request), limiter=own_thread)
         finally:
             self._of_one[principal.account] -= 1
+            self._shared -= shares
 
     def _pieces(self, request: Request) -> Iterator[bytes]:
         """The body, read from a worker thread."""

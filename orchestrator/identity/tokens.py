@@ -88,7 +88,7 @@ class TokenService:
         request = TokenOrder.model_construct(name=name, role=role, node=node, lasts_s=lasts_s)
         _require_sense(request)
         with self.records.write() as unit:
-            return self._add(unit, request, issued_by="the hub").secret
+            return self.add(unit, request, issued_by="the hub").secret
 
     def create(self, caller: Principal, request: TokenOrder) -> TokenSecretAnswer:
         """A new token in the name of ``caller``.
@@ -109,7 +109,7 @@ class TokenService:
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
             if len(made) >= MOST_TOKENS_OF_A_NODE:
                 raise Conflict(f"your node has {len(made)} tokens already; revoke one first")
-            return self._add(unit, request, issued_by=caller.name, signer=signer)
+            return self.add(unit, request, issued_by=caller.name, signer=signer)
 
     def list(self, caller: Principal, after: Key | None, limit: int) -> Page[TokenAnswer]:
         """The tokens, oldest first; an operator's are those of its node."""
@@ -198,7 +198,7 @@ class TokenService:
         """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
         request = TokenOrder(name=f"operator of {node}", role="operator", node=node, lasts_s=lasts_s)
         with self.records.write() as unit:
-            issued = self._add(unit, request, issued_by=BY_KEY, signer=signer)
+            issued = self.add(unit, request, issued_by=BY_KEY, signer=signer)
             # The oldest make room: whoever has the key always gets in.
             for token in _of_node(unit, node, by_key=True)[:-MOST_TOKENS_OF_A_NODE]:
                 unit.delete(token)
@@ -216,9 +216,10 @@ class TokenService:
                 os.fchmod(new.fileno(), 0o640)
                 new.write(f"{self.issue('conductor', 'conductor')}\n".encode())
 
-    def _add(
+    def add(
         self, unit: Unit, request: TokenOrder, issued_by: str, signer: str | None = None
     ) -> TokenSecretAnswer:
+        """A new token, within a unit of whoever has checked that it may be given."""
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
         new = TokenRecord(
             secret_hash=_hash(secret),

@@ -1,12 +1,13 @@
-"""Rounds: their state and reports."""
+"""Rounds: their state, reports and grants."""
 
 from http import HTTPStatus
 
-from fastapi import APIRouter, Response
+from fastapi import APIRouter, Depends, Response
 
 from contracts.api.base import ListPage
 from contracts.api.models import ReportAnswer
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import GrantAnswer, RoundAnswer
+from contracts.messages import Address
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.common.pages import Page
 from orchestrator.projection.lookups import round_of_unit, task_of_unit
@@ -15,6 +16,8 @@ from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.rounds.answers import rounds_of_unit
 from orchestrator.rounds.reports import reports_of
 from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.bodies import Body
+from orchestrator.web.idempotency import holds_a_secret
 from orchestrator.web.media_types import json_answer
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundInPath, TaskInPath
@@ -58,3 +61,22 @@ def list_reports(
     found = reports_of(state, names, services[ArtifactService].store)
     page = Page.within(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
     return listing.answer(page)
+
+
+class GrantOrder(Body):
+    """Whom a grant is for."""
+
+    node: Address
+
+
+@router.post(
+    "/{round_number}/grants",
+    operation_id="give_grant",
+    status_code=HTTPStatus.CREATED,
+    dependencies=[Depends(holds_a_secret)],
+)
+def give_grant(
+    task: TaskInPath, round_number: RoundInPath, order: GrantOrder, services: ServicesOfApp, caller: Caller
+) -> GrantAnswer:
+    """A token with which a drawn node moves the round's files; its last one for the task ends."""
+    return services[ArtifactService].grants.give(task, round_number, order.node, caller)

@@ -33,6 +33,7 @@ from contracts import events
 from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
 from contracts.orders import OrderFile
+from contracts.task import TaskSpec
 from contracts.terms import Terms
 from deploy.local.ports import free_ports
 from orchestrator.chain.deploy import deploy
@@ -99,6 +100,9 @@ class Consortium:
     networks: dict[str, Network]
     clients: ThreadPoolExecutor
     uploads: ThreadPoolExecutor
+    database_url: str
+    pids: dict[str, int]
+    """Of ``serve`` and ``worker``."""
     times: Times = field(default_factory=Times)
     said: list[Said] = field(default_factory=list)
 
@@ -171,9 +175,14 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
     with ExitStack() as open_things:
         folder = Path(open_things.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
         numbers = range(1, tasks + 1)
-        consortium = _set_up(open_things, folder, nodes)
+        consortium = set_up(open_things, folder, nodes)
         for task in numbers:
-            _order(consortium, task, rounds // tasks)
+            spec, voters = task_spec(f"task-{task}"), min(VOTERS, nodes)
+            for data in (GENESIS, REPORT):
+                consortium.put(data)
+            order(
+                consortium, task, spec, rounds=rounds // tasks, proposers=min(PROPOSERS, nodes), voters=voters
+            )
         drivers = open_things.enter_context(ThreadPoolExecutor(tasks))
         began_s = time.perf_counter()
         list(drivers.map(lambda task: _play_all(consortium, task, rounds // tasks), numbers))
@@ -192,7 +201,7 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
     ]
 
 
-def _set_up(open_things: ExitStack, folder: Path, nodes: int) -> Consortium:
+def set_up(open_things: ExitStack, folder: Path, nodes: int, **settings: str) -> Consortium:
     """Everything up to admitted nodes; not measured."""
     arguments = ("--mixed-mining", "--block-time", str(BLOCK_S))
     anvil = open_things.enter_context(running_anvil(folder / "anvil.log", *arguments))
@@ -214,9 +223,10 @@ def _set_up(open_things: ExitStack, folder: Path, nodes: int) -> Consortium:
         "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
         "COLLEGIUM_RELAYER_KEY_FILE": str(folder / "relayer"),
         "COLLEGIUM_PORT": str(port),
+        **settings,
     }
     server = open_things.enter_context(process([COLLEGIUM, "serve"], folder, environment))
-    open_things.enter_context(process([COLLEGIUM, "worker"], folder, environment))
+    worker = open_things.enter_context(process([COLLEGIUM, "worker"], folder, environment))
     wait_until_it_answers(f"http://127.0.0.1:{port}/readyz", server)
     headers = {"Authorization": f"Bearer {token}"}
     kept = httpx.Limits(max_connections=CLIENTS, max_keepalive_connections=CLIENTS)
@@ -231,6 +241,8 @@ def _set_up(open_things: ExitStack, folder: Path, nodes: int) -> Consortium:
         networks={network.address: network for network in networks},
         clients=open_things.enter_context(ThreadPoolExecutor(CLIENTS)),
         uploads=open_things.enter_context(ThreadPoolExecutor(UPLOADS)),
+        database_url=database_url,
+        pids={"serve": server.pid, "worker": worker.pid},
     )
     _gather(consortium, networks)
     return consortium
@@ -243,18 +255,18 @@ def _gather(consortium: Consortium, networks: Sequence[Network]) -> None:
     consortium.until(lambda: len(consortium.get("/v1/nodes?limit=200")["items"]) == len(networks))
 
 
-def _order(consortium: Consortium, task: int, rounds: int) -> None:
-    """A task that all nodes approve; not measured."""
-    spec = task_spec(f"task-{task}")
-    for data in (spec.canonical_bytes(), GENESIS, REPORT):
-        consortium.put(data)
+def order(
+    consortium: Consortium, task: int, spec: TaskSpec, *, rounds: int, proposers: int, voters: int
+) -> None:
+    """A task that all nodes approve, whose first parent is stored; not measured."""
+    consortium.put(spec.canonical_bytes())
     drawn = len(consortium.networks)
     terms = terms_of(
         spec,
         rounds=rounds,
-        min_seats=min(VOTERS, drawn),
-        proposers=min(PROPOSERS, drawn),
-        voters=min(VOTERS, drawn),
+        min_seats=voters,
+        proposers=proposers,
+        voters=voters,
         **dict.fromkeys(("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s"), PHASE_S),
     )
     body, terms_digest = {"name": spec.name, "terms": terms}, Terms.parse(terms).digest

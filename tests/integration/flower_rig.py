@@ -134,10 +134,11 @@ class FlowerRig:
         self._start(PROXY, ["setpriv", "--pdeathsig", "TERM", *self.proxy_settings.command()], {})
         until(lambda: _listens(self.proxy_port), START_TIMEOUT_S, "the proxy")
 
-    def start_node(self, name: str, config: Path) -> None:
-        """Start a node by its own command."""
+    def start_node(self, name: str, config: Path, **urls: str) -> None:
+        """Start a node by its own command; it dials the conductor's hub and this rig, unless told otherwise."""
         link = f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self._dialled_port}"
-        set_settings(config, hub_url=link, supernode_port=free_port())
+        urls = {"hub_url": self.conductor_environment["COLLEGIUM_URL"], "superlink_url": link} | urls
+        set_settings(config, **urls, supernode_port=free_port())
         self._start(name, [sys.executable, "-m", "tier_global.commands", "start", "--config", config], {})
 
     def has_ended(self, name: str) -> bool:

@@ -41,6 +41,7 @@ from tests.unit.api_examples import (
 from tier_global.chain_view import JsonRpcChainView
 
 TOKEN_TEXT = "conductor-token"
+_GRANT = "a-grant"
 _ADVANCE_EVERY_S = 0.2
 
 
@@ -75,16 +76,16 @@ class HubDouble:
             def handle_one(self) -> None:
                 length = int(self.headers.get("Content-Length", 0))
                 body = self.rfile.read(length)
-                if self.headers.get("Authorization") != f"Bearer {TOKEN_TEXT}":
+                if self.headers.get("Authorization") not in (f"Bearer {TOKEN_TEXT}", f"Bearer {_GRANT}"):
                     status, answer = 401, b'{"code": "unauthorized"}'
                 else:
                     status, answer = hub.answer(self.command, self.path, body)
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(answer)))
                 self.end_headers()
-                self.wfile.write(answer)
+                self.wfile.write(b"" if self.command == "HEAD" else answer)
 
-            do_GET = do_PUT = do_POST = handle_one  # noqa: N815 (the library's names)
+            do_GET = do_HEAD = do_PUT = do_POST = handle_one  # noqa: N815 (the library's names)
 
             def log_message(self, *_: object) -> None:
                 """Say nothing."""
@@ -117,7 +118,7 @@ class HubDouble:
                         for node in self.world.nodes
                     ]
                     return 200, json.dumps({"items": nodes, "next_cursor": None}).encode()
-                case "GET", ["artifacts", digest]:
+                case "GET" | "HEAD", ["artifacts", digest]:
                     file = self.world.artifact_path(digest)
                     return (200, file.read_bytes()) if file.exists() else (404, b'{"code": "not_found"}')
                 case "PUT", ["artifacts", digest]:
@@ -133,6 +134,8 @@ class HubDouble:
                     return 200, round_of(*key, self.chain.round(*key)).model_dump_json().encode()
                 case "PUT", ["tasks", _, "rounds", _, "absences", _]:
                     return 200, b'{"items": []}'
+                case "POST", ["tasks", _, "rounds", _, "grants"]:
+                    return 201, json.dumps({"secret": _GRANT}).encode()
                 case "POST", ["tasks", _, "rounds", _, kind] | ["tasks" | "nodes", _, kind]:
                     return self._relay(kind, json.loads(body))
         return 404, b'{"code": "not_found"}'

@@ -1,8 +1,11 @@
 """The typed client against the app behind a real server: pages, files that break off, refusals."""
 
 import json
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +22,9 @@ from contracts.phase import Phase
 from orchestrator.cli import app
 from orchestrator.commands.output import ExitCode
 from tests.integration.orchestrator_double_rig import Rig
-from tests.integration.orchestrator_rig import NETWORKS, task_spec
+from tests.integration.orchestrator_rig import GENESIS, NETWORKS, task_spec
 from tests.integration.orchestrator_server import serving
+from tier_global.hub_client import HttpStore
 
 DATA = bytes(range(256)) * 200
 DIGEST = sha256_digest(DATA)
@@ -138,7 +142,7 @@ def test_a_download_is_whole_or_not_there(
             else:
                 first = next(response.iter_bytes(10_000))
 
-                def some(_: int) -> Iterator[bytes]:
+                def some() -> Iterator[bytes]:
                     yield first
                     raise HubUnavailable("gone")
 
@@ -148,7 +152,7 @@ def test_a_download_is_whole_or_not_there(
     monkeypatch.setattr(Session, "stream", breaking_off)
     api.download(digest, tmp_path / "again")
     assert (tmp_path / "again").read_bytes() == DATA[2:]
-    assert asked == [{}, {"Range": "bytes=10000-"}, {"Range": "bytes=20000-"}]
+    assert [headers.get("Range") for headers in asked] == [None, "bytes=10000-", "bytes=20000-"]
     assert {file.name for file in tmp_path.iterdir()} >= {"file", "again"}
 
 
@@ -158,6 +162,49 @@ def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path
     with pytest.raises(HubRefused, match="other bytes"):
         api.download(digest, tmp_path / "file")
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("left", "ranges"),
+    [
+        (GENESIS[:40], ["bytes=40-"]),
+        (GENESIS, []),
+        (b"of another artifact", ["bytes=19-", None]),
+        (GENESIS + b"!", [f"bytes={len(GENESIS) + 1}-", None]),
+    ],
+    ids=["a part", "all", "other bytes", "too many"],
+)
+def test_a_download_goes_on_from_what_a_killed_process_left(
+    api: Client, tmp_path: Path, left: bytes, ranges: list[str | None]
+) -> None:
+    asked: list[str | None] = []
+    api._http.event_hooks["request"] = [lambda request: asked.append(request.headers.get("Range"))]
+    (tmp_path / "adapter.part").write_bytes(left)
+
+    api.download(sha256_digest(GENESIS), tmp_path / "adapter")
+
+    assert {file.name: file.read_bytes() for file in tmp_path.iterdir()} == {"adapter": GENESIS}
+    assert asked == ranges
+
+
+@pytest.mark.parametrize("cached", [GENESIS, GENESIS[:-1] + b"!", None], ids=["right", "wrong", "missing"])
+def test_what_a_cache_does_not_give_comes_from_the_hub(
+    rig: Rig, url: str, tmp_path: Path, cached: bytes | None
+) -> None:
+    digest, served = sha256_digest(GENESIS), tmp_path / "v1/artifacts"
+    served.mkdir(parents=True)
+    if cached is not None:
+        (served / digest).write_bytes(cached)
+    # With the right bytes at the cache, the hub is not asked: it would refuse.
+    token = "unknown" if cached == GENESIS else rig.auditor.headers["Authorization"].removeprefix("Bearer ")
+    with ThreadingHTTPServer(
+        ("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    ) as cache:
+        threading.Thread(target=cache.serve_forever, args=(0.01,), daemon=True).start()
+        store = HttpStore(url, token, cache_url=f"http://127.0.0.1:{cache.server_port}")
+        store.download(digest, tmp_path / "adapter", len(GENESIS))
+        cache.shutdown()
+    assert (tmp_path / "adapter").read_bytes() == GENESIS
 
 
 def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:

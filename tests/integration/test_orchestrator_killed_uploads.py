@@ -19,6 +19,7 @@ from orchestrator.access.principal import Principal
 from orchestrator.artifacts import folder as folder_module
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import UploadPiece
 from orchestrator.artifacts.service import UPLOAD, ArtifactService
 from orchestrator.audit.queries import AuditRepository
@@ -26,6 +27,7 @@ from orchestrator.audit.service import AuditedRecords, logged_digest
 from orchestrator.chain.ports import Block
 from orchestrator.common.errors import NotFound
 from orchestrator.database import Records, Unit
+from orchestrator.identity.tokens import TokenService
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.worker.retention import UNFINISHED_KEPT_S, RetentionService
 from tests.integration.databases import Databases, open_quick_records
@@ -98,7 +100,10 @@ class Hub:
 
     def upload(self, records: Records, is_in_pieces: bool) -> None:
         """What the API does with an upload."""
-        service = ArtifactService(AuditedRecords(records, self.clock), self.store, self.clock, 1 << 40)
+        grants = Grants(records, self.store, TokenService(records, self.clock))
+        service = ArtifactService(
+            AuditedRecords(records, self.clock), self.store, grants, self.clock, 1 << 40
+        )
         with attempting(
             Attempt(lambda: Deed(UPLOAD, "c", body_digest=logged_digest(DIGEST)), "conductor", "conductor")
         ):

@@ -18,7 +18,7 @@ from orchestrator.migrations.migrate import alembic_config, all_tables, migrate
 from orchestrator.migrations.revision import UnknownSchema, is_migrated, revisions
 from tests.integration.databases import Databases, all_rows
 
-SCHEMAS = {"0100": "33ecfa1701e970da"}
+SCHEMAS = {"0101": "c52e9af0615d84e6"}
 """By revision. Once a version is released, its digest stays: a change gets a migration and a new entry."""
 
 

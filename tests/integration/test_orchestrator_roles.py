@@ -75,7 +75,8 @@ def test_every_operation_as_every_role(rig: Rig, role: Role) -> None:
         if role in permissions.ALLOWED[operation]:
             assert answer.status_code != 401, (operation, role)
             is_early = operation in OF_ARTIFACTS and code in (None, "not_public_yet")
-            assert answer.status_code != 403 or is_early, (operation, role, code)
+            lacks_grant = (role, operation, code) == ("operator", "put_artifact", "no_grant")
+            assert answer.status_code != 403 or is_early or lacks_grant, (operation, role, code)
         else:
             assert (answer.status_code, code) == (403, "not_allowed"), (operation, role)
 
@@ -96,7 +97,7 @@ def test_rows_that_must_never_change() -> None:
     writing_for_the_consortium = ("admit_node", "create_task", "pause_task", "cancel_task")
     for operation in writing_for_the_consortium:
         assert permissions.ALLOWED[operation] == ("admin",)
-    for operation in ("propose", "commit", "reveal", "attest", "put_artifact", "get_unpublished_artifact"):
+    for operation in ("propose", "commit", "reveal", "attest", "give_grant", "get_unpublished_artifact"):
         assert set(permissions.ALLOWED[operation]) == {"admin", "conductor"}
     auditors_write = {
         operation

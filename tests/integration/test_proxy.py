@@ -181,7 +181,7 @@ def named(key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
 
 
 def test_a_request_has_the_size_that_its_call_needs(outside: httpx.Client, keys: Keys) -> None:
-    for name, most_bytes in (("get-fab", 4 << 10), ("push-messages", 16 << 10), ("push-object", 6 << 20)):
+    for name, most_bytes in (("get-fab", 4 << 10), ("push-messages", 16 << 10), ("push-object", 80 << 10)):
         path = f"/v1/fleet/{name}"
         headers = {"Content-Type": PROTOBUF_MEDIA_TYPE} | named(keys[0])
         assert outside.post(path, content=bytes(most_bytes + 1), headers=headers).status_code == 413
@@ -279,7 +279,7 @@ def test_pieces_that_trickle_keep_no_other_node_at_the_address_out(
     assert rig.tls is not None
     trust, begun = ssl.create_default_context(cafile=rig.tls[0]), "POST /v1/fleet/push-object HTTP/1.1\r\n"
     begun += f"Host: hub\r\nflwr-public-key: {named(keys[1])['flwr-public-key']}\r\n"
-    begun += f"Content-Length: {5 << 20}\r\n\r\nx"
+    begun += f"Content-Length: {64 << 10}\r\n\r\nx"
 
     with ExitStack() as open_ones:
         slow = []

@@ -12,7 +12,9 @@ from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import count
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any, Literal
 from unittest.mock import patch
 
@@ -25,6 +27,7 @@ from contracts.absence import AbsenceReason
 from contracts.api.client.errors import HubRefused
 from contracts.api.rounds import RoundAnswer
 from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.files import write_whole
 from contracts.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
 from contracts.messages import ZERO_ADDRESS, Attestation, Commit, Domain, Opening, Proposal, Reveal
 from contracts.phase import Phase
@@ -51,6 +54,8 @@ from tier_global.rounds.stages import PHASE_OF, Stage
 from tier_global.signer.signing import KeySigner
 
 TASK, ROUND = 1, 1
+GRANT = "a-grant"
+"""Always good."""
 DOMAIN = Domain(chain_id=31337, verifying_contract="0x5FbDB2315678afecb367f032d93F642f64180aa3")
 MANIFEST = Manifest(
     tensors=(
@@ -138,6 +143,8 @@ class SimRound:
     parent_digest: str = adapter_digest(GENESIS)
     artifacts: dict[str, bytes] = field(default_factory=lambda: {adapter_digest(GENESIS): GENESIS})
     tallies: dict[str, ProposalTally] = field(default_factory=dict)
+    grants: dict[str, str] = field(default_factory=dict)
+    """By node, the one that the hub gave last."""
 
     def __post_init__(self) -> None:
         self.artifacts[self.spec.digest] = self.spec.canonical_bytes()
@@ -275,6 +282,32 @@ class SimRound:
         return VoteView(node, committed, commitment, revealed, tuple(self._scores().get(node, ())))
 
 
+@dataclass
+class SimStore:
+    """The hub's artifacts as ``HttpStore`` gives them; ``fetched`` are the digests that went out."""
+
+    artifacts: dict[str, bytes]
+    is_granted: bool = True
+    fetched: list[str] = field(default_factory=list)
+
+    def download(self, digest: str, file: Path, most_bytes: int) -> None:
+        self._require_grant()
+        if digest not in self.artifacts:
+            raise HubRefused(digest, 404, "not_found")
+        if sha256_digest(self.artifacts[digest]) != digest:
+            raise HubRefused(digest, code="wrong_bytes")
+        self.fetched.append(digest)
+        write_whole(file, self.artifacts[digest])
+
+    def upload(self, digest: str, file: Path) -> None:
+        self._require_grant()
+        self.artifacts[digest] = file.read_bytes()
+
+    def _require_grant(self) -> None:
+        if not self.is_granted:
+            raise HubRefused("the token is not known", 401, "unauthenticated")
+
+
 class SimHub:
     """The orchestrator over a SimRound; checks what the real one checks first: phase and digest."""
 
@@ -284,6 +317,8 @@ class SimHub:
         self.held: dict[str, Opening] = {}
         """The openings that it sends by itself."""
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
+        self.grants = chain.grants
+        self._numbers = count()
 
     def round(self, task: int, round_number: int) -> RoundAnswer:
         chain = self.chain
@@ -302,16 +337,23 @@ class SimHub:
         owner = self.chain.wallets.get(self.chain.nodes[node])
         return owner is not None and account_that_signed(digest, signature) == owner
 
-    def artifact(self, digest: str) -> bytes:
-        if digest not in self.chain.artifacts:
-            raise HubRefused(digest, 404, "not_found")
-        return self.chain.artifacts[digest]
+    def has_artifact(self, digest: str) -> bool:
+        return digest in self.chain.artifacts
 
-    def store_artifact(self, data: bytes) -> str:
-        self.chain.artifacts[sha256_digest(data)] = data
-        return sha256_digest(data)
+    def grant(self, task: int, round_number: int, node: str) -> str:
+        self.grants[node] = f"grant-{next(self._numbers)}"
+        return self.grants[node]
+
+    def download(self, digest: str, file: Path, most_bytes: int) -> None:
+        SimStore(self.chain.artifacts).download(digest, file, most_bytes)
+
+    def upload(self, digest: str, file: Path) -> None:
+        SimStore(self.chain.artifacts).upload(digest, file)
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
+        if not {opening.adapter_digest, opening.report_digest} <= self.chain.artifacts.keys():
+            raise HubRefused(opening.node, 422, "artifact_missing")
+        self.chain.spec.manifest.decode(self.chain.artifacts[opening.adapter_digest])
         self._take(Phase.TRAINING, proposal)
         self.chain.proposals[proposal.node] = proposal
         self.held[proposal.node] = opening
@@ -427,6 +469,7 @@ class SimNode:
         self.crash = CrashPlan()
         self.inner = SimInner(index + 1, self.crash)
         self.replies: list[Reply] = []
+        self.fetched: list[str] = []
 
     def answer(self, request: Request, chain: SimRound) -> Reply:
         """One request in one process."""
@@ -435,6 +478,9 @@ class SimNode:
                 KeySigner(self.address, self.key, DOMAIN),
                 chain,
                 self.inner,
+                lambda grant: SimStore(
+                    chain.artifacts, grant in (GRANT, *chain.grants.values()), self.fetched
+                ),
                 record,
                 self.folder,
                 self.clock,
@@ -534,6 +580,8 @@ class Sim:
     def __init__(
         self, folder: Path, nodes: int = 4, proposers: int = 3, spec: TaskSpec = SPEC, **chain: Any
     ) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        self.folder = folder
         self.clock = SimClock()
         self.nodes = {
             node.address: node for node in (SimNode(i, folder / str(i), self.clock) for i in range(nodes))
@@ -587,6 +635,7 @@ class Sim:
                 clock=TickingClock(self),
                 journal=self.journal,
                 book=self.book,
+                folder=Path(mkdtemp(dir=self.folder)),
                 registered_only=self.registered_only,
             )
             try:

@@ -41,7 +41,7 @@ def test_a_node_that_cannot_work_does_not_say_where_its_files_are(
 
 
 def test_what_is_no_request_is_named() -> None:
-    reply = ask(RecordDict({"message": ConfigRecord({"header": "{"})}))
+    reply = ask(RecordDict({"message": ConfigRecord({"json": "{"})}))
 
     assert reply.has_error()
-    assert reply.error.reason == "the header is not JSON"
+    assert "Invalid JSON" in str(reply.error.reason)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from flwr.app import Array, ArrayRecord, ConfigRecord, RecordDict
+from flwr.app import ConfigRecord, RecordDict
 
 from contracts.absence import AbsenceReason
 from contracts.aggregation import Contribution
@@ -19,21 +19,18 @@ from contracts.parent import Parent, next_parent, read_parent
 from contracts.phase import Phase
 from contracts.views import TaskView
 from tests.task_specs import changed
-from tests.unit.global_sim import DOMAIN, GENESIS, MANIFEST, PHASE_S, SPEC, Sim, make_adapter
+from tests.unit.global_sim import DOMAIN, GENESIS, MANIFEST, PHASE_S, SPEC, Sim
 from tier_global.conductor.mailbox import Arrival
 from tier_global.errors import InnerJobFailed, InnerJobRefused, RoundOverdue
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (
     CommitReply,
-    CommitRequest,
-    RefusalReply,
     Reply,
     Request,
     RevealReply,
     TrainReply,
     TrainRequest,
 )
-from tier_global.rounds.scoring import combine
 from tier_global.superlink.flower_mailbox import _arrival
 
 
@@ -53,7 +50,7 @@ def test_an_honest_round_becomes_final(sim: Sim) -> None:
         )
         for node, proposal in sim.chain.openings.items()
     ]
-    aggregate = combine("accepted", SPEC, contributions, read_parent(SPEC, adapter_digest(GENESIS), GENESIS))
+    aggregate = next_parent(SPEC, read_parent(SPEC, adapter_digest(GENESIS), GENESIS), contributions)
     assert {attestation.aggregate_digest for attestation in sim.chain.attestations.values()} == {
         aggregate.digest
     }
@@ -88,7 +85,31 @@ def test_the_journal_has_every_stage_with_its_bytes(sim: Sim) -> None:
     )
     assert all("train" in entry.node_seconds for entry in trained)
     commits = [entry for entry in sim.journal.entries if entry.stage == "commit"]
-    assert all(entry.bytes_to_nodes > 4 * len(GENESIS) for entry in commits)
+    assert all(entry.bytes_to_nodes >= 2 * len(GENESIS) for entry in commits)
+
+
+def test_a_file_goes_once_to_a_node_and_never_back_to_its_maker(sim: Sim) -> None:
+    sim.conduct()
+
+    for address, node in sim.nodes.items():
+        others = [each.adapter_digest for each in sim.chain.openings.values() if each.node != address]
+        assert sorted(node.fetched) == sorted([SPEC.digest, sim.chain.parent_digest, *others])
+
+
+def test_a_node_whose_grant_has_ended_gets_another(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A hub that was restored from a backup knows none of the grants since."""
+    advance = sim.chain.advance
+
+    def advance_and_forget() -> None:
+        before = sim.chain.phase
+        advance()
+        if before is not sim.chain.phase is Phase.COMMITTING:
+            sim.hub.grants.clear()
+
+    monkeypatch.setattr(sim.chain, "advance", advance_and_forget)
+
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.reveals.keys() == set(sim.chain.voters)
 
 
 def test_a_round_without_a_node_goes_on(sim: Sim) -> None:
@@ -134,24 +155,6 @@ def test_a_node_whose_job_failed_is_asked_again_until_the_phase_ends(
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     questions = [asked for _, asked in sim.mailbox.sent if isinstance(asked, TrainRequest)]
     assert len(questions) <= len(sim.chain.proposers) + 4  # not without pauses
-
-
-@pytest.mark.parametrize("code", ["busy", "too_early"])
-def test_a_node_that_puts_the_conductor_off_is_not_sent_adapters_without_end(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch, code: str
-) -> None:
-    hostile, run = sim.chain.proposers[0], sim.run
-
-    def putting_off(connection: int, request: Request) -> Reply | None:
-        if sim.connections[connection] == hostile and isinstance(request, TrainRequest | CommitRequest):
-            return RefusalReply(task=request.task, round=request.round, code=code, reason="later")
-        return run(connection, request)
-
-    monkeypatch.setattr(sim, "run", putting_off)
-
-    assert sim.conduct() is Phase.FINAL
-    sent = [asked for to, asked in sim.mailbox.sent if isinstance(asked, TrainRequest)]
-    assert len(sent) <= len(sim.chain.proposers) + 8
 
 
 @pytest.mark.parametrize("lost_in", [Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING])
@@ -237,7 +240,7 @@ def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
         before = sim.chain.phase
         advance()
         if before is not sim.chain.phase and sim.chain.phase is Phase.ATTESTING:
-            for file in (forgetful.folder / "rounds" / "1-1" / "adapters").iterdir():
+            for file in (forgetful.folder / "rounds" / "1-1" / "files").iterdir():
                 file.unlink()
 
     monkeypatch.setattr(sim.chain, "advance", advance_and_lose)
@@ -255,24 +258,28 @@ def test_as_a_rule_the_hub_opens_the_seals(sim: Sim) -> None:
     assert not any(isinstance(message, Opening) for message in sim.hub.handed_in)
 
 
-@pytest.mark.parametrize("is_killed", [False, True])
+@pytest.mark.parametrize(("is_killed", "is_lost"), [(False, False), (True, False), (False, True)])
 def test_a_seal_that_stays_shut_is_opened_by_the_conductor(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch, is_killed: bool
+    sim: Sim, monkeypatch: pytest.MonkeyPatch, is_killed: bool, is_lost: bool
 ) -> None:
-    """The hub has neither opening nor adapter. The node is asked only if the conductor has lost them too."""
+    """The hub lacks the opening. The node is asked if the conductor lacks it too, or the hub the adapter."""
     node, advance = sim.chain.proposers[0], sim.chain.advance
 
     def advance_and_lose() -> None:
         advance()
         if sim.chain.phase is Phase.OPENING and node in sim.hub.held:
-            del sim.chain.artifacts[sim.hub.held.pop(node).adapter_digest]
+            opening = sim.hub.held.pop(node)
+            if is_lost:
+                del sim.chain.artifacts[opening.adapter_digest]
             sim.kill_conductor_at = {sim.ticks + 1} if is_killed else set()
 
     monkeypatch.setattr(sim.chain, "advance", advance_and_lose)
 
     assert sim.conduct() is Phase.FINAL
     assert sim.chain.tallies[node].accepted
-    assert [entry.node for entry in sim.journal.entries if entry.stage == "open"] == [node] * is_killed
+    assert [entry.node for entry in sim.journal.entries if entry.stage == "open"] == [node] * (
+        is_killed or is_lost
+    )
     assert sim.nodes[node].inner.jobs["train"] == 1
 
 
@@ -351,18 +358,13 @@ def test_a_registration_corrects_a_wrong_hint(registered: Sim) -> None:
     assert registered.chain.attestations.keys() == set(registered.nodes)
 
 
-# What a bad node may send. Each is refused before it reaches the orchestrator, and the round goes on.
-
-
-def with_other_adapter(sim: Sim, reply: TrainReply) -> TrainReply:
-    return reply.model_copy(update={"adapters": {reply.opening.adapter_digest: make_adapter(77)}})
+# What a bad node may send. Each is refused before it reaches the chain, and the round goes on.
 
 
 def with_broken_adapter(sim: Sim, reply: TrainReply) -> TrainReply:
     data = b"no safetensors at all"
-    return signed(sim, reply, adapter_digest=sha256_digest(data)).model_copy(
-        update={"adapters": {sha256_digest(data): data}}
-    )
+    sim.chain.artifacts[sha256_digest(data)] = data
+    return signed(sim, reply, adapter_digest=sha256_digest(data))
 
 
 def with_wrong_parent(sim: Sim, reply: TrainReply) -> TrainReply:
@@ -370,8 +372,7 @@ def with_wrong_parent(sim: Sim, reply: TrainReply) -> TrainReply:
 
 
 def with_the_parent_itself(sim: Sim, reply: TrainReply) -> TrainReply:
-    parent = sim.chain.parent_digest
-    return signed(sim, reply, adapter_digest=parent).model_copy(update={"adapters": {parent: GENESIS}})
+    return signed(sim, reply, adapter_digest=sim.chain.parent_digest)
 
 
 def with_wrong_context(sim: Sim, reply: TrainReply) -> TrainReply:
@@ -382,8 +383,8 @@ def with_wrong_round(sim: Sim, reply: TrainReply) -> TrainReply:
     return signed(sim, reply, round=2)
 
 
-def with_wrong_report(sim: Sim, reply: TrainReply) -> TrainReply:
-    return reply.model_copy(update={"report": b"{}"})
+def with_no_report(sim: Sim, reply: TrainReply) -> TrainReply:
+    return signed(sim, reply, report_digest="0x" + "77" * 32)
 
 
 def with_another_signature(sim: Sim, reply: TrainReply) -> TrainReply:
@@ -397,7 +398,7 @@ def in_another_name(sim: Sim, reply: TrainReply) -> TrainReply:
 
 
 def with_no_adapter(sim: Sim, reply: TrainReply) -> TrainReply:
-    return reply.model_copy(update={"adapters": {}})
+    return signed(sim, reply, adapter_digest="0x" + "77" * 32)
 
 
 def signed(sim: Sim, reply: TrainReply, parent_digest: str = "", **changes: object) -> TrainReply:
@@ -410,13 +411,12 @@ def signed(sim: Sim, reply: TrainReply, parent_digest: str = "", **changes: obje
 @pytest.mark.parametrize(
     "spoil",
     [
-        with_other_adapter,
         with_broken_adapter,
         with_wrong_parent,
         with_the_parent_itself,
         with_wrong_context,
         with_wrong_round,
-        with_wrong_report,
+        with_no_report,
         with_another_signature,
         in_another_name,
         with_no_adapter,
@@ -544,19 +544,9 @@ def test_an_answer_to_another_question_is_dropped(sim: Sim, monkeypatch: pytest.
     assert confused not in sim.chain.proposals
 
 
-@pytest.mark.parametrize("header", [b"(", b"  1\n 2\n"])
-def test_an_answer_that_breaks_the_wire_fails_alone(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch, header: bytes
-) -> None:
+def test_an_answer_that_breaks_the_wire_fails_alone(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     bad = sim.chain.proposers[0]
-    npy = b"\x93NUMPY\x01\x00" + len(header).to_bytes(2, "little") + header
-    array = Array(dtype="uint8", shape=(1,), stype="numpy.ndarray", data=npy)
-    records = RecordDict(
-        {
-            "message": ConfigRecord({"header": "{}"}),
-            f"adapter.{adapter_digest(GENESIS)}": ArrayRecord({"safetensors": array}),
-        }
-    )
+    records = RecordDict({"message": ConfigRecord({"json": "[" * 10_000})})
     collect = type(sim.mailbox).collect
 
     def collect_from_flower(mailbox: object) -> list[Arrival]:

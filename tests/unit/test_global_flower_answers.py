@@ -1,6 +1,5 @@
 """Answers of nodes, as Flower's store has them: a bad one harms its sender, and nobody waits for another."""
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -17,9 +16,8 @@ from flwr.proto.node_pb2 import Node
 from flwr.supercore.inflatable.inflatable_object import get_all_nested_objects, get_object_id, get_object_tree
 
 from tier_global.errors import MalformedExchange
+from tier_global.flower.wire import MAX_MESSAGE_BYTES
 from tier_global.superlink.flower_answers import FlowerAnswers
-
-MOST_BYTES = 100_000
 
 
 @dataclass
@@ -79,14 +77,14 @@ def words(text: str) -> RecordDict:
 def test_an_answer_that_never_comes_whole_holds_up_nobody(store: Store, answers: FlowerAnswers) -> None:
     half = store.announce("slow", words("half"))
     store.pieces |= store.announce("honest", words("whole"))
-    open_letters = {"slow": MOST_BYTES, "honest": MOST_BYTES}
+    open_letters = {"slow", "honest"}
 
     done = answers.collect(open_letters)
     assert done.keys() == {"honest"}
     assert isinstance(done["honest"], Message)
     assert done["honest"].content["message"]["header"] == "whole"  # type: ignore[index]
 
-    del open_letters["honest"]
+    open_letters.remove("honest")
     assert answers.collect(open_letters) == {}
     store.pieces |= half
     assert answers.collect(open_letters).keys() == {"slow"}
@@ -94,44 +92,23 @@ def test_an_answer_that_never_comes_whole_holds_up_nobody(store: Store, answers:
 
 def test_an_answer_whose_pieces_the_store_gave_up_has_failed(store: Store, answers: FlowerAnswers) -> None:
     store.lost |= store.announce("letter", words("half")).keys()
-    failure = answers.collect({"letter": MOST_BYTES})["letter"]
+    failure = answers.collect(["letter"])["letter"]
     assert "not sent the whole" in str(failure)
 
 
 def test_no_more_is_read_of_an_answer_than_it_may_have(store: Store, answers: FlowerAnswers) -> None:
     many = RecordDict({str(number): ConfigRecord({"x": bytes([number]) * 30_000}) for number in range(50)})
     store.pieces |= store.announce("letter", many)
-    failure = answers.collect({"letter": MOST_BYTES})["letter"]
-    assert "more than 100000 bytes" in str(failure)
-    assert store.given_bytes < MOST_BYTES + 30_100
+    failure = answers.collect(["letter"])["letter"]
+    assert f"more than {MAX_MESSAGE_BYTES} bytes" in str(failure)
+    assert store.given_bytes < MAX_MESSAGE_BYTES + 30_100
 
 
-def test_a_piece_that_an_array_names_a_thousand_times_is_not_multiplied(
-    store: Store, answers: FlowerAnswers
-) -> None:
-    record = ArrayRecord({"safetensors": Array(np.zeros(50_000, np.uint8))})
-    pieces = store.announce("letter", RecordDict({"adapter": record}))
-    store.announced.clear()
-    # The node makes its pieces itself, the inner ones first, each named by its hash.
-    new_names: dict[str, str] = {}
-    for name, content in pieces.items():
-        head, _, body = content.partition(b"\x00")
-        if head.startswith(b"Array "):
-            body = json.dumps(json.loads(body) | {"arraychunk_ids": [0] * 1_000}).encode()
-        for old, new in new_names.items():
-            head, body = (part.replace(old.encode(), new.encode()) for part in (head, body))
-        made = head.rpartition(b" ")[0] + f" {len(body)}".encode() + b"\x00" + body
-        new_names[name] = get_object_id(made)
-        store.pieces[new_names[name]] = made
-    *others, root = new_names.values()
-    tree = ObjectTree(object_id=root, children=[ObjectTree(object_id=each) for each in others])
-    store.announced.append(("letter", root, tree))
-
-    made_of = dict(store.pieces)
-    assert "more than 100000 bytes" in str(answers.collect({"letter": MOST_BYTES})["letter"])
-    store.pieces = made_of
-    store.announced.append(("letter", root, tree))
-    assert isinstance(answers.collect({"letter": 100_000_000})["letter"], Message)
+def test_an_array_is_not_put_together(store: Store, answers: FlowerAnswers) -> None:
+    """It could name one piece ten thousand times."""
+    record = ArrayRecord({"file": Array(np.zeros(5, np.uint8))})
+    store.pieces |= store.announce("letter", RecordDict({"adapter": record}))
+    assert "holds an array" in str(answers.collect(["letter"])["letter"])
 
 
 def test_what_flower_cannot_read_is_a_failed_answer(store: Store, answers: FlowerAnswers) -> None:
@@ -141,7 +118,7 @@ def test_what_flower_cannot_read_is_a_failed_answer(store: Store, answers: Flowe
         name = get_object_id(nonsense)
         store.pieces[name] = nonsense or b" "
         store.announced.append((str(number), name, ObjectTree(object_id=name)))
-    done = answers.collect(dict.fromkeys("0123", MOST_BYTES))
+    done = answers.collect("0123")
     assert done.keys() == set("0123")
     assert all(isinstance(failure, MalformedExchange) for failure in done.values())
     assert all("cannot read" in str(failure) for failure in done.values())

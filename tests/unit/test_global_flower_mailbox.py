@@ -1,6 +1,6 @@
 """The conductor's mailbox on Flower: no answer is waited for in vain, and no node holds up another."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable
 from itertools import count
 from typing import Any
 
@@ -35,8 +35,8 @@ class GridDouble:
             self.sent[letters[-1]] = message
         return letters
 
-    def collect(self, most_bytes_of: Mapping[str, int]) -> dict[str, Message | MalformedExchange]:
-        return {letter: self.answers.pop(letter) for letter in most_bytes_of if letter in self.answers}
+    def collect(self, questions: Collection[str]) -> dict[str, Message | MalformedExchange]:
+        return {letter: self.answers.pop(letter) for letter in questions if letter in self.answers}
 
     def is_coming(self, question: str) -> bool:
         return question in self.coming
@@ -100,7 +100,7 @@ def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
     letter = box.send(ASK, [ONE])[ONE]
     nonsense = RecordDict({"message": ConfigRecord({"header": "{"})})
     grid.answers[letter] = Message(nonsense, reply_to=grid.sent[letter])
-    assert box.collect() == [Arrival(letter, None, "the header is not JSON")]
+    assert box.collect() == [Arrival(letter, None, "a message is one ConfigRecord with one text")]
 
 
 def test_an_error_of_a_node_is_one_short_line() -> None:

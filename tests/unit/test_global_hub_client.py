@@ -1,6 +1,7 @@
 """The orchestrator's client: what it sends, what it checks, and how refusals and outages differ."""
 
 import json
+from pathlib import Path
 
 import httpx
 import pytest
@@ -72,36 +73,28 @@ def test_signers_by_node() -> None:
     assert server.hub().signers() == {NODE: A_NODE["signer"]}
 
 
+DATA = b"an artifact"
+
+
 def test_an_artifact_is_checked() -> None:
-    data = b"an artifact"
-    hub = Server(httpx.Response(200, content=data), httpx.Response(200, content=data + b"!")).hub()
+    hub = Server(httpx.Response(200, content=DATA), httpx.Response(200, content=DATA + b"!")).hub()
 
-    assert hub.artifact(sha256_digest(data)) == data
+    assert hub.spec_bytes(sha256_digest(DATA)) == DATA
     with pytest.raises(HubRefused, match="other bytes"):
-        hub.artifact(sha256_digest(data))
+        hub.spec_bytes(sha256_digest(DATA))
 
 
-def test_a_missing_artifact_is_a_refusal() -> None:
-    problem = httpx.Response(404, json={"code": "not_found", "detail": "no such artifact"})
-    with pytest.raises(HubRefused, match="no such artifact") as refusal:
-        Server(problem).hub().artifact(DIGEST)
-    assert (refusal.value.status, refusal.value.code) == (404, "not_found")
+def test_an_artifact_larger_than_any_adapter_is_not_kept(tmp_path: Path) -> None:
+    with pytest.raises(HubRefused, match="more than 10 bytes"):
+        Server(httpx.Response(200, content=DATA)).hub().download(sha256_digest(DATA), tmp_path / "file", 10)
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_an_artifact_larger_than_any_adapter_is_not_read_to_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tier_global.hub_client.MAX_ARTIFACT_BYTES", 10)
+def test_whether_the_store_has_an_artifact() -> None:
+    hub = Server(httpx.Response(200), httpx.Response(404), httpx.Response(401)).hub()
+    assert [hub.has_artifact(DIGEST), hub.has_artifact(DIGEST)] == [True, False]
     with pytest.raises(HubRefused):
-        Server(httpx.Response(200, content=b"x" * 11)).hub().artifact(sha256_digest(b"x" * 11))
-
-
-def test_storing_names_the_digest() -> None:
-    server = Server(httpx.Response(201))
-
-    digest = server.hub().store_artifact(b"data")
-
-    assert digest == sha256_digest(b"data")
-    assert (server.requests[0].method, server.requests[0].url.path) == ("PUT", f"/v1/artifacts/{digest}")
-    assert server.requests[0].content == b"data"
+        hub.has_artifact(DIGEST)
 
 
 def test_a_reveal_goes_without_a_signature() -> None:

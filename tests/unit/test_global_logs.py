@@ -35,7 +35,7 @@ def log() -> Iterator[io.StringIO]:
 def test_an_answer_of_the_wrong_type_is_named_by_its_type(
     log: io.StringIO, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that is asked who it is answers with an adapter."""
+    """A node that is asked who it is answers with a proposal."""
     sim = Sim(tmp_path)
     opening = Opening(
         node=sim.chain.proposers[0],
@@ -45,15 +45,12 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
         adapter_digest=DIGEST,
         report_digest=DIGEST,
     )
-    adapters = {DIGEST: b"\xff" * MEGABYTE}
     reply = TrainReply(
         task=1,
         round=1,
         proposal=opening.proposal(DIGEST),
         opening=opening,
         signature="0x" + "00" * 65,
-        report=b"",
-        adapters=adapters,
         seconds={},
     )
     collect = SimMailbox.collect

@@ -11,14 +11,13 @@ import pytest
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.messages import Attestation, Opening, Proposal
 from contracts.phase import Phase
-from tests.unit.global_sim import ROUND, START_UNIX_S, TASK, Sim, SimClock, SimRound, TickingClock
+from tests.unit.global_sim import ROUND, START_UNIX_S, TASK, Sim, SimClock, SimRound, SimStore, TickingClock
 from tier_global.conductor.absences import PAUSE_S, Absences
+from tier_global.conductor.aggregates import Aggregates
 from tier_global.conductor.journal import JournalFile
-from tier_global.conductor.round_files import RoundFiles
 from tier_global.errors import InnerJobFailed, NodeRefusal
 from tier_global.hub_client import AbsenceNote, HttpHub
 from tier_global.node.record import NodeRecord
-from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.checks import HOLD_S, NodeChecks
 from tier_global.rounds.exchange import Reply, Request, RevealRequest
 from tier_global.rounds.stages import Stage
@@ -98,13 +97,13 @@ def test_a_body_that_came_too_slowly_is_sent_again(sim: Sim, monkeypatch: pytest
             408, json={"code": "too_slow", "detail": "65536 bytes did not come within 20 s"}
         )
     )
-    http, store, times = HttpHub("http://hub", None, slow), sim.hub.store_artifact, []
+    http, upload, times = HttpHub("http://hub", None, slow), SimStore.upload, []
 
-    def once_slow(data: bytes) -> str:
+    def once_slow(store: SimStore, digest: str, file: Path) -> None:
         times.append(1)
-        return http.store_artifact(data) if len(times) == 1 else store(data)
+        return http.upload(digest, file) if len(times) == 1 else upload(store, digest, file)
 
-    monkeypatch.setattr(sim.hub, "store_artifact", once_slow)
+    monkeypatch.setattr(SimStore, "upload", once_slow)
     assert sim.conduct() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
@@ -136,12 +135,10 @@ def test_the_conductors_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch, j
 def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, advance = sim.hub.store_artifact, sim.chain.advance
+    advance = sim.chain.advance
 
-    def full(data: bytes) -> str:
-        if sim.chain.phase is Phase.ATTESTING:
-            raise HubUnavailable("the orchestrator answers 507")
-        return store(data)
+    def full(*_: object) -> None:
+        raise HubUnavailable("the orchestrator answers 507")
 
     restarted = list[int]()
 
@@ -152,7 +149,7 @@ def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
             for connection in list(sim.connections):
                 sim.reconnect(connection)
 
-    monkeypatch.setattr(sim.hub, "store_artifact", full)
+    monkeypatch.setattr(sim.hub, "upload", full)
     monkeypatch.setattr(sim.chain, "advance", restart_all)
     assert sim.conduct() is Phase.FINAL
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
@@ -194,26 +191,22 @@ def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
             update={"round": number, "phase": phase, "parent_digest": digest, "proposals": ()}
         )
     monkeypatch.setattr(sim.hub, "round", lambda _, number: rounds[number])
-    files = RoundFiles(sim.hub, TASK)
 
-    assert files.parent(rounds[3]) == {digest: data}
-    files.store_aggregates(rounds[3])
+    Aggregates(sim.hub, sim.folder / "conductor").store(rounds[3])
     assert sim.chain.artifacts[digest] == data
-    with pytest.raises(HubRefused, match="0x7777"):
-        files.parent(rounds[3].model_copy(update={"parent_digest": "0x" + "77" * 32}))
 
 
 def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its operator reads why."""
-    write, until_unix_s, noted = RoundFolder.write, sim.clock.now_unix_s() + 5, list[str]()
+    write, until_unix_s, noted = SimStore.download, sim.clock.now_unix_s() + 5, list[str]()
     note = NodeRecord.note_failure
 
-    def full(self: RoundFolder, name: str, data: bytes) -> Path:
+    def full(*what: Any) -> None:
         if sim.clock.now_unix_s() < until_unix_s:
             raise OSError(28, "No space left on device")
-        return write(self, name, data)
+        write(*what)
 
-    monkeypatch.setattr(RoundFolder, "write", full)
+    monkeypatch.setattr(SimStore, "download", full)
 
     def listen(self: NodeRecord, *what: Any) -> None:
         noted.append(what[-1])

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from contracts.api.client.errors import HubUnavailable
 from contracts.digests import sha256_digest
 from contracts.manifest import adapter_digest
 from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
@@ -16,9 +17,10 @@ from tests.unit import global_sim
 from tests.unit.global_sim import (
     DOMAIN,
     GENESIS,
+    GRANT,
     PHASE_S,
     POLICY_DIGEST,
-    SPEC_BYTES,
+    SPEC,
     Sim,
     SimNode,
     make_adapter,
@@ -46,6 +48,8 @@ from tier_global.rounds.exchange import (
 )
 
 PARENT = adapter_digest(GENESIS)
+COMMIT = CommitRequest(task=1, round=1, grant=GRANT)
+ATTEST = AttestRequest(task=1, round=1, grant=GRANT)
 
 
 @pytest.fixture
@@ -65,9 +69,7 @@ def ask(sim: Sim, request: Request, node: SimNode | None = None) -> Reply:
 
 
 def train_request(**changes: Any) -> TrainRequest:
-    return TrainRequest(
-        **({"task": 1, "round": 1, "spec": SPEC_BYTES, "adapters": {PARENT: GENESIS}} | changes)
-    )
+    return TrainRequest(**({"task": 1, "round": 1, "grant": GRANT} | changes))
 
 
 def refused(reply: Reply) -> str:
@@ -78,6 +80,7 @@ def refused(reply: Reply) -> str:
 def propose_others(sim: Sim, adapters: dict[str, bytes]) -> None:
     """Put these adapters on chain as proposals and go on to the vote."""
     for node, data in adapters.items():
+        sim.chain.artifacts[adapter_digest(data)] = data
         sim.chain.openings[node] = Opening(
             node=node,
             task=1,
@@ -87,11 +90,6 @@ def propose_others(sim: Sim, adapters: dict[str, bytes]) -> None:
             report_digest=PARENT,
         )
     sim.chain._enter(Phase.COMMITTING)
-
-
-def commit_request(adapters: list[bytes]) -> CommitRequest:
-    by_digest = {adapter_digest(data): data for data in (GENESIS, *adapters)}
-    return CommitRequest(task=1, round=1, spec=SPEC_BYTES, adapters=by_digest)
 
 
 # Identity
@@ -145,7 +143,7 @@ def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch:
 
 
 def test_what_is_wrong_with_a_question_is_no_failure_of_the_node(sim: Sim) -> None:
-    assert refused(ask(sim, train_request(adapters={}))) == "wrong_parent"
+    assert refused(ask(sim, RevealRequest(task=1, round=1))) == "too_early"
     with NodeRecord(first(sim).folder / "record.sqlite") as record:
         assert record.failures() == []
 
@@ -154,9 +152,8 @@ def test_a_proposal_is_signed_for_what_was_trained(sim: Sim) -> None:
     reply = ask(sim, train_request())
 
     assert isinstance(reply, TrainReply)
-    ((digest, adapter),) = reply.adapters.items()
-    assert digest == adapter_digest(adapter) == reply.opening.adapter_digest
-    assert reply.opening.report_digest == sha256_digest(reply.report)
+    for digest in (reply.opening.adapter_digest, reply.opening.report_digest):
+        assert sha256_digest(sim.chain.artifacts[digest]) == digest
     assert (reply.proposal.context, reply.proposal.seal) == (sim.chain.context, reply.opening.seal(PARENT))
     reply.proposal.require_signer(DOMAIN, reply.signature, first(sim).address)
 
@@ -184,26 +181,43 @@ def test_with_a_new_key_a_node_signs_what_it_had_answered_anew(sim: Sim) -> None
     assert node.inner.jobs["train"] == 1
 
 
+def same(reply: Reply) -> dict[str, Any]:
+    """What a reply says, whatever was moved for it."""
+    return reply.model_dump(exclude={"fetched_bytes", "stored_bytes"})
+
+
 def test_asked_again_a_node_does_not_train_again(sim: Sim) -> None:
     reply = ask(sim, train_request())
+    assert isinstance(reply, TrainReply)
+    # Not even when the hub has lost everything; it gets the proposal's files again.
+    sim.chain.artifacts.clear()
 
-    assert ask(sim, train_request()) == reply
-    # Not even when the question comes without spec and parent.
-    assert ask(sim, train_request(spec=b"", adapters={})) == reply
+    assert same(ask(sim, train_request())) == same(reply)
+    assert sim.chain.artifacts.keys() == {reply.opening.adapter_digest, reply.opening.report_digest}
     assert first(sim).inner.jobs["train"] == 1
 
 
-@pytest.mark.parametrize(
-    ("request_", "code"),
-    [
-        (train_request(spec=SPEC_BYTES + b" "), "wrong_spec"),
-        (train_request(adapters={}), "wrong_parent"),
-        (train_request(adapters={PARENT: make_adapter(9)}), "wrong_parent"),
-        (train_request(adapters={adapter_digest(make_adapter(9)): make_adapter(9)}), "wrong_parent"),
-    ],
-)
-def test_bytes_that_are_not_those_on_chain_are_refused(sim: Sim, request_: TrainRequest, code: str) -> None:
-    assert refused(ask(sim, request_)) == code
+def test_an_adapter_that_the_hub_does_not_take_now_is_not_trained_again(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def away(*_: object) -> None:
+        raise HubUnavailable("the orchestrator answered 507")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(global_sim.SimStore, "upload", away)
+        assert refused(ask(sim, train_request())) == "hub_unavailable"
+
+    assert isinstance(ask(sim, train_request()), TrainReply)
+    assert first(sim).inner.jobs["train"] == 1
+
+
+@pytest.mark.parametrize("digest", [SPEC.digest, PARENT])
+@pytest.mark.parametrize("given", [None, make_adapter(9)])
+def test_bytes_that_are_not_those_on_chain_are_refused(sim: Sim, digest: str, given: bytes | None) -> None:
+    del sim.chain.artifacts[digest]
+    sim.chain.artifacts |= {digest: given} if given else {}
+
+    assert refused(ask(sim, train_request())) == "hub_unavailable"
     assert first(sim).inner.jobs["train"] == 0
 
 
@@ -224,9 +238,9 @@ def test_a_task_that_the_node_has_not_approved_is_refused(sim: Sim, monkeypatch:
 def test_a_parent_that_breaks_the_manifest_is_refused(sim: Sim) -> None:
     broken = b"a parent that is no adapter"
     sim.chain.parent_digest = sha256_digest(broken)
+    sim.chain.artifacts[sha256_digest(broken)] = broken
 
-    code = refused(ask(sim, train_request(adapters={sha256_digest(broken): broken})))
-    assert code == "not_safetensors"
+    assert refused(ask(sim, train_request())) == "not_safetensors"
 
 
 def test_after_the_deadline_there_is_no_training(sim: Sim) -> None:
@@ -305,7 +319,7 @@ def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.M
 
 
 def test_a_seal_is_opened_from_the_record(sim: Sim) -> None:
-    sealed, request = ask(sim, train_request()), OpenRequest(task=1, round=1, adapters={})
+    sealed, request = ask(sim, train_request()), OpenRequest(task=1, round=1, grant=GRANT)
     assert refused(ask(sim, request)) == "too_early"
     sim.chain._enter(Phase.OPENING)
 
@@ -313,11 +327,7 @@ def test_a_seal_is_opened_from_the_record(sim: Sim) -> None:
 
     assert isinstance(sealed, TrainReply)
     assert isinstance(opened, OpenReply)
-    assert (opened.opening, opened.adapters, opened.report) == (
-        sealed.opening,
-        sealed.adapters,
-        sealed.report,
-    )
+    assert opened.opening == sealed.opening
     assert refused(ask(sim, request, sim.nodes[sim.chain.proposers[1]])) == "not_sealed"
 
 
@@ -331,7 +341,7 @@ def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: broken})
     order = sorted((one, other, third), key=lambda node: int(node, 16))
 
-    reply = ask(sim, commit_request([make_adapter(1), make_adapter(2), broken]), voter)
+    reply = ask(sim, COMMIT, voter)
 
     assert isinstance(reply, CommitReply)
     scores = dict(zip(order, voter.stored_scores(), strict=True))
@@ -346,29 +356,48 @@ def test_missing_and_exchanged_bytes_are_unavailable(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     one, other, third = sorted(sim.chain.proposers, key=lambda node: int(node, 16))
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: make_adapter(3)})
-    request = commit_request([make_adapter(1)])
-    exchanged = dict(request.adapters) | {adapter_digest(make_adapter(2)): make_adapter(8)}
+    sim.chain.artifacts[adapter_digest(make_adapter(2))] = make_adapter(8)
+    del sim.chain.artifacts[adapter_digest(make_adapter(3))]
 
-    reply = ask(sim, request.model_copy(update={"adapters": exchanged}), voter)
+    reply = ask(sim, COMMIT, voter)
 
     assert isinstance(reply, CommitReply)
     assert voter.stored_scores()[1:] == (UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
+
+
+def test_a_hub_that_does_not_let_a_voter_in_makes_no_proposal_unavailable(sim: Sim) -> None:
+    """The voter has spec and parent from its training, and lacks the proposal alone."""
+    ask(sim, train_request())
+    propose_others(sim, {sim.chain.proposers[1]: make_adapter(1)})
+
+    assert refused(ask(sim, COMMIT.model_copy(update={"grant": "ended"}))) == "hub_unavailable"
+    assert isinstance(ask(sim, COMMIT), CommitReply)
+    assert UNAVAILABLE_SCORE not in first(sim).stored_scores()
+
+
+def test_the_aggregates_of_a_vote_do_not_stay(sim: Sim) -> None:
+    adapters = dict(zip(sim.chain.proposers, map(make_adapter, (1, 2, 3)), strict=True))
+    propose_others(sim, adapters)
+    ask(sim, COMMIT)
+
+    kept = {file.name for file in (first(sim).folder / "rounds/1-1/files").iterdir()}
+    assert kept == {SPEC.digest, PARENT, *map(adapter_digest, adapters.values())}
 
 
 def test_asked_again_a_voter_commits_to_the_same(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
 
-    reply = ask(sim, commit_request([make_adapter(1)]), voter)
+    reply = ask(sim, COMMIT, voter)
 
-    assert ask(sim, commit_request([]), voter) == reply
+    assert same(ask(sim, COMMIT, voter)) == same(reply)
     assert voter.inner.jobs["evaluate"] == 1
 
 
 def test_two_voters_never_share_a_salt(sim: Sim) -> None:
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
     for voter in sim.nodes.values():
-        ask(sim, commit_request([make_adapter(1)]), voter)
+        ask(sim, COMMIT, voter)
 
     assert len({voter.stored_salt() for voter in sim.nodes.values()}) == len(sim.nodes)
 
@@ -376,7 +405,7 @@ def test_two_voters_never_share_a_salt(sim: Sim) -> None:
 def test_a_reveal_waits_for_the_chain(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
-    commit = ask(sim, commit_request([make_adapter(1)]), voter)
+    commit = ask(sim, COMMIT, voter)
     assert isinstance(commit, CommitReply)
 
     # Whatever the conductor says, the scores stay here while others can still commit.
@@ -393,7 +422,7 @@ def test_a_reveal_waits_for_the_chain(sim: Sim) -> None:
 def test_without_a_commitment_on_chain_there_is_no_reveal(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
-    ask(sim, commit_request([make_adapter(1)]), voter)
+    ask(sim, COMMIT, voter)
     sim.chain.phase = Phase.REVEALING
 
     assert refused(ask(sim, RevealRequest(task=1, round=1), voter)) == "not_committed"
@@ -407,7 +436,7 @@ def attesting(sim: Sim) -> SimNode:
     voter = sim.nodes[sim.chain.voters[3]]
     adapters = [make_adapter(1), make_adapter(2)]
     propose_others(sim, dict(zip(sim.chain.proposers[:2], adapters, strict=True)))
-    assert isinstance(ask(sim, commit_request(adapters), voter), CommitReply)
+    assert isinstance(ask(sim, COMMIT, voter), CommitReply)
     sim.chain.tallies = {node: ProposalTally(node, Standing.ACCEPTED, 0) for node in sim.chain.openings}
     sim.chain.phase = Phase.ATTESTING
     sim.chain.deadline_unix_s = int(sim.clock.now_unix_s()) + PHASE_S
@@ -417,7 +446,7 @@ def attesting(sim: Sim) -> SimNode:
 def test_an_attestation_reuses_the_measured_losses(sim: Sim) -> None:
     voter = attesting(sim)
 
-    reply = ask(sim, AttestRequest(task=1, round=1), voter)
+    reply = ask(sim, ATTEST, voter)
 
     assert isinstance(reply, AttestReply)
     assert voter.inner.jobs["evaluate"] == 1
@@ -428,7 +457,7 @@ def test_an_attestation_after_a_refusal_reuses_the_leave_one_out_loss(sim: Sim) 
     voter = attesting(sim)
     sim.chain.refused = frozenset({sim.chain.proposers[0]})
 
-    reply = ask(sim, AttestRequest(task=1, round=1), voter)
+    reply = ask(sim, ATTEST, voter)
 
     assert isinstance(reply, AttestReply)
     # One adapter is left; the mean of one is that adapter.
@@ -436,25 +465,34 @@ def test_an_attestation_after_a_refusal_reuses_the_leave_one_out_loss(sim: Sim) 
     assert voter.inner.jobs["evaluate"] == 1
 
 
-def test_a_voter_without_the_files_says_so_and_takes_them(sim: Sim) -> None:
+def test_a_voter_that_did_not_score_fetches_what_it_attests(sim: Sim) -> None:
     attesting(sim)
     newcomer = sim.nodes[sim.chain.voters[2]]
 
-    assert refused(ask(sim, AttestRequest(task=1, round=1), newcomer)) == "adapters_missing"
-    full = commit_request([make_adapter(1), make_adapter(2)])
-    reply = ask(sim, AttestRequest(task=1, round=1, spec=full.spec, adapters=full.adapters), newcomer)
-    assert isinstance(reply, AttestReply)
+    assert isinstance(ask(sim, ATTEST, newcomer), AttestReply)
     assert newcomer.inner.evaluated == ["accepted"]
 
 
 def test_an_attestation_is_not_made_of_exchanged_adapters(sim: Sim) -> None:
     attesting(sim)
-    newcomer = sim.nodes[sim.chain.voters[2]]
-    full = commit_request([make_adapter(1)])
-    exchanged = dict(full.adapters) | {adapter_digest(make_adapter(2)): make_adapter(8)}
+    sim.chain.artifacts[adapter_digest(make_adapter(2))] = make_adapter(8)
 
-    request = AttestRequest(task=1, round=1, spec=full.spec, adapters=exchanged)
-    assert refused(ask(sim, request, newcomer)) == "adapters_missing"
+    assert refused(ask(sim, ATTEST, sim.nodes[sim.chain.voters[2]])) == "hub_unavailable"
+
+
+def test_what_a_voter_attested_is_its_parent_in_the_next_round(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    voter = attesting(sim)
+    attested = ask(sim, ATTEST, voter)
+    assert isinstance(attested, AttestReply)
+    monkeypatch.setattr(global_sim, "ROUND", 2)
+    sim.chain.parent_digest, sim.chain.proposers = attested.attestation.aggregate_digest, (voter.address,)
+    sim.chain._enter(Phase.TRAINING)
+    voter.fetched.clear()
+
+    assert isinstance(ask(sim, train_request(round=2), voter), TrainReply)
+    assert voter.fetched == []
 
 
 def test_a_reorganised_round_is_another_question(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
+from contracts.errors import TensorMissing
 from contracts.manifest import adapter_digest
 from tests.node_settings import set_settings
-from tests.unit.global_sim import GENESIS, SimClock
+from tests.unit.global_sim import GENESIS, MANIFEST, SimClock, SimStore
 from tier_global.backoff import FIRST_PAUSE_S, LONGEST_PAUSE_S, Backoff
 from tier_global.conductor.connection_book import ConnectionBookFile
 from tier_global.errors import NodeRefusal, SetupError
@@ -30,40 +31,41 @@ CONFIG: dict[str, Any] = {
 # The folder
 
 
-def test_an_adapter_is_found_by_its_digest(tmp_path: Path) -> None:
-    folder = RoundFolder(tmp_path, 1, 1)
-    folder.keep_adapter(GENESIS)
-
-    assert RoundFolder(tmp_path, 1, 1).adapter(adapter_digest(GENESIS)) == GENESIS
-    assert folder.adapter("0x" + "00" * 32) is None
+PARENT = adapter_digest(GENESIS)
 
 
-def test_bytes_that_went_bad_are_not_given_out_and_can_be_replaced(tmp_path: Path) -> None:
-    folder = RoundFolder(tmp_path, 1, 1)
-    folder.keep_adapter(GENESIS).write_bytes(GENESIS[:-1] + b"!")
+def folder_of(state_folder: Path, task: int = 1, round_number: int = 1) -> RoundFolder:
+    return RoundFolder(state_folder, task, round_number, SimStore({PARENT: GENESIS}))
 
-    assert folder.adapter(adapter_digest(GENESIS)) is None
-    folder.keep_adapter(GENESIS)
-    assert folder.adapter(adapter_digest(GENESIS)) == GENESIS
+
+def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path) -> None:
+    fetched_bytes = []
+    for spoils in (False, True, False):
+        files = folder_of(tmp_path).files
+        assert files.path(PARENT).read_bytes() == GENESIS
+        fetched_bytes.append(files.fetched_bytes)
+        if spoils:
+            files.path(PARENT).write_bytes(GENESIS[:-1] + b"!")
+    assert fetched_bytes == [len(GENESIS), 0, len(GENESIS)]
 
 
 def test_nobody_else_can_read_the_files_of_a_round(tmp_path: Path) -> None:
     """An adapter that was never proposed shows more of the records than the network has agreed to."""
-    folder = RoundFolder(tmp_path, 1, 1)
-    for file in (folder.keep_adapter(GENESIS), folder.write("task.json", b"{}")):
-        assert file.stat().st_mode & 0o077 == 0
+    files = folder_of(tmp_path).files
+    file = files.path(files.keep(b"an adapter"))
+    assert file.stat().st_mode & 0o077 == file.parent.stat().st_mode & 0o077 == 0
 
 
 def test_only_earlier_rounds_of_the_task_are_forgotten(tmp_path: Path) -> None:
-    folders = {key: RoundFolder(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))}
+    folders = {key: folder_of(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))}
 
-    RoundFolder(tmp_path, 1, 2).forget_earlier_rounds()
+    folder_of(tmp_path, 1, 2).take_over([PARENT])
 
     assert {key for key, path in folders.items() if path.exists()} == {(1, 2), (1, 10), (11, 1), (2, 1)}
 
 
 def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
-    folder = RoundFolder(tmp_path, 1, 1)
+    folder = folder_of(tmp_path)
     stale = folder.path / "train-killed"
     stale.mkdir()
     with folder.work_folder(Stage.TRAIN) as work:
@@ -72,24 +74,18 @@ def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
     assert not work.exists()
 
 
-def test_a_write_that_fails_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    folder = RoundFolder(tmp_path, 1, 1)
-    folder.write("task.json", b"old")
-
-    def full(_: int) -> None:
-        raise OSError("no space left")
-
-    monkeypatch.setattr("os.fsync", full)
-    with pytest.raises(OSError, match="no space"):
-        folder.write("task.json", b"new")
-    assert folder.read("task.json") == b"old"
-    assert [path.name for path in folder.path.iterdir() if path.is_file()] == ["task.json"]
+def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
+    folder, tensors = folder_of(tmp_path), MANIFEST.decode(GENESIS)
+    with pytest.raises(TensorMissing):
+        folder.files.write(MANIFEST, [("layer.b", tensors["layer.b"])])
+    assert [path for path in folder.path.rglob("*") if path.is_file()] == []
+    assert folder.files.write(MANIFEST, reversed(tensors.items())) == PARENT
 
 
 def test_one_worker_at_a_time(tmp_path: Path) -> None:
     clock = SimClock()
     deadline_unix_s = clock.now_unix_s() + 5
-    one, other = RoundFolder(tmp_path, 1, 1), RoundFolder(tmp_path, 1, 1)
+    one, other = folder_of(tmp_path), folder_of(tmp_path)
     with one.sole_worker(Stage.TRAIN, deadline_unix_s, clock):
         with (
             pytest.raises(NodeRefusal, match="still running"),

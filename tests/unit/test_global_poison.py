@@ -39,10 +39,10 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
     sim = Sim(tmp_path, nodes=networks, proposers=networks)
     hostile, one, other, *late = sim.nodes
 
-    def voting(spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
+    def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
         if voter == hostile:
             return Vote((-SCORE_LIMIT_MICRONATS,) * len(entries), {})
-        return vote(spec, parent, entries, voter, evaluate)
+        return vote(files, spec, parent, entries, voter, evaluate)
 
     sim.nodes[hostile].inner.step = poison
     monkeypatch.setattr("tier_global.node.node.vote", voting)

@@ -1,12 +1,10 @@
 """What the conductor refuses to relay, check by check: each answer is good but for one thing."""
 
-from collections.abc import Callable
-
 import pytest
 
 from contracts.api.rounds import RoundAnswer
 from contracts.digests import sha256_digest
-from contracts.errors import ContractViolation, DigestMismatch, InvalidMessage, WrongParent
+from contracts.errors import InvalidMessage, WrongParent
 from contracts.manifest import adapter_digest
 from contracts.messages import Attestation, Commit, Opening, Reveal
 from contracts.phase import Phase
@@ -15,7 +13,7 @@ from tests.unit.api_examples import (
     A_PROPOSAL,
     round_with,
 )
-from tests.unit.global_sim import DOMAIN, GENESIS, SPEC, make_adapter
+from tests.unit.global_sim import DOMAIN, GENESIS, make_adapter
 from tier_global.conductor.reply_checks import check_reply
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (
@@ -78,9 +76,7 @@ def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
     if isinstance(message, Reveal):
         return RevealReply(task=1, round=2, reveal=message)
     if isinstance(message, Opening):
-        opened = OpenReply(
-            task=1, round=2, opening=message, report=REPORT, adapters={adapter_digest(ADAPTER): ADAPTER}
-        )
+        opened = OpenReply(task=1, round=2, opening=message)
         if stage == "open":
             return opened
         proposal = message.proposal(parent_digest)
@@ -97,7 +93,7 @@ def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
 
 
 def check(answer: Reply, view: RoundAnswer = VIEW) -> tuple[bytes, str] | None:
-    return check_reply(answer, NODE, view, SPEC, DOMAIN)
+    return check_reply(answer, NODE, view, DOMAIN)
 
 
 @pytest.mark.parametrize("stage", SIGNED)
@@ -142,28 +138,15 @@ def test_a_reveal_has_one_score_for_each_proposal(scores_micronats: tuple[int, .
         check(reply("reveal", scores_micronats=scores_micronats))
 
 
-BadTraining = Callable[[], Reply]
-TWO_ADAPTERS = {adapter_digest(data): data for data in (ADAPTER, make_adapter(2))}
+def test_a_seal_is_of_its_opening_and_the_rounds_parent() -> None:
+    with pytest.raises(InvalidMessage, match="not that of its opening"):
+        check(reply("train", parent_digest=SALT))
 
 
-@pytest.mark.parametrize(
-    ("bad", "error"),
-    [
-        (lambda: reply("train", parent_digest=SALT), InvalidMessage),
-        (lambda: reply("open", report_digest=SALT), DigestMismatch),
-        (lambda: reply("open").model_copy(update={"adapters": {}}), DigestMismatch),
-        (lambda: reply("train", adapter_digest=PARENT), WrongParent),
-        (lambda: reply("train", adapter_digest=adapter_digest(make_adapter(2))), DigestMismatch),
-        (lambda: reply("train").model_copy(update={"adapters": TWO_ADAPTERS}), DigestMismatch),
-        (lambda: reply("train").model_copy(update={"adapters": {}}), DigestMismatch),
-        (lambda: reply("train").model_copy(update={"report": b"{}"}), DigestMismatch),
-    ],
-)
-def test_a_proposal_comes_with_exactly_what_it_names(
-    bad: BadTraining, error: type[ContractViolation]
-) -> None:
-    with pytest.raises(error):
-        check(bad())
+@pytest.mark.parametrize("stage", ["train", "open"])
+def test_the_parent_itself_is_no_proposal(stage: str) -> None:
+    with pytest.raises(WrongParent):
+        check(reply(stage, adapter_digest=PARENT))
 
 
 def test_a_reply_without_a_message_is_refused() -> None:

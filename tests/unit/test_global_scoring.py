@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -12,9 +13,10 @@ from contracts.errors import InvalidAdapter
 from contracts.manifest import adapter_digest
 from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.parent import read_parent
-from tests.unit.global_sim import GENESIS, MANIFEST, SPEC, level_of, loss_nats, make_adapter
+from tests.unit.global_sim import GENESIS, MANIFEST, SPEC, SimStore, level_of, loss_nats, make_adapter
 from tier_global.errors import InnerJobLate
 from tier_global.rounds import scoring
+from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import Candidate, Entry, improvement_micronats, read_entry, vote
 from tier_local.exchange import Assignment, OfferedFile
 
@@ -22,14 +24,29 @@ NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
 PARENT = read_parent(SPEC, adapter_digest(GENESIS), GENESIS)
 
 
+STORED: dict[str, bytes] = {}
+FILES: list[RoundFiles] = []
+
+
+@pytest.fixture(autouse=True)
+def _files(tmp_path: Path) -> None:
+    STORED.clear()
+    FILES[:] = [RoundFiles(tmp_path, SimStore(STORED))]
+    FILES[0].keep(GENESIS)
+
+
+def entry(node: str, digest: str, data: bytes | None) -> Entry:
+    """A proposal, and what the hub has under its digest."""
+    STORED.update({} if data is None else {digest: data})
+    return read_entry(FILES[0], MANIFEST, node, digest)
+
+
 def at_levels(*levels: float) -> list[Entry]:
     """Proposals whose loss is 1 − level, where that ruins nothing."""
     files = [
         MANIFEST.encode({**PARENT.adapter, "layer.a": np.full((2, 3), level, np.float32)}) for level in levels
     ]
-    return [
-        read_entry(MANIFEST, NODES[place], adapter_digest(data), data) for place, data in enumerate(files)
-    ]
+    return [entry(NODES[place], adapter_digest(data), data) for place, data in enumerate(files)]
 
 
 class Voter:
@@ -41,7 +58,7 @@ class Voter:
         self.jobs: list[list[str]] = []
 
     def scores(self, entries: Sequence[Entry]) -> tuple[int, ...]:
-        return vote(SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
+        return vote(FILES[0], SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
 
     def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
         if len(self.jobs) == len(self._losses):
@@ -51,7 +68,7 @@ class Voter:
         # Refuses what a hospital refuses.
         offered = dict.fromkeys(["parent", *self.jobs[-1]], OfferedFile(holder="", reference=""))
         Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
-        return {each.digest: loss(each.data) for each in (PARENT, *candidates)}
+        return {each.digest: loss(FILES[0].path(each.digest).read_bytes()) for each in (PARENT, *candidates)}
 
 
 def test_an_ordinary_vote_is_one_job_of_the_whole_and_each_leave_one_out() -> None:
@@ -79,9 +96,9 @@ def test_the_voters_own_is_not_evaluated_and_scores_nothing() -> None:
 def test_what_cannot_be_used_is_left_out_of_the_aggregates() -> None:
     broken = b"these bytes have a digest, and they are no adapter"
     unusable = [
-        read_entry(MANIFEST, NODES[1], sha256_digest(broken), broken),
-        read_entry(MANIFEST, NODES[2], "0x" + "77" * 32, make_adapter(3)),
-        read_entry(MANIFEST, NODES[3], "0x" + "78" * 32, None),
+        entry(NODES[1], sha256_digest(broken), broken),
+        entry(NODES[2], "0x" + "77" * 32, make_adapter(3)),
+        entry(NODES[3], "0x" + "78" * 32, None),
     ]
     sentinels = (BROKEN_SCORE, UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
     assert Voter().scores(unusable) == sentinels
@@ -140,14 +157,14 @@ def test_a_split_that_a_proposer_causes_does_not_silence_a_voter_without_time() 
 
 
 def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
-    aggregate = scoring.aggregate
+    aggregate = scoring.aggregate_in_turn
 
     def overflowing(rule: Any, contributions: Any, parent: Any) -> Any:
         if any(each.node == NODES[2] for each in contributions):
             raise InvalidAdapter("the aggregate is not finite")
         return aggregate(rule, contributions, parent=parent)
 
-    monkeypatch.setattr(scoring, "aggregate", overflowing)
+    monkeypatch.setattr(scoring, "aggregate_in_turn", overflowing)
     assert Voter().scores(at_levels(0.1, 0.5, 1e38)) == (-200_000, 200_000, BROKEN_SCORE)
 
 

@@ -5,27 +5,23 @@ import math
 import sys
 from itertools import pairwise
 
-import numpy as np
 import pytest
 from flwr.app.message.arraychunk import ArrayChunk
-from flwr.common.constant import FLWR_PRIVATE_MAX_ARRAY_CHUNK_SIZE
 from flwr.proto.fleet_pb2 import PushMessagesRequest
 from flwr.proto.message_pb2 import Message, Metadata, ObjectTree
 from flwr.proto.node_pb2 import Node
 from flwr.server.superlink.linkstate import linkstate_factory
 from flwr.supercore.inflatable.inflatable_object import (
-    get_all_nested_objects,
     get_object_id,
-    get_object_tree,
     iterate_object_tree,
 )
 from flwr.supercore.object_store import ObjectStore, object_store_factory
 from flwr.superlink import extensions
 
-from tier_global.flower.wire import encode_adapter
+from tier_global.flower.wire import MAX_MESSAGE_BYTES
 from tier_global.superlink import daemon as superlink_daemon
 from tier_global.superlink.daemon import MOST_LOGGED_ALIKE, FewWords, fault_of, main
-from tier_global.superlink.pieces import MOST_OF_ITS_OWN_BYTES, Pieces
+from tier_global.superlink.pieces import Pieces
 
 NODE, RUN = 5, 7
 ROOT, LEFT, RIGHT, LEAF = (digit * 64 for digit in "abcd")
@@ -129,13 +125,11 @@ def deflated(body: bytes) -> tuple[str, bytes]:
     return get_object_id(content), content
 
 
-def test_an_answer_has_a_report_more_than_what_the_hub_sent() -> None:
-    store = Pieces()
-    half = MOST_OF_ITS_OWN_BYTES // 2
-    letter, of_letter = deflated(bytes(half))
+def test_an_answer_is_bounded_whatever_the_hub_sent(store: Pieces) -> None:
+    half = MAX_MESSAGE_BYTES // 2 - 100
+    letter, of_letter = deflated(bytes(10 * half))
     store.preregister(RUN, tree(letter))
     store.put(letter, of_letter)
-    store.delete(letter)
 
     pieces = dict(deflated(bytes([digit]) * half) for digit in range(1, 5))
     first, *others, last = pieces
@@ -146,22 +140,8 @@ def test_an_answer_has_a_report_more_than_what_the_hub_sent() -> None:
             store.preregister(RUN, answer)
         for name in (first, *others)[:2]:
             store.put(name, pieces[name])
-    with pytest.raises(ValueError, match="larger than what the hub sent"):
+    with pytest.raises(ValueError, match="an answer has at most"):
         store.put(last, pieces[last])
-
-
-def test_an_answer_may_be_as_large_as_what_the_hub_sent_even_if_that_was_all_zeros(store: Pieces) -> None:
-    """Flower sends equal parts of an array once; the first difference to a model's weights has no others."""
-    size_bytes = 5 * FLWR_PRIVATE_MAX_ARRAY_CHUNK_SIZE
-    parent = encode_adapter(bytes(size_bytes))
-    store.preregister(RUN, get_object_tree(parent))
-    for name, piece in get_all_nested_objects(parent).items():
-        store.put(name, piece.deflate())
-    adapter = encode_adapter(np.random.default_rng(0).bytes(size_bytes))
-    with store.announced_by_a_node():
-        store.preregister(RUN, get_object_tree(adapter))
-    for name, piece in get_all_nested_objects(adapter).items():
-        store.put(name, piece.deflate())
 
 
 def test_only_a_whole_letter_of_the_hub_can_be_received(store: Pieces) -> None:

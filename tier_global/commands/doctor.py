@@ -17,13 +17,13 @@ from contracts.net.client import open_client
 from contracts.rpc.provider_check import check_provider
 from contracts.task import TaskSpec
 from tier_global.chain_view import JsonRpcChainView
-from tier_global.commands.hub_link import hub_of, token_of, transport_of
+from tier_global.commands.hub_link import hub_of, token_of
 from tier_global.commands.membership import signing_key
 from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
-from tier_global.node.assembly import inner_of, read_deployment, signer_of
+from tier_global.node.assembly import inner_of, read_deployment, signer_of, transport_of
 from tier_global.node.config import NodeConfig
 from tier_global.supernode.supervisor import is_running, require_free
 
@@ -76,7 +76,7 @@ def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = T
 def spec_of(config: NodeConfig, task: int) -> TaskSpec:
     """The spec that the chain names for a task, from the hub. Raises TierGlobalError, HubError."""
     digest = JsonRpcChainView(config.rpc_url, read_deployment(config)).task(task).terms.spec_digest
-    return TaskSpec.parse(hub_of(config, token_of(config, signing_key(config))).artifact(digest))
+    return TaskSpec.parse(hub_of(config, token_of(config, signing_key(config))).spec_bytes(digest))
 
 
 def council_of(chain: JsonRpcChainView, deployment: Deployment) -> str:

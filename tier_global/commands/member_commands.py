@@ -158,10 +158,10 @@ def fetch(
 ) -> None:
     """Take a task's newest adapter home: the one that the chain names, whatever the hub says."""
     with errors_as_sentences(as_json):
-        from contracts.files import write_whole
         from tier_global.chain_view import JsonRpcChainView
         from tier_global.commands.hub_link import hub_of
         from tier_global.node.assembly import read_deployment
+        from tier_global.rounds.files import MAX_ARTIFACT_BYTES
 
         settings, token = _signed_in(config)
         facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
@@ -171,8 +171,8 @@ def fetch(
         hub = hub_of(settings, token)
         spec, adapter = out / "task.json", out / "adapter.safetensors"
         out.mkdir(parents=True, exist_ok=True)
-        write_whole(spec, hub.artifact(facts.terms.spec_digest))
-        write_whole(adapter, hub.artifact(facts.parent_digest))
+        hub.download(facts.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
+        hub.download(facts.parent_digest, adapter, MAX_ARTIFACT_BYTES)
     finish(
         {"task": str(spec), "adapter": str(adapter), "digest": facts.parent_digest, "is_over": facts.is_over},
         f"{adapter} is the adapter of task {task} after {facts.rounds_played} of {facts.terms.rounds} rounds "

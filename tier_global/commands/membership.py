@@ -178,7 +178,7 @@ class Member:
         if file is None:
             if not isinstance(self.relayer, HttpHub):
                 raise SetupError(f"without the hub, name the file of the spec {digest} with --spec-file")
-            return self.relayer.artifact(digest)  # The client checks the bytes against the digest.
+            return self.relayer.spec_bytes(digest)
         data = file.read_bytes()
         if sha256_digest(data) != digest:
             raise NodeRefusal("wrong_spec", f"{file} is not the spec {digest} that the terms name")

@@ -17,21 +17,22 @@ Free of Flower types: nodes are behind ``Mailbox``, the orchestrator behind ``Hu
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from contracts.absence import AbsenceReason
-from contracts.api.client.errors import HubUnavailable
+from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.rounds import RoundAnswer
 from contracts.messages import Domain
 from contracts.phase import Phase
 from tier_global.backoff import Backoff
 from tier_global.clock import Clock
 from tier_global.conductor.absences import Absences
+from tier_global.conductor.aggregates import Aggregates
 from tier_global.conductor.connection_book import ConnectionBook
 from tier_global.conductor.journal import Journal, JournalEntry
 from tier_global.conductor.mailbox import Arrival, Mailbox
 from tier_global.conductor.relay import Answer, Relay
 from tier_global.conductor.roster import Roster
-from tier_global.conductor.round_files import RoundFiles
 from tier_global.conductor.signers import Signers
 from tier_global.errors import RoundOverdue
 from tier_global.hub_client import Hub
@@ -44,6 +45,8 @@ from tier_global.rounds.exchange import (
     Request,
     RevealRequest,
     TrainRequest,
+    WorkReply,
+    WorkRequest,
     sender_of,
 )
 from tier_global.rounds.stages import PHASE_OF, Stage
@@ -61,6 +64,7 @@ OPENING_GRACE_S = 15.0
 _ASK_AGAIN = ("too_early", "busy")
 _MAY_PASS = (
     "chain_unavailable",
+    "hub_unavailable",
     "wrong_key",
     "signer_unavailable",
     "node_failed",
@@ -72,6 +76,12 @@ _OLDER_CHAIN = ("wrong_phase", "wrong_context", "wrong_parent", "no_task")
 """What a node says, or its signer, whose endpoint has not seen yet what the hub has."""
 _NOT_I = ("not_drawn", "not_approved", "not_sealed", "not_committed")
 """What a node says that was taken for another one."""
+_WORK: dict[Stage, type[WorkRequest]] = {
+    Stage.TRAIN: TrainRequest,
+    Stage.OPEN: OpenRequest,
+    Stage.COMMIT: CommitRequest,
+    Stage.ATTEST: AttestRequest,
+}
 
 log = logging.getLogger("collegium.conductor")
 
@@ -84,7 +94,6 @@ class _Asked:
     stage: Stage
     connection: int
     asked_s: float
-    request_bytes: int
 
 
 class Conductor:
@@ -101,6 +110,7 @@ class Conductor:
         clock: Clock,
         journal: Journal,
         book: ConnectionBook,
+        folder: Path,
         registered_only: bool = False,
     ) -> None:
         self._task = task
@@ -114,14 +124,14 @@ class Conductor:
         self._roster = Roster(
             task, round_number, domain, mailbox, signers, clock, book, registered_only=registered_only
         )
-        self._files = RoundFiles(hub, task)
+        self._aggregates = Aggregates(hub, folder)
         self._absences = Absences(hub, clock)
         self._relay = Relay(hub, domain, clock, signers, self._absences)
         self._waiting: dict[str, _Asked] = {}
         self._asked_s: dict[tuple[str, Stage], float] = {}
         self._failures = Backoff[tuple[str, Stage]](clock)
         self._given_up: set[tuple[str, Stage]] = set()
-        self._lack_adapters: set[str] = set()
+        self._grants: dict[str, str] = {}
         self._deadline_unix_s = 0
         self._grace_ends_s = 0.0
         self._state: tuple[Phase, str | None] | None = None
@@ -148,7 +158,7 @@ class Conductor:
                     self._grace_ends_s = now_s + min(OPENING_GRACE_S, self._left_s() / 4)
                     log.info("round %d of task %d is in phase %s", self._round, self._task, phase.label)
                 # Before attestations are handed in: they may end the round, and this process with it.
-                self._files.store_aggregates(view)
+                self._aggregates.store(view)
                 if view.phase.closed:
                     return view.phase
                 if self._left_s() >= 0:
@@ -173,18 +183,19 @@ class Conductor:
             log.warning("the chain was reorganised: the nodes are asked again")
             self._relay.begin_anew()
             self._given_up.clear()
+            self._grants.clear()
 
     def _tick(self, view: RoundAnswer) -> None:
         self._roster.greet_newcomers()
         for arrival in self._mailbox.collect():
             self._take_in(arrival)
-        self._relay.hand_in(view, self._files.spec())
+        self._relay.hand_in(view)
         for stage, nodes in self._missing(view):
             for node in nodes:
                 if stage is Stage.OPEN:
                     self._relay.open_seal(node)
                 self._relay.hand_in_again(node, stage)
-            self._ask(stage, nodes, view)
+            self._ask(stage, nodes)
         self._absences.tell(view, self._roster.is_connected)
 
     # Asking
@@ -217,21 +228,21 @@ class Conductor:
             case Phase.ATTESTING:
                 yield Stage.ATTEST, view.waiting_for
 
-    def _ask(self, stage: Stage, nodes: Sequence[str], view: RoundAnswer) -> None:
-        connections = {
-            node: connection
-            for node in nodes
-            if (connection := self._roster.connection_of(node)) is not None
-            and self._is_to_be_asked(node, stage, connection)
-        }
-        lacking = {
-            node: connection for node, connection in connections.items() if node in self._lack_adapters
-        }
-        others = {node: connection for node, connection in connections.items() if node not in lacking}
-        if others:
-            self._send(self._request(stage, view, with_adapters=stage is Stage.COMMIT), others, stage)
-        if lacking:
-            self._send(self._request(stage, view, with_adapters=True), lacking, stage)
+    def _ask(self, stage: Stage, nodes: Sequence[str]) -> None:
+        for node in nodes:
+            connection = self._roster.connection_of(node)
+            if connection is None or not self._is_to_be_asked(node, stage, connection):
+                continue
+            try:
+                request = self._request(stage, node)
+            except HubRefused as refusal:
+                log.warning("%s: there is no grant for %s: %s", stage, node, refusal)
+                self._pause((node, stage))
+                continue
+            if letter := self._mailbox.send(request, [connection]).get(connection):
+                log.info("%s: asked %s", stage, node)
+                self._asked_s[node, stage] = now_s = self._clock.steady_s()
+                self._waiting[letter] = _Asked(node, stage, connection, now_s)
 
     def _is_to_be_asked(self, node: str, stage: Stage, connection: int) -> bool:
         waits = any(
@@ -247,32 +258,12 @@ class Conductor:
     def _is_hopeless(self, node: str, stage: Stage) -> bool:
         return (node, stage) in self._given_up or self._relay.has_refused(node, stage)
 
-    def _send(self, request: Request, connections: dict[str, int], stage: Stage) -> None:
-        now_s = self._clock.steady_s()
-        letters = self._mailbox.send(request, list(connections.values()))
-        for node, connection in connections.items():
-            if connection in letters:
-                log.info("%s: asked %s", stage, node)
-                self._asked_s[node, stage] = now_s
-                asked = _Asked(node, stage, connection, now_s, request.size_bytes)
-                self._waiting[letters[connection]] = asked
-
-    def _request(self, stage: Stage, view: RoundAnswer, *, with_adapters: bool) -> Request:
-        task, round_number = self._task, self._round
-        spec = self._files.spec_bytes() if with_adapters or stage is Stage.TRAIN else b""
-        adapters = self._files.adapters(view) if with_adapters else {}
-        match stage:
-            case Stage.TRAIN:
-                parent = self._files.parent(view)
-                return TrainRequest(task=task, round=round_number, spec=spec, adapters=parent)
-            case Stage.OPEN:
-                return OpenRequest(task=task, round=round_number, adapters=self._files.parent(view))
-            case Stage.COMMIT:
-                return CommitRequest(task=task, round=round_number, spec=spec, adapters=adapters)
-            case Stage.REVEAL:
-                return RevealRequest(task=task, round=round_number)
-            case _:
-                return AttestRequest(task=task, round=round_number, spec=spec, adapters=adapters)
+    def _request(self, stage: Stage, node: str) -> Request:
+        if stage is Stage.REVEAL:
+            return RevealRequest(task=self._task, round=self._round)
+        if node not in self._grants:
+            self._grants[node] = self._hub.grant(self._task, self._round, node)
+        return _WORK[stage](task=self._task, round=self._round, grant=self._grants[node])
 
     # Answers
 
@@ -305,13 +296,10 @@ class Conductor:
     def _consider_refusal(self, key: tuple[str, Stage], code: str) -> None:
         node, stage = key
         if code in _ASK_AGAIN:
-            if stage in (Stage.TRAIN, Stage.OPEN, Stage.COMMIT) or node in self._lack_adapters:
-                # Adapters go with the question: whoever always says this would be sent them without end.
-                self._pause(key)
             return
-        if code == "adapters_missing" and stage is Stage.ATTEST and node not in self._lack_adapters:
-            self._lack_adapters.add(node)
-            return
+        if code == "hub_unavailable":
+            # Its grant may have ended, or be one that a restored hub does not know.
+            self._grants.pop(node, None)
         self._absences.say(node, PHASE_OF[stage], AbsenceReason.of_code(code))
         # A node that is itself, and says that it is not the one, sees an older chain than we do.
         # Work that was not done in time ends when little is left; before, only a clock can be wrong.
@@ -350,8 +338,8 @@ class Conductor:
                 stage=asked.stage,
                 node=asked.node,
                 seconds=round(seconds, 3),
-                bytes_to_nodes=asked.request_bytes,
-                bytes_from_nodes=0 if reply is None else reply.size_bytes,
+                bytes_to_nodes=reply.fetched_bytes if isinstance(reply, WorkReply) else 0,
+                bytes_from_nodes=reply.stored_bytes if isinstance(reply, WorkReply) else 0,
                 node_seconds=dict(getattr(reply, "seconds", {})),
             )
         )

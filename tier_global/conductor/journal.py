@@ -11,7 +11,7 @@ log = logging.getLogger("collegium.conductor")
 
 @dataclass(frozen=True)
 class JournalEntry:
-    """One request and its answer: ``seconds`` from asking to answer, ``node_seconds`` of the node's steps."""
+    """One request and its answer: ``seconds`` from asking to answer; the rest is what the node says."""
 
     task: int
     round: int

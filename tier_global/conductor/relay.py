@@ -12,7 +12,6 @@ from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.rounds import RoundAnswer
 from contracts.errors import ContractViolation, InvalidMessage
 from contracts.messages import Domain
-from contracts.task import TaskSpec
 from tier_global.backoff import Backoff
 from tier_global.clock import Clock
 from tier_global.conductor.absences import Absences
@@ -27,10 +26,11 @@ HAND_IN_AGAIN_S = 10.0
 LONGEST_PAUSE_S = 10.0
 """An answer that the orchestrator could not take is handed in again after this long at most."""
 
-_OTHER_STATE = ("wrong_context", "wrong_phase", "not_found")
+_OTHER_STATE = ("wrong_context", "wrong_phase", "not_found", "artifact_missing")
 """Why an answer is refused that was for the chain before a reorganisation, or as only its node sees it.
 
-The round itself is not found while the chain has not taken it in again.
+The round itself is not found while the chain has not taken it in again. A proposer that is asked again
+stores its files again, which a restored hub may lack.
 """
 
 log = logging.getLogger("collegium.conductor")
@@ -84,7 +84,7 @@ class Relay:
         """An answer has come."""
         self._waiting.append(answer)
 
-    def hand_in(self, view: RoundAnswer, spec: TaskSpec) -> None:
+    def hand_in(self, view: RoundAnswer) -> None:
         """Hand in what the round is ready for, drop what came too late, keep the rest.
 
         What the hub does not take now is tried again after a pause, and holds up no other answer.
@@ -100,7 +100,7 @@ class Relay:
                 self._waiting.append(answer)
             else:
                 try:
-                    self._hand_in_one(answer, view, spec)
+                    self._hand_in_one(answer, view)
                 except HubUnavailable as error:
                     log.warning("%s: the answer of %s has to wait: %s", answer.stage, answer.node, error)
                     self._pauses.count(key, most_s=LONGEST_PAUSE_S)
@@ -114,22 +114,20 @@ class Relay:
             self._waiting.append(answer)
 
     def open_seal(self, node: str) -> None:
-        """Take the opening that came with the node's proposal, if that went through here."""
+        """Take the opening that came with the node's proposal, if that went through here.
+
+        Not where the hub has lost the adapter too: the node is asked then, and stores it again.
+        """
         answer, _ = self._handed_in.pop((node, Stage.TRAIN), (None, 0.0))
-        if answer and isinstance(sealed := answer.reply, TrainReply):
-            reply = OpenReply(
-                task=sealed.task,
-                round=sealed.round,
-                opening=sealed.opening,
-                report=sealed.report,
-                adapters=sealed.adapters,
-            )
+        sealed = answer.reply if answer else None
+        if isinstance(sealed, TrainReply) and self._hub.has_artifact(sealed.opening.adapter_digest):
+            reply = OpenReply(task=sealed.task, round=sealed.round, opening=sealed.opening)
             self.take(Answer(node, Stage.OPEN, reply))
 
-    def _hand_in_one(self, answer: Answer, view: RoundAnswer, spec: TaskSpec) -> None:
+    def _hand_in_one(self, answer: Answer, view: RoundAnswer) -> None:
         node, stage = answer.node, answer.stage
         try:
-            self._check(answer, view, spec)
+            self._check(answer, view)
             self._send(answer.reply)
         except (ContractViolation, HubRefused) as refusal:
             log.warning("%s: the answer of %s is refused (%s): %s", stage, node, refusal.code, refusal)
@@ -143,20 +141,18 @@ class Relay:
             log.info("%s: the answer of %s is handed in", stage, node)
             self._handed_in[node, stage] = (answer, self._clock.steady_s())
 
-    def _check(self, answer: Answer, view: RoundAnswer, spec: TaskSpec) -> None:
+    def _check(self, answer: Answer, view: RoundAnswer) -> None:
         if not self._signers.knows(answer.node):
             raise HubRefused(f"{answer.node} is not a node", 404, "unknown_node")
-        signed = check_reply(answer.reply, answer.node, view, spec, self._domain)
+        signed = check_reply(answer.reply, answer.node, view, self._domain)
         if signed is not None and not self._signers.have_signed(answer.node, *signed):
             raise InvalidMessage(f"the signature is not by the signing key of {answer.node}")
 
     def _send(self, reply: Reply) -> None:
         match reply:
             case TrainReply():
-                self._store_files(reply)
                 self._hub.propose(reply.proposal, reply.signature, reply.opening)
             case OpenReply():
-                self._store_files(reply)
                 self._hub.open(reply.opening)
             case CommitReply():
                 self._hub.commit(reply.commit, reply.signature)
@@ -164,7 +160,3 @@ class Relay:
                 self._hub.reveal(reply.reveal)
             case AttestReply():
                 self._hub.attest(reply.attestation, reply.signature)
-
-    def _store_files(self, reply: TrainReply | OpenReply) -> None:
-        self._hub.store_artifact(reply.adapters[reply.opening.adapter_digest])
-        self._hub.store_artifact(reply.report)

@@ -1,16 +1,14 @@
 """What the conductor checks before it relays a node's answer. Pure; each check raises ContractViolation.
 
-Whether the node signed it is for ``Signers`` to say.
+Whether the node signed it is for ``Signers`` to say; the hub checks a proposal's files.
 
 The chain and the orchestrator check again: this is the first place that can know, so that a bad answer
 costs no gas and its node is named in the log.
 """
 
 from contracts.api.rounds import RoundAnswer
-from contracts.digests import sha256_digest
-from contracts.errors import DigestMismatch, InvalidMessage, WrongParent
+from contracts.errors import InvalidMessage, WrongParent
 from contracts.messages import Attestation, Commit, Domain, Opening, Proposal, Reveal
-from contracts.task import TaskSpec
 from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
 
 
@@ -20,9 +18,7 @@ class OtherContext(InvalidMessage):
     code = "wrong_context"
 
 
-def check_reply(
-    reply: Reply, node: str, view: RoundAnswer, spec: TaskSpec, domain: Domain
-) -> tuple[bytes, str] | None:
+def check_reply(reply: Reply, node: str, view: RoundAnswer, domain: Domain) -> tuple[bytes, str] | None:
     """Refuse an answer of ``node`` that the protocol would not accept in the round as ``view`` shows it.
 
     Returns the digest that the node must have signed, and its signature; None for an opening or a reveal,
@@ -33,11 +29,11 @@ def check_reply(
             _check_message(reply.proposal, node, view)
             if reply.opening.proposal(view.parent_digest) != reply.proposal:
                 raise InvalidMessage(f"the seal of {node} is not that of its opening and the round's parent")
-            _check_files(reply, view, spec)
+            _check_opening(reply.opening, view)
             return reply.proposal.digest(domain), reply.signature
         case OpenReply():
             _check_message(reply.opening, node, view)
-            _check_files(reply, view, spec)
+            _check_opening(reply.opening, view)
             return None
         case CommitReply():
             _check_message(reply.commit, node, view)
@@ -67,13 +63,6 @@ def _check_message(
         raise InvalidMessage(f"{node} was not drawn for this")
 
 
-def _check_files(reply: TrainReply | OpenReply, view: RoundAnswer, spec: TaskSpec) -> None:
-    opening = reply.opening
+def _check_opening(opening: Opening, view: RoundAnswer) -> None:
     if opening.adapter_digest == view.parent_digest:
         raise WrongParent(f"{opening.node} proposes the parent itself")
-    adapter = reply.adapters.get(opening.adapter_digest)
-    if adapter is None or len(reply.adapters) != 1:
-        raise DigestMismatch(f"{opening.node} sent another adapter than it signed for")
-    spec.manifest.decode(adapter, digest=opening.adapter_digest)
-    if sha256_digest(reply.report) != opening.report_digest:
-        raise DigestMismatch(f"{opening.node} sent another report than it signed for")

@@ -1,14 +1,20 @@
-"""Puts a node together from its configuration: key, chain, inner tier, record."""
+"""Puts a node together from its configuration: key, chain, inner tier, the hub's store, record."""
 
+import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+
+import httpx
 
 from contracts.deployment import Deployment
 from contracts.errors import ContractViolation
+from contracts.net.client import Transport
 from contracts.text_file import read_text
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.clock import SystemClock
 from tier_global.errors import SetupError
+from tier_global.hub_client import HttpStore
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.node.inner import InnerProcess
@@ -39,6 +45,7 @@ def open_node(config: NodeConfig) -> Iterator[Node]:
             signer_of(config, deployment, PATIENCE_S),
             JsonRpcChainView(config.rpc_url, deployment, PATIENCE_S),
             inner_of(config),
+            partial(store_of, config),
             record,
             config.state_folder,
             clock,
@@ -83,6 +90,21 @@ def inner_of(config: NodeConfig) -> InnerProcess:
     """The network's inner tier."""
     log_file = config.state_folder / _INNER_LOG_FILE
     return InnerProcess(config.inner_command or INNER_COMMAND, config.file, log_file, SystemClock())
+
+
+def store_of(config: NodeConfig, grant: str) -> HttpStore:
+    """The hub's artifacts, in the name of a grant. Raises SetupError."""
+    return HttpStore(config.hub_url, grant, transport_of(config), cache_url=config.cache_url)
+
+
+def transport_of(config: NodeConfig) -> httpx.BaseTransport | None:
+    """Connections that believe the hub's own authority. No others do: it could vouch for any endpoint."""
+    if config.hub_ca_file is None:
+        return None
+    try:
+        return Transport(ssl.create_default_context(cafile=config.hub_ca_file))
+    except OSError as error:
+        raise SetupError(f"hub_ca_file in {config.file} names no file with certificates (PEM)") from error
 
 
 def open_record(config: NodeConfig) -> NodeRecord:

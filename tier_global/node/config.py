@@ -33,6 +33,8 @@ class NodeConfig(BaseModel):
     """The hub's private authority (PEM), from the invite. It is believed about the hub only."""
     superlink_url: Annotated[HttpUrl | None, Field(examples=["https://hub.example.org:8443"])] = None
     """Where Flower's SuperLink answers, if not at ``hub_url``."""
+    cache_url: Annotated[HttpUrl | None, Field(examples=["https://cache.example.org"])] = None
+    """A cache of the hub's ``/v1/artifacts/`` near this node. It is asked first, and need not be trusted."""
     deployment_file: Path = Path("deployment.json")
     """The addresses of the consortium's contracts. Never take a new copy from the hub."""
     key_file: Path = Path("node.key")

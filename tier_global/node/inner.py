@@ -20,11 +20,11 @@ from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, Vali
 from contracts.checks import Check, failed
 from contracts.errors import ContractViolation
 from contracts.hostile_text import shown
+from contracts.messages import MAX_REPORT_BYTES
 from contracts.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from tier_global.clock import Clock
 from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
-from tier_global.rounds.exchange import MAX_REPORT_BYTES
 
 _TERM_PATIENCE_S = 10.0
 _WAIT_STEP_S = 0.2

@@ -1,7 +1,7 @@
 """A network's node: checks what it is asked against the chain, has the network do it, signs the answer.
 
 The conductor is not trusted. Phase, draw, parent, context, deadline and the proposals' digests come from
-the chain; what comes with a request are only bytes, and they must have the digests that the chain names.
+the chain; what the hub's store gives are only bytes, and they must have the digests that the chain names.
 Everything that leaves the node is in its record before it leaves, and a question asked again is answered
 from there.
 
@@ -11,17 +11,20 @@ arithmetic of scores (``scoring``).
 
 import logging
 import sqlite3
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from secrets import token_bytes
+from typing import Any
 
 from contracts.absence import AbsenceReason
+from contracts.api.client.errors import HubError
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation, InvalidAdapter
-from contracts.manifest import adapter_digest
 from contracts.messages import Attestation, Opening, Reveal
-from contracts.parent import Parent, read_parent
+from contracts.parent import Parent
 from contracts.task import TaskSpec
 from contracts.views import RoundView
 from tier_global.chain_view import ChainView
@@ -47,11 +50,12 @@ from tier_global.rounds.exchange import (
     RevealRequest,
     TrainReply,
     TrainRequest,
+    WorkRequest,
 )
+from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.scoring import (
     PARENT,
     Candidate,
-    Entry,
     accepted_parent,
     improvement_micronats,
     read_entry,
@@ -60,9 +64,21 @@ from tier_global.rounds.scoring import (
 from tier_global.rounds.stages import Stage
 from tier_global.signer.signing import Signer
 
-_SPEC_FILE = "task.json"
-
 log = logging.getLogger("collegium.node")
+
+
+@dataclass(frozen=True)
+class _Work:
+    """What a stage's work starts from."""
+
+    stage: Stage
+    request: WorkRequest
+    facts: RoundView
+    folder: RoundFolder
+    spec: TaskSpec
+    spec_digest: str
+    parent: Parent
+    deadline_unix_s: float
 
 
 class Node:
@@ -73,14 +89,17 @@ class Node:
         signer: Signer,
         chain: ChainView,
         inner: InnerTier,
+        store_of: Callable[[str], Store],
         record: NodeRecord,
         state_folder: Path,
         clock: Clock,
     ) -> None:
+        """``store_of`` gives the hub's store for a grant."""
         self._signer = signer
         self._address = signer.node
         self._checks = NodeChecks(self._address, chain, clock)
         self._inner = inner
+        self._store_of = store_of
         self._record = record
         self._state_folder = state_folder
         self._clock = clock
@@ -96,6 +115,9 @@ class Node:
         except ChainUnavailable as error:
             reason = "the node's own chain endpoint gives no usable answer"
             return self._refusal(request, "chain_unavailable", reason, f"{reason}: {error}")
+        except HubError as error:
+            reason = "a file of the round could not be fetched from the hub, or stored there"
+            return self._refusal(request, "hub_unavailable", reason, f"{reason}: {error}")
         except (OSError, sqlite3.Error) as error:
             # Its disk is full, say, or was not there for a moment. The text names paths, and stays here.
             reason = "the node failed; its own log says why"
@@ -131,9 +153,32 @@ class Node:
                 self._record.note_failure(request.task, request.round, stage, code, detail)
         return RefusalReply(task=request.task, round=request.round, code=code, reason=reason[:500])
 
-    def _purpose(self, request: Request, stage: Stage) -> str:
-        """What an inner job is for: the same whenever this node does this stage of this round."""
-        return f"{request.task}-{request.round}-{self._address}-{stage}"
+    def _folder(self, request: WorkRequest) -> RoundFolder:
+        return RoundFolder(self._state_folder, request.task, request.round, self._store_of(request.grant))
+
+    @contextmanager
+    def _working(self, request: WorkRequest, facts: RoundView, folder: RoundFolder) -> Iterator[_Work]:
+        """The round's spec and parent, while no other process does this stage."""
+        stage, spec_digest = Stage(request.stage), self._checks.approved_spec_digest(request.task)
+        deadline_unix_s = self._checks.work_deadline_unix_s(facts)
+        with folder.sole_worker(stage, deadline_unix_s, self._clock):
+            folder.take_over((spec_digest, facts.parent_digest))
+            spec = folder.files.spec(spec_digest)
+            parent = folder.files.parent(spec, facts.parent_digest)
+            yield _Work(stage, request, facts, folder, spec, spec_digest, parent, deadline_unix_s)
+
+    def _job(self, work: _Work, out: Path) -> InnerJob:
+        task = work.request.task
+        return InnerJob(
+            spec=work.folder.files.path(work.spec_digest),
+            parent=work.folder.files.path(work.parent.digest),
+            out=out,
+            deadline_unix_s=work.deadline_unix_s,
+            # The same whenever this node does this stage of this round.
+            purpose=f"{task}-{work.request.round}-{self._address}-{work.stage}",
+            round_number=self._checks.scheduled_round(task),
+            policy_digest=self._checks.approved_policy_digest(task),
+        )
 
     # Who the node is
 
@@ -150,183 +195,106 @@ class Node:
     def _train(self, request: TrainRequest) -> TrainReply:
         facts = self._checks.await_phase(request, Stage.TRAIN)
         self._checks.require_signing_key(self._signer.address())
-        folder = RoundFolder(self._state_folder, request.task, request.round)
-        stored = self._record.find(StoredProposal, request.task, request.round, facts.context)
-        if stored is None:
-            self._checks.require_drawn(facts.proposers, "proposer")
-            spec = self._checks.approved_spec(request.task, request.spec)
-            parent = self._checks.parent(facts, request.adapters)
-            read_parent(spec, facts.parent_digest, parent)
-            deadline_unix_s = self._checks.work_deadline_unix_s(facts)
-            with folder.sole_worker(Stage.TRAIN, deadline_unix_s, self._clock):
+        self._checks.require_drawn(facts.proposers, "proposer")
+        folder, key = self._folder(request), (request.task, request.round, facts.context)
+        if (stored := self._record.find(StoredProposal, *key)) is None:
+            with self._working(request, facts, folder) as work:
                 # Another process may have finished the work while this one waited for it.
-                stored = self._record.find(StoredProposal, request.task, request.round, facts.context)
-                if stored is None:
-                    folder.forget_earlier_rounds()
-                    folder.write(_SPEC_FILE, request.spec)
-                    folder.keep_adapter(parent)
-                    stored = self._train_once(request, facts, spec, folder, deadline_unix_s)
+                stored = self._record.find(StoredProposal, *key) or self._record.keep(
+                    self._trained(work), *key
+                )
         proposal = stored.opening.proposal(facts.parent_digest)
+        signature = self._signer.sign(proposal)
+        _store_sealed(stored, folder.files)
         return TrainReply(
-            task=request.task,
-            round=request.round,
+            **_moved(request, folder.files),
             proposal=proposal,
-            signature=self._signer.sign(proposal),
+            signature=signature,
             opening=stored.opening,
-            report=stored.report.encode("utf-8"),
-            adapters=_sealed_adapter(stored, folder),
             seconds=stored.seconds,
         )
 
-    def _train_once(
-        self,
-        request: TrainRequest,
-        facts: RoundView,
-        spec: TaskSpec,
-        folder: RoundFolder,
-        deadline_unix_s: float,
-    ) -> StoredProposal:
+    def _trained(self, work: _Work) -> StoredProposal:
         started_unix_s = self._clock.now_unix_s()
-        with folder.work_folder(Stage.TRAIN) as out:
-            trained = self._inner.train(self._job(Stage.TRAIN, request, folder, facts, out, deadline_unix_s))
+        with work.folder.work_folder(Stage.TRAIN) as out:
+            trained = self._inner.train(self._job(work, out))
         try:
-            spec.manifest.decode(trained.adapter)
+            work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
         except (InvalidAdapter, UnicodeDecodeError) as error:
             raise InnerJobFailed(f"the network's own adapter or report is not usable: {error}") from error
-        folder.keep_adapter(trained.adapter)
         opening = Opening(
             node=self._address,
-            task=request.task,
-            round=request.round,
-            context=facts.context,
-            adapter_digest=adapter_digest(trained.adapter),
+            task=work.request.task,
+            round=work.request.round,
+            context=work.facts.context,
+            adapter_digest=work.folder.files.keep(trained.adapter),
             report_digest=sha256_digest(trained.report),
         )
-        answer = StoredProposal(
-            opening=opening,
-            report=report,
-            seconds={"train": self._clock.now_unix_s() - started_unix_s},
-        )
-        return self._record.keep(answer, request.task, request.round, facts.context)
+        seconds = {"train": self._clock.now_unix_s() - started_unix_s}
+        return StoredProposal(opening=opening, report=report, seconds=seconds)
 
     def _open(self, request: OpenRequest) -> OpenReply:
         facts = self._checks.await_phase(request, Stage.OPEN)
         stored = self._record.find(StoredProposal, request.task, request.round, facts.context)
         if stored is None:
             raise NodeRefusal("not_sealed", "this node has sealed nothing in this round")
-        return OpenReply(
-            task=request.task,
-            round=request.round,
-            opening=stored.opening,
-            report=stored.report.encode("utf-8"),
-            adapters=_sealed_adapter(stored, RoundFolder(self._state_folder, request.task, request.round)),
-        )
+        files = self._folder(request).files
+        _store_sealed(stored, files)
+        return OpenReply(**_moved(request, files), opening=stored.opening)
 
     # Voting
 
     def _commit(self, request: CommitRequest) -> CommitReply:
         facts = self._checks.await_phase(request, Stage.COMMIT)
         self._checks.require_signing_key(self._signer.address())
-        stored = self._record.find(StoredVote, request.task, request.round, facts.context)
-        if stored is None:
-            self._checks.require_drawn(facts.voters, "voter")
-            spec = self._checks.approved_spec(request.task, request.spec)
-            parent = self._checks.parent(facts, request.adapters)
-            read_parent(spec, facts.parent_digest, parent)
-            folder = RoundFolder(self._state_folder, request.task, request.round)
-            deadline_unix_s = self._checks.work_deadline_unix_s(facts)
-            with folder.sole_worker(Stage.COMMIT, deadline_unix_s, self._clock):
-                stored = self._record.find(StoredVote, request.task, request.round, facts.context)
-                if stored is None:
-                    folder.forget_earlier_rounds()
-                    folder.write(_SPEC_FILE, request.spec)
-                    _take_in(folder, facts, request.adapters)
-                    stored = self._score_once(request, facts, spec, folder, deadline_unix_s)
+        self._checks.require_drawn(facts.voters, "voter")
+        folder, key = self._folder(request), (request.task, request.round, facts.context)
+        if (stored := self._record.find(StoredVote, *key)) is None:
+            with self._working(request, facts, folder) as work:
+                stored = self._record.find(StoredVote, *key) or self._record.keep(self._scored(work), *key)
         return CommitReply(
-            task=request.task,
-            round=request.round,
+            **_moved(request, folder.files),
             commit=stored.commit,
             signature=self._signer.sign(stored.commit),
             seconds=stored.seconds,
         )
 
-    def _score_once(
-        self,
-        request: CommitRequest,
-        facts: RoundView,
-        spec: TaskSpec,
-        folder: RoundFolder,
-        deadline_unix_s: float,
-    ) -> StoredVote:
+    def _scored(self, work: _Work) -> StoredVote:
+        files = work.folder.files
+        entries = [
+            read_entry(files, work.spec.manifest, proposal.node, proposal.adapter_digest)
+            for proposal in work.facts.proposals
+        ]
         started_unix_s = self._clock.now_unix_s()
-        scored = vote(
-            spec,
-            _parent(spec, facts, folder),
-            _entries(spec, facts, folder),
-            self._address,
-            lambda some: self._evaluate(Stage.COMMIT, request, folder, facts, some, deadline_unix_s),
-        )
+        with files.scratch():
+            scored = vote(
+                files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
+            )
         reveal = Reveal(
             node=self._address,
-            task=request.task,
-            round=request.round,
-            context=facts.context,
+            task=work.request.task,
+            round=work.request.round,
+            context=work.facts.context,
             scores_micronats=scored.scores_micronats,
             salt="0x" + token_bytes(32).hex(),
         )
-        commit = reveal.commit()
-        answer = StoredVote(
-            commit=commit,
+        return StoredVote(
+            commit=reveal.commit(),
             reveal=reveal,
             losses_nats=scored.losses_nats,
             seconds={"evaluate": self._clock.now_unix_s() - started_unix_s},
         )
-        return self._record.keep(answer, request.task, request.round, facts.context)
 
-    def _job(
-        self,
-        stage: Stage,
-        request: Request,
-        folder: RoundFolder,
-        facts: RoundView,
-        out: Path,
-        deadline_unix_s: float,
-    ) -> InnerJob:
-        return InnerJob(
-            spec=folder.path / _SPEC_FILE,
-            parent=folder.adapter_path(facts.parent_digest),
-            out=out,
-            deadline_unix_s=deadline_unix_s,
-            purpose=self._purpose(request, stage),
-            round_number=self._checks.scheduled_round(request.task),
-            policy_digest=self._checks.approved_policy_digest(request.task),
-        )
-
-    def _evaluate(
-        self,
-        stage: Stage,
-        request: CommitRequest | AttestRequest,
-        folder: RoundFolder,
-        facts: RoundView,
-        candidates: Sequence[Candidate],
-        deadline_unix_s: float,
-    ) -> dict[str, float]:
+    def _evaluate(self, work: _Work, candidates: Sequence[Candidate]) -> dict[str, float]:
         """Losses of the parent and of the candidates, by digest, from one inner job."""
-        with folder.work_folder(stage) as work:
-            paths: dict[str, Path] = {}
-            for candidate in candidates:
-                if candidate.digest != facts.parent_digest:
-                    paths[candidate.name] = work / f"{candidate.name}.safetensors"
-                    paths[candidate.name].write_bytes(candidate.data)
-            job = self._job(stage, request, folder, facts, work / "out", deadline_unix_s)
-            losses_nats = self._inner.evaluate(job, paths)
-        by_digest = {
-            candidate.digest: losses_nats[candidate.name]
-            for candidate in candidates
-            if candidate.name in paths
+        digests = {each.name: each.digest for each in candidates if each.digest != work.parent.digest}
+        with work.folder.work_folder(work.stage) as scratch:
+            paths = {name: work.folder.files.path(digest) for name, digest in digests.items()}
+            losses_nats = self._inner.evaluate(self._job(work, scratch / "out"), paths)
+        return {
+            digest: losses_nats[name] for name, digest in ({PARENT: work.parent.digest} | digests).items()
         }
-        return {facts.parent_digest: losses_nats[PARENT], **by_digest}
 
     def _reveal(self, request: RevealRequest) -> RevealReply:
         facts = self._checks.await_phase(request, Stage.REVEAL)
@@ -343,59 +311,37 @@ class Node:
     def _attest(self, request: AttestRequest) -> AttestReply:
         facts = self._checks.await_phase(request, Stage.ATTEST)
         self._checks.require_signing_key(self._signer.address())
-        stored = self._record.find(StoredAttestation, request.task, request.round, facts.context)
-        if stored is None:
-            self._checks.require_drawn(facts.voters, "voter")
-            folder = RoundFolder(self._state_folder, request.task, request.round)
-            spec_bytes = request.spec or folder.read(_SPEC_FILE)
-            if not spec_bytes:
-                raise NodeRefusal(
-                    "adapters_missing", "this node holds neither spec nor adapters of this round"
-                )
-            spec = self._checks.approved_spec(request.task, spec_bytes)
-            deadline_unix_s = self._checks.work_deadline_unix_s(facts)
-            with folder.sole_worker(Stage.ATTEST, deadline_unix_s, self._clock):
-                stored = self._record.find(StoredAttestation, request.task, request.round, facts.context)
-                if stored is None:
-                    folder.write(_SPEC_FILE, spec_bytes)
-                    _take_in(folder, facts, request.adapters)
-                    stored = self._attest_once(request, facts, spec, folder, deadline_unix_s)
+        self._checks.require_drawn(facts.voters, "voter")
+        folder, key = self._folder(request), (request.task, request.round, facts.context)
+        if (stored := self._record.find(StoredAttestation, *key)) is None:
+            with self._working(request, facts, folder) as work:
+                stored = self._record.find(StoredAttestation, *key)
+                stored = stored or self._record.keep(self._attested(work), *key)
         return AttestReply(
-            task=request.task,
-            round=request.round,
+            **_moved(request, folder.files),
             attestation=stored.attestation,
             signature=self._signer.sign(stored.attestation),
             seconds=stored.seconds,
         )
 
-    def _attest_once(
-        self,
-        request: AttestRequest,
-        facts: RoundView,
-        spec: TaskSpec,
-        folder: RoundFolder,
-        deadline_unix_s: float,
-    ) -> StoredAttestation:
-        started_unix_s = self._clock.now_unix_s()
-        aggregate = _accepted_aggregate(spec, facts, folder)
+    def _attested(self, work: _Work) -> StoredAttestation:
+        started_unix_s, request, parent_digest = self._clock.now_unix_s(), work.request, work.parent.digest
+        accepted = [proposal for proposal in work.facts.proposals if proposal.accepted]
+        # The file stays: it is the next round's parent.
+        digest = accepted_parent(work.folder.files, work.spec, parent_digest, accepted)
         losses_nats: Mapping[str, float] = self._record.losses_nats(request.task, request.round)
-        if not {facts.parent_digest, aggregate.digest} <= losses_nats.keys():
-            losses_nats = self._evaluate(Stage.ATTEST, request, folder, facts, [aggregate], deadline_unix_s)
+        if not {parent_digest, digest} <= losses_nats.keys():
+            losses_nats = self._evaluate(work, [Candidate("accepted", digest)])
         attestation = Attestation(
             node=self._address,
             task=request.task,
             round=request.round,
-            context=facts.context,
-            aggregate_digest=aggregate.digest,
-            score_micronats=improvement_micronats(
-                losses_nats[facts.parent_digest], losses_nats[aggregate.digest]
-            ),
+            context=work.facts.context,
+            aggregate_digest=digest,
+            score_micronats=improvement_micronats(losses_nats[parent_digest], losses_nats[digest]),
         )
-        answer = StoredAttestation(
-            attestation=attestation,
-            seconds={"attest": self._clock.now_unix_s() - started_unix_s},
-        )
-        return self._record.keep(answer, request.task, request.round, facts.context)
+        seconds = {"attest": self._clock.now_unix_s() - started_unix_s}
+        return StoredAttestation(attestation=attestation, seconds=seconds)
 
 
 @contextmanager
@@ -407,48 +353,15 @@ def _notes_are_optional() -> Iterator[None]:
         log.warning("the record takes no note: %s", error)
 
 
-def _sealed_adapter(stored: StoredProposal, folder: RoundFolder) -> dict[str, bytes]:
-    adapter = folder.adapter(stored.opening.adapter_digest)
-    if adapter is None:
+def _store_sealed(stored: StoredProposal, files: RoundFiles) -> None:
+    """Give the hub what is behind a seal."""
+    if not files.has(stored.opening.adapter_digest):
         raise NodeRefusal("adapter_lost", "this node has signed a proposal but no longer holds its adapter")
-    return {stored.opening.adapter_digest: adapter}
+    files.upload(stored.opening.adapter_digest)
+    files.upload(files.keep(stored.report.encode("utf-8")))
 
 
-def _take_in(folder: RoundFolder, facts: RoundView, adapters: Mapping[str, bytes]) -> None:
-    """Keep those of the adapters that came which the chain names; the rest is nothing to this round."""
-    named = {facts.parent_digest, *(proposal.adapter_digest for proposal in facts.proposals)}
-    for digest, data in adapters.items():
-        if digest in named and adapter_digest(data) == digest:
-            folder.keep_adapter(data)
-
-
-def _entries(spec: TaskSpec, facts: RoundView, folder: RoundFolder) -> list[Entry]:
-    return [
-        read_entry(
-            spec.manifest, proposal.node, proposal.adapter_digest, folder.adapter(proposal.adapter_digest)
-        )
-        for proposal in facts.proposals
-    ]
-
-
-def _parent(spec: TaskSpec, facts: RoundView, folder: RoundFolder) -> Parent:
-    data = folder.adapter(facts.parent_digest)
-    if data is None:
-        raise NodeRefusal("adapters_missing", "this node does not hold the parent of this round")
-    return read_parent(spec, facts.parent_digest, data)
-
-
-def _accepted_aggregate(spec: TaskSpec, facts: RoundView, folder: RoundFolder) -> Candidate:
-    """What the round makes of the proposals that the chain accepted."""
-    effects_micronats = {
-        proposal.node: proposal.effect_micronats for proposal in facts.proposals if proposal.accepted
-    }
-    usable = [
-        entry.contribution
-        for entry in _entries(spec, facts, folder)
-        if entry.node in effects_micronats and entry.contribution is not None
-    ]
-    if not usable or len(usable) != len(effects_micronats):
-        raise NodeRefusal("adapters_missing", "this node does not hold every accepted adapter of this round")
-    made = accepted_parent(spec, _parent(spec, facts, folder), usable, list(effects_micronats.values()))
-    return Candidate("accepted", made.digest, bytes(made.data))
+def _moved(request: WorkRequest, files: RoundFiles) -> dict[str, Any]:
+    """The fields that all replies after work have."""
+    moved = {"fetched_bytes": files.fetched_bytes, "stored_bytes": files.stored_bytes}
+    return {"task": request.task, "round": request.round, **moved}

@@ -1,75 +1,44 @@
-"""A node's folder of one round: adapters by digest, files of the inner jobs, a lock for each stage.
+"""A node's folder of one round: files by digest, work of the inner jobs, a lock for each stage.
 
-Files are complete or absent: they are written beside their place and moved there. Folders of earlier
-rounds of the same task are removed when a new round's work begins; a task has one open round at a time.
+Folders of earlier rounds of the same task are removed when a new round's work begins; a task has one open
+round at a time.
 """
 
 import fcntl
 import shutil
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from contracts.files import write_whole
-from contracts.manifest import adapter_digest
 from tier_global.clock import Clock
 from tier_global.errors import NodeRefusal
+from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.stages import Stage
 
 _LOCK_POLL_S = 0.2
+_FILES = "files"
 
 
 class RoundFolder:
     """The files of one (task, round) under the node's state folder."""
 
-    def __init__(self, state_folder: Path, task: int, round_number: int) -> None:
+    def __init__(self, state_folder: Path, task: int, round_number: int, store: Store) -> None:
         self._rounds = state_folder / "rounds"
         self._task = task
         self._round = round_number
         self.path = self._rounds / f"{task}-{round_number}"
-        self._adapters = self.path / "adapters"
-        self._adapters.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.files = RoundFiles(self.path / _FILES, store)
 
-    def forget_earlier_rounds(self) -> None:
-        """Remove the folders of this task's earlier rounds."""
+    def take_over(self, digests: Collection[str]) -> None:
+        """Remove the folders of this task's earlier rounds, but keep some of their files."""
         for folder in self._rounds.glob(f"{self._task}-*"):
             _, _, number = folder.name.partition("-")
             if number.isdecimal() and int(number) < self._round:
+                for digest in digests:
+                    with suppress(FileNotFoundError):
+                        (folder / _FILES / digest).replace(self.path / _FILES / digest)
                 shutil.rmtree(folder, ignore_errors=True)
-
-    def write(self, name: str, data: bytes) -> Path:
-        """Put a file into the round's folder, durably and in one step."""
-        path = self.path / name
-        write_whole(path, data, is_private=True)
-        return path
-
-    def read(self, name: str) -> bytes | None:
-        """A file of the round's folder, or None."""
-        try:
-            return (self.path / name).read_bytes()
-        except FileNotFoundError:
-            return None
-
-    def keep_adapter(self, data: bytes) -> Path:
-        """Store an adapter under its digest, in place of a copy whose bytes went bad."""
-        digest = adapter_digest(data)
-        path = self.adapter_path(digest)
-        if self.adapter(digest) is None:
-            write_whole(path, data, is_private=True)
-        return path
-
-    def adapter_path(self, digest: str) -> Path:
-        """Where the adapter with ``digest`` lies, or would lie."""
-        return self._adapters / f"{digest}.safetensors"
-
-    def adapter(self, digest: str) -> bytes | None:
-        """The adapter with ``digest``, or None when it is not here or its bytes went bad."""
-        try:
-            data = self.adapter_path(digest).read_bytes()
-        except FileNotFoundError:
-            return None
-        return data if adapter_digest(data) == digest else None
 
     @contextmanager
     def work_folder(self, stage: Stage) -> Iterator[Path]:

@@ -1,12 +1,10 @@
-"""What a node checks before it works: the round on chain, its own role, the spec, the parent and the time."""
+"""What a node checks before it works: the round on chain, its own role, its approval and the time."""
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from contracts.clocks import NOTICED_S, difference_in_words
-from contracts.digests import sha256_digest
 from contracts.phase import Phase
-from contracts.task import TaskSpec
 from contracts.views import RoundView
 from tier_global.chain_view import ChainView
 from tier_global.clock import Clock
@@ -70,30 +68,19 @@ class NodeChecks:
         if self._address not in drawn:
             raise NodeRefusal("not_drawn", f"{self._address} is not a {role} of this round")
 
-    def approved_spec(self, task: int, data: bytes) -> TaskSpec:
-        """The task's spec, if the terms on chain name it and this node has approved them.
+    def approved_spec_digest(self, task: int) -> str:
+        """The digest of the task's spec, if this node has approved the terms that name it.
 
         The chain takes an approval only with the digest of all terms, and terms never change.
         """
         facts = self._chain.task(task)
-        if sha256_digest(data) != facts.terms.spec_digest:
-            raise NodeRefusal("wrong_spec", "the spec that came does not have the digest that is on chain")
         if self._address not in facts.approved:
             raise NodeRefusal("not_approved", f"{self._address} has not approved task {task}")
-        return TaskSpec.parse(data)
+        return facts.terms.spec_digest
 
     def approved_policy_digest(self, task: int) -> str:
         """The network's policy as this node approved the task with it."""
         return self._chain.approved_policy_digest(task, self._address)
-
-    def parent(self, facts: RoundView, adapters: Mapping[str, bytes]) -> bytes:
-        """The parent's bytes, which must have the digest that the round starts from."""
-        data = adapters.get(facts.parent_digest)
-        if data is None or sha256_digest(data) != facts.parent_digest:
-            raise NodeRefusal(
-                "wrong_parent", "no adapter came whose bytes have the digest of the round's parent"
-            )
-        return data
 
     def scheduled_round(self, task: int) -> int:
         """Which of the terms' rounds is being played; a round's own number counts the aborted ones too."""

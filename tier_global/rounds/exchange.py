@@ -1,7 +1,7 @@
 """What the conductor asks a node and what the node answers: typed, and free of Flower.
 
-Adapters travel as the bytes of their canonical files, named by the digest that they are said to have;
-whoever receives them checks that. ``spec`` and ``report`` are JSON documents as bytes.
+No file travels with them. The chain and the signed messages name files by their digests; a node fetches and
+stores them at the hub, with the ``grant`` that comes with a question.
 """
 
 from collections.abc import Mapping
@@ -12,7 +12,6 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstra
 from contracts.digests import Digest
 from contracts.hostile_text import printable
 from contracts.messages import (
-    MAX_PROPOSERS,
     Address,
     Attestation,
     Commit,
@@ -23,18 +22,11 @@ from contracts.messages import (
     Signature,
     TaskNumber,
 )
-from contracts.task import MAX_SPEC_BYTES
 
-MAX_REPORT_BYTES = 1 << 20
-MAX_ADAPTERS = MAX_PROPOSERS + 1
-"""Every proposal of a round, and the parent."""
-
-Spec = Annotated[bytes, Field(max_length=MAX_SPEC_BYTES)]
-Report = Annotated[bytes, Field(max_length=MAX_REPORT_BYTES)]
-Adapters = Annotated[Mapping[Digest, bytes], Field(max_length=MAX_ADAPTERS)]
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 Words = Annotated[str, Field(max_length=500), AfterValidator(printable)]
 """For a person to read. They go into logs and onto pages."""
+Bytes = Annotated[int, Field(ge=0, le=1 << 50)]
 Seconds = Annotated[Mapping[Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]
 
 
@@ -44,12 +36,17 @@ class _Exchange(BaseModel):
     task: TaskNumber
     round: RoundNumber
 
-    @property
-    def size_bytes(self) -> int:
-        """Bytes of the documents and adapters that travel with this message."""
-        documents = sum(len(getattr(self, name, b"")) for name in ("spec", "report"))
-        adapters: Mapping[str, bytes] = getattr(self, "adapters", {})
-        return documents + sum(len(data) for data in adapters.values())
+
+class _WorkRequest(_Exchange):
+    grant: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_\-]{1,200}$"), Field(repr=False)]
+    """A token of the hub's for the round's files."""
+
+
+class WorkReply(_Exchange):
+    """An answer, and what the node says that it moved for it."""
+
+    fetched_bytes: Bytes = 0
+    stored_bytes: Bytes = 0
 
 
 class IdentifyRequest(_Exchange):
@@ -59,27 +56,22 @@ class IdentifyRequest(_Exchange):
     challenge: Digest
 
 
-class TrainRequest(_Exchange):
-    """Train one adapter from the parent, the only adapter in ``adapters``."""
+class TrainRequest(_WorkRequest):
+    """Train one adapter from the parent."""
 
     stage: Literal["train"] = "train"
-    spec: Spec
-    adapters: Adapters
 
 
-class OpenRequest(_Exchange):
-    """Open the seal, for a hub that cannot. ``adapters`` holds the parent, whose size bounds the answer."""
+class OpenRequest(_WorkRequest):
+    """Open the seal, for a hub that cannot."""
 
     stage: Literal["open"] = "open"
-    adapters: Adapters
 
 
-class CommitRequest(_Exchange):
-    """Score the round's proposals; ``adapters`` holds the parent and what the hub has of the proposals."""
+class CommitRequest(_WorkRequest):
+    """Score the round's proposals."""
 
     stage: Literal["commit"] = "commit"
-    spec: Spec
-    adapters: Adapters
 
 
 class RevealRequest(_Exchange):
@@ -88,12 +80,10 @@ class RevealRequest(_Exchange):
     stage: Literal["reveal"] = "reveal"
 
 
-class AttestRequest(_Exchange):
-    """Attest the aggregate. Spec and adapters come along for a node that did not score in this round."""
+class AttestRequest(_WorkRequest):
+    """Attest the aggregate."""
 
     stage: Literal["attest"] = "attest"
-    spec: Spec = b""
-    adapters: Adapters = Field(default_factory=dict)
 
 
 class IdentifyReply(_Exchange):
@@ -104,28 +94,24 @@ class IdentifyReply(_Exchange):
     signature: Signature
 
 
-class TrainReply(_Exchange):
-    """One signed seal; its opening, adapter and report are for the hub alone until Training is over."""
+class TrainReply(WorkReply):
+    """One signed seal, whose files are stored; they and its opening are for the hub alone in Training."""
 
     stage: Literal["train"] = "train"
     proposal: Proposal
     signature: Signature
     opening: Opening
-    report: Report
-    adapters: Adapters
     seconds: Seconds
 
 
-class OpenReply(_Exchange):
-    """What is behind a seal."""
+class OpenReply(WorkReply):
+    """What is behind a seal; its files are stored."""
 
     stage: Literal["open"] = "open"
     opening: Opening
-    report: Report
-    adapters: Adapters
 
 
-class CommitReply(_Exchange):
+class CommitReply(WorkReply):
     """A signed commitment to scores."""
 
     stage: Literal["commit"] = "commit"
@@ -141,7 +127,7 @@ class RevealReply(_Exchange):
     reveal: Reveal
 
 
-class AttestReply(_Exchange):
+class AttestReply(WorkReply):
     """A signed attestation of the aggregate."""
 
     stage: Literal["attest"] = "attest"
@@ -158,6 +144,7 @@ class RefusalReply(_Exchange):
     reason: Words
 
 
+WorkRequest = TrainRequest | OpenRequest | CommitRequest | AttestRequest
 Request = Annotated[
     IdentifyRequest | TrainRequest | OpenRequest | CommitRequest | RevealRequest | AttestRequest,
     Field(discriminator="stage"),

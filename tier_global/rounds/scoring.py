@@ -1,4 +1,4 @@
-"""What a voter's scores are made of: candidate aggregates, losses, and figures in micronats. Pure.
+"""What a voter's scores are made of: candidate aggregates, losses, and figures in micronats.
 
 A score says what a proposal adds: the loss of the aggregate without it less the loss of the aggregate of
 all, in nats per target token. Losses belong to adapters, so they are kept by the digest of the adapter
@@ -12,20 +12,23 @@ A hospital takes the parent and 16 adapters in a job; more are split into severa
 import logging
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from fractions import Fraction
 
 import numpy as np
 
-from contracts.aggregation import Contribution, aggregate
+from contracts.aggregation import Contribution, aggregate_in_turn
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
-from contracts.errors import DigestMismatch, InvalidAdapter
-from contracts.manifest import Manifest, adapter_digest
+from contracts.api.rounds import ProposalAnswer
+from contracts.errors import InvalidAdapter
+from contracts.manifest import Manifest
 from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
-from contracts.parent import Parent, next_parent
+from contracts.parent import Parent, next_tensors
 from contracts.settlement import aggregation_weights
 from contracts.task import TaskSpec
+from contracts.views import ProposalView
 from tier_global.errors import InnerJobFailed
+from tier_global.rounds.files import FileMissing, RoundFiles
 
 MICRONATS_PER_NAT = 1_000_000
 _ORDINARY = 1.0
@@ -55,11 +58,10 @@ class Entry:
 
 @dataclass(frozen=True)
 class Candidate:
-    """An artifact whose adapter to evaluate: its name in the evaluation, its digest and its bytes."""
+    """A file of the round whose adapter to evaluate, and its name in the evaluation."""
 
     name: str
     digest: str
-    data: bytes
 
 
 @dataclass(frozen=True)
@@ -76,52 +78,58 @@ _Places = frozenset[int]
 """Some proposals, by their places among the entries."""
 
 
-def read_entry(manifest: Manifest, node: str, digest: str, data: bytes | None) -> Entry:
-    """Check a proposal's bytes: usable, UNAVAILABLE (no such bytes) or BROKEN (against the manifest)."""
-    if data is None:
-        return Entry(node, digest, None, UNAVAILABLE_SCORE)
+def read_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) -> Entry:
+    """Check a proposal's file: usable, UNAVAILABLE (no such bytes) or BROKEN (against the manifest).
+
+    Raises:
+        HubError: the hub does not say now whether it has the file.
+    """
     try:
-        tensors = manifest.decode(data, digest=digest)
-    except DigestMismatch:
+        tensors = files.adapter(manifest, digest)
+    except FileMissing as missing:
+        log.warning("the adapter of %s: %s", node, missing)
         return Entry(node, digest, None, UNAVAILABLE_SCORE)
     except InvalidAdapter:
         return Entry(node, digest, None, BROKEN_SCORE)
     return Entry(node, digest, Contribution(node=node, digest=digest, tensors=tensors), None)
 
 
-def combine(name: str, spec: TaskSpec, contributions: Sequence[Contribution], parent: Parent) -> Candidate:
-    """The aggregate of ``contributions`` by the task's rule alone, as a canonical file.
-
-    Scores compare such aggregates; an outer optimiser would add the same momentum to each of them.
-
-    Raises:
-        InvalidAdapter: the aggregate is not finite.
-    """
-    data = spec.manifest.encode(aggregate(spec.aggregation, contributions, parent=parent.adapter))
-    return Candidate(name, adapter_digest(data), data)
-
-
 def accepted_parent(
-    spec: TaskSpec, parent: Parent, accepted: Sequence[Contribution], effects_micronats: Sequence[int]
-) -> Parent:
-    """The next parent: the accepted contributions with the weights that their effects give them.
+    files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView | ProposalAnswer]
+) -> str:
+    """Make the next parent's file of the accepted proposals, with the weights of their effects; its digest.
 
     Raises:
-        InvalidAdapter: the aggregate is not finite.
+        InvalidAdapter: one of them breaks the manifest, or the aggregate is not finite.
+        HubError: a file is not to be had.
     """
-    weights = aggregation_weights(effects_micronats, spec.aggregation)
-    weighted = [replace(each, weight=weight) for each, weight in zip(accepted, weights, strict=True)]
-    return next_parent(spec, parent, weighted)
+    weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
+    contributions = [
+        Contribution(
+            each.node, each.adapter_digest, files.adapter(spec.manifest, each.adapter_digest), weight
+        )
+        for each, weight in zip(accepted, weights, strict=True)
+    ]
+    return files.write(
+        spec.parent_manifest, next_tensors(spec, files.parent(spec, parent_digest), contributions)
+    )
 
 
-def vote(spec: TaskSpec, parent: Parent, entries: Sequence[Entry], voter: str, evaluate: Evaluate) -> Vote:
+def vote(
+    files: RoundFiles,
+    spec: TaskSpec,
+    parent: Parent,
+    entries: Sequence[Entry],
+    voter: str,
+    evaluate: Evaluate,
+) -> Vote:
     """Score ``entries`` in as few inner jobs as will do; the voter's own gets 0.
 
     Raises:
         InnerJobFailed: the aggregate of all, or one that leaves a proposal out, was not measured.
     """
     usable = {place: entry.contribution for place, entry in enumerate(entries) if entry.contribution}
-    comparison = _Comparison(spec, parent, usable, voter, evaluate)
+    comparison = _Comparison(files, spec, parent, usable, voter, evaluate)
     measured = comparison.scores()
     return Vote(
         tuple(
@@ -137,12 +145,14 @@ class _Comparison:
 
     def __init__(
         self,
+        files: RoundFiles,
         spec: TaskSpec,
         parent: Parent,
         usable: Mapping[int, Contribution],
         voter: str,
         evaluate: Evaluate,
     ) -> None:
+        self._files = files
         self._spec = spec
         self._parent = parent
         self._usable = usable
@@ -224,23 +234,26 @@ class _Comparison:
         wanted = {"all": places} | {
             f"without-{place}": places - {place} for place in sorted(places & self._scored)
         }
-        candidates = {self._parent.digest: Candidate(PARENT, self._parent.digest, bytes(self._parent.data))}
+        candidates = {self._parent.digest: Candidate(PARENT, self._parent.digest)}
         for name, some in wanted.items():
             if some in self._digests:
                 continue
             try:
-                made = combine(
-                    name, self._spec, [self._usable[place] for place in sorted(some)], self._parent
-                )
+                digest = self._combined(some)
             except InvalidAdapter:
                 self._digests[some] = None
             else:
-                self._digests[some] = candidates.setdefault(made.digest, made).digest
+                self._digests[some] = candidates.setdefault(digest, Candidate(name, digest)).digest
         for place in sorted(alone):
-            each = self._usable[place]
-            data = self._spec.manifest.encode(each.tensors)
-            candidates.setdefault(each.digest, Candidate(f"alone-{place}", each.digest, data))
+            digest = self._usable[place].digest
+            candidates.setdefault(digest, Candidate(f"alone-{place}", digest))
         self._run_jobs([each for each in candidates.values() if each.digest not in self.losses_nats])
+
+    def _combined(self, places: _Places) -> str:
+        """An aggregate's file, by the task's rule alone: an outer optimiser adds the same to each."""
+        contributions = [self._usable[place] for place in sorted(places)]
+        tensors = aggregate_in_turn(self._spec.aggregation, contributions, parent=self._parent.adapter)
+        return self._files.write(self._spec.manifest, tensors)
 
     def _run_jobs(self, candidates: Sequence[Candidate]) -> None:
         """Evaluate in this order. The parent is in every job; where it is named, it comes first."""

@@ -1,10 +1,9 @@
-"""Fetches the nodes' answers from Flower's store, piece by piece, each within its own bound.
+"""Fetches the nodes' answers from Flower's store, piece by piece, each within one bound.
 
 Flower's own ``pull_messages`` waits for hours for an answer whose pieces do not come, raises for all answers
 where one makes no sense, and repeats a piece as often as the answer says. Here a bad answer harms its sender.
 """
 
-import json
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,7 +16,6 @@ from flwr.proto.node_pb2 import Node
 from flwr.proto.runtime_pb2 import PullAppMessagesRequest
 from flwr.serverapp import Grid
 from flwr.supercore.inflatable.inflatable_object import (
-    get_object_body,
     get_object_head_values_from_object_content,
     iterate_object_tree,
 )
@@ -26,6 +24,7 @@ from flwr.supercore.runtime import RuntimeHttpClient
 from flwr.superlink.grid import HttpGrid
 
 from tier_global.errors import MalformedExchange, SetupError
+from tier_global.flower.wire import MAX_MESSAGE_BYTES
 
 Answer = Message | MalformedExchange
 """What a node said, or why it cannot be taken."""
@@ -34,12 +33,8 @@ Answer = Message | MalformedExchange
 class Answers(Protocol):
     """The answers to a run's messages, which are known by their ids."""
 
-    def collect(self, most_bytes_of: Mapping[str, int]) -> Mapping[str, Answer]:
-        """What is complete now, by the message that it answers; never waits for a node.
-
-        Args:
-            most_bytes_of: the messages that have no answer yet, and how large the answer to each may be.
-        """
+    def collect(self, questions: Collection[str]) -> Mapping[str, Answer]:
+        """Those to some messages that are complete now, by the message; never waits for a node."""
 
     def is_coming(self, question: str) -> bool:
         """Whether the node has begun to send its answer."""
@@ -52,7 +47,6 @@ class _Coming:
     message: str
     missing: list[str]
     """The last one is asked for next."""
-    most_bytes: int
     pieces: dict[str, bytes] = field(default_factory=dict)
     received_bytes: int = 0
 
@@ -78,16 +72,16 @@ class FlowerAnswers:
             raise SetupError("the conductor runs at a SuperLink, not in a simulation")
         return cls(grid._runtime_client, grid.node, grid.run.run_id)
 
-    def collect(self, most_bytes_of: Mapping[str, int]) -> dict[str, Answer]:
+    def collect(self, questions: Collection[str]) -> dict[str, Answer]:
         done: dict[str, Answer] = {}
-        waiting = most_bytes_of.keys() - self._coming.keys()
+        waiting = set(questions) - self._coming.keys()
         try:
-            self._take_announced(waiting, most_bytes_of)
+            self._take_announced(waiting)
         except httpx.HTTPStatusError:
             # The store fails for all where it does not know one, whose node was removed for example.
             for question in waiting:
                 try:
-                    self._take_announced({question}, most_bytes_of)
+                    self._take_announced({question})
                 except httpx.HTTPStatusError:
                     done[question] = MalformedExchange("Flower does not know the message any more")
         for question, answer in list(self._coming.items()):
@@ -114,7 +108,7 @@ class FlowerAnswers:
         with suppress(httpx.HTTPStatusError):
             self._store.ConfirmMessageReceived(received)
 
-    def _take_announced(self, waiting: Collection[str], most_bytes_of: Mapping[str, int]) -> None:
+    def _take_announced(self, waiting: Collection[str]) -> None:
         if not waiting:
             return
         announced = self._store.PullMessages(PullAppMessagesRequest(message_ids=waiting))
@@ -122,7 +116,7 @@ class FlowerAnswers:
             question = message.metadata.reply_to_message_id
             if question in waiting:
                 pieces = list(dict.fromkeys(part.object_id for part in iterate_object_tree(tree)))
-                self._coming[question] = _Coming(message.metadata.message_id, pieces, most_bytes_of[question])
+                self._coming[question] = _Coming(message.metadata.message_id, pieces)
 
     def _fetch(self, answer: _Coming) -> bool:
         """Fetch the pieces that are there; whether that was all."""
@@ -135,14 +129,18 @@ class FlowerAnswers:
             if not piece.object_available:
                 return False
             answer.received_bytes += len(piece.object_content)
-            _require_at_most(answer.most_bytes, answer.received_bytes)
+            if answer.received_bytes > MAX_MESSAGE_BYTES:
+                raise MalformedExchange(f"the answer has more than {MAX_MESSAGE_BYTES} bytes")
             answer.pieces[answer.missing.pop()] = piece.object_content
         return True
 
 
 def _inflated(answer: _Coming) -> Message:
     try:
-        _require_at_most(answer.most_bytes, _repeated_bytes(answer.pieces))
+        kinds = {get_object_head_values_from_object_content(piece)[0] for piece in answer.pieces.values()}
+        if Array.__qualname__ in kinds:
+            # It lists its pieces, one of them perhaps ten thousand times.
+            raise MalformedExchange("the answer holds an array")
         message = inflate_object_from_contents(answer.message, answer.pieces)
     except MalformedExchange:
         raise
@@ -152,19 +150,3 @@ def _inflated(answer: _Coming) -> Message:
     if not isinstance(message, Message):
         raise MalformedExchange("the answer is no message")
     return message
-
-
-def _repeated_bytes(pieces: Mapping[str, bytes]) -> int:
-    """How large the arrays get: each lists its pieces, one of them perhaps a million times."""
-    total = 0
-    for content in pieces.values():
-        kind, children, _ = get_object_head_values_from_object_content(content)
-        if kind == Array.__qualname__:
-            parts = json.loads(get_object_body(content, Array))["arraychunk_ids"]
-            total += sum(len(pieces[children[part]]) for part in parts)
-    return total
-
-
-def _require_at_most(most_bytes: int, size_bytes: int) -> None:
-    if size_bytes > most_bytes:
-        raise MalformedExchange(f"the answer has more than {most_bytes} bytes")

@@ -17,15 +17,13 @@ from contracts.hostile_text import shown
 from tier_global.clock import Clock
 from tier_global.conductor.mailbox import Arrival
 from tier_global.errors import MalformedExchange
-from tier_global.flower.wire import MAX_HEADER_BYTES, decode_reply, encode
-from tier_global.rounds.exchange import MAX_REPORT_BYTES, IdentifyRequest, OpenRequest, Request, TrainRequest
+from tier_global.flower.wire import decode_reply, encode
+from tier_global.rounds.exchange import IdentifyRequest, Request
 from tier_global.rounds.stages import Stage
 from tier_global.superlink.flower_answers import Answers
 
 FOLLOW_AFTER_S = 30.0
 """So long a node may be silent before a short letter follows the one that it has."""
-_FLOWERS_OWN_BYTES = 64 << 10
-"""What Flower writes around the contents of an answer."""
 _LOST = "Flower lost the message or its answer"
 _MESSAGE_TYPE = {Stage.TRAIN: MessageType.TRAIN, Stage.COMMIT: MessageType.EVALUATE}
 """The Flower message type of a stage; the others are queries."""
@@ -39,7 +37,6 @@ class _Sent:
     task: int
     round: int
     sent_s: float
-    most_answer_bytes: int
     follows: bool
 
 
@@ -60,9 +57,7 @@ class FlowerMailbox:
         return self._send(request, to, follows=False)
 
     def collect(self) -> list[Arrival]:
-        answers = self._answers.collect(
-            {letter: sent.most_answer_bytes for letter, sent in self._open.items()}
-        )
+        answers = self._answers.collect(self._open.keys())
         arrivals = {letter: _arrival(letter, answer) for letter, answer in answers.items()}
         arrivals |= {letter: Arrival(letter, None, _LOST) for letter in self._passed_over(answers.keys())}
         ended = [(self._open.pop(letter), arrival) for letter, arrival in arrivals.items()]
@@ -95,20 +90,12 @@ class FlowerMailbox:
         letters = {
             node_id: letter for node_id, letter in zip(to, message_ids, strict=False) if letter is not None
         }
-        now_s, most_answer_bytes = self._clock.steady_s(), _most_answer_bytes(request)
+        now_s = self._clock.steady_s()
         self._open |= {
-            letter: _Sent(node_id, request.task, request.round, now_s, most_answer_bytes, follows)
+            letter: _Sent(node_id, request.task, request.round, now_s, follows)
             for node_id, letter in letters.items()
         }
         return letters
-
-
-def _most_answer_bytes(request: Request) -> int:
-    """An adapter is as large as the one to train from; only a proposer sends one, and a report."""
-    most_bytes = MAX_HEADER_BYTES + _FLOWERS_OWN_BYTES
-    if isinstance(request, TrainRequest | OpenRequest):
-        most_bytes += MAX_REPORT_BYTES + sum(len(adapter) for adapter in request.adapters.values())
-    return most_bytes
 
 
 def _arrival(letter: str, answer: Message | MalformedExchange) -> Arrival:

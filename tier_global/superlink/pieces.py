@@ -4,33 +4,22 @@ A digest says nothing before the content is there. So a node could announce a pi
 node is about to send, with others below it, and whoever gets that would wait for these for ever.
 """
 
-import json
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from flwr.app import Array
-from flwr.common.constant import FLWR_PRIVATE_MAX_ARRAY_CHUNK_SIZE
 from flwr.proto.message_pb2 import ObjectTree
-from flwr.supercore.inflatable.inflatable_object import (
-    get_object_body,
-    get_object_head_values_from_object_content,
-    iterate_object_tree,
-)
+from flwr.supercore.inflatable.inflatable_object import iterate_object_tree
 from flwr.supercore.object_store.in_memory_object_store import InMemoryObjectStore
 
-from tier_global.flower.wire import MAX_HEADER_BYTES
-from tier_global.rounds.exchange import MAX_REPORT_BYTES
-
-MOST_OF_ITS_OWN_BYTES = MAX_REPORT_BYTES + 2 * MAX_HEADER_BYTES
-"""An answer may have so much more than the hub sent in its run: a report, a header, and what Flower adds."""
+from tier_global.flower.wire import MAX_MESSAGE_BYTES
 
 
 @dataclass
 class _Answer:
     """What a node may still send for one of its answers."""
 
-    left_bytes: int
+    left_bytes: int = MAX_MESSAGE_BYTES
 
 
 class Pieces(InMemoryObjectStore):
@@ -45,8 +34,6 @@ class Pieces(InMemoryObjectStore):
         self._by_a_node = False
         self._answers: dict[str, dict[str, _Answer]] = {}
         """By piece and their own name, those that it was announced for. Others are the hub's."""
-        self._sent_bytes: dict[int, dict[str, int]] = {}
-        """By run and piece: what the hub sent."""
 
     @contextmanager
     def announced_by_a_node(self) -> Iterator[None]:
@@ -71,13 +58,12 @@ class Pieces(InMemoryObjectStore):
             missing = super().preregister(run_id, object_tree)
             if self._by_a_node:
                 # Announced once more, it has no more room than before.
-                answer = self._answers.get(whole, {}).get(whole) or self._new_answer(run_id)
+                answer = self._answers.get(whole, {}).get(whole) or _Answer()
                 for name in {whole, *missing} - of_the_hub:
                     self._answers.setdefault(name, {})[whole] = answer
             else:
                 for piece in pieces:
                     self._answers.pop(piece.object_id, None)
-                    self._note_sent(piece.object_id)
             return missing
 
     def get_object_tree(self, object_id: str) -> ObjectTree:
@@ -99,12 +85,10 @@ class Pieces(InMemoryObjectStore):
             announced = self._answers.get(object_id, {}).values()
             answers = [answer for answer in announced if answer.left_bytes >= size_bytes]
             if announced and not answers:
-                raise ValueError("the answer is larger than what the hub sent and a report")
+                raise ValueError(f"an answer has at most {MAX_MESSAGE_BYTES} bytes")
             super().put(object_id, object_content)
             if answers:
                 answers[0].left_bytes -= size_bytes
-            else:
-                self._note_sent(object_id)
 
     def delete(self, object_id: str) -> None:
         """Remove a piece that is below no other, and what only it has below it."""
@@ -115,12 +99,6 @@ class Pieces(InMemoryObjectStore):
             super().delete(object_id)
             if object_id not in self.store:
                 self._answers.pop(object_id, None)
-
-    def delete_objects_in_run(self, run_id: int) -> None:
-        """Remove what only this run has."""
-        with self.lock_store:
-            super().delete_objects_in_run(run_id)
-            self._sent_bytes.pop(run_id, None)
 
     def is_of_the_hub(self, name: str) -> bool:
         """Whether the hub has announced a piece."""
@@ -140,17 +118,8 @@ class Pieces(InMemoryObjectStore):
                 waiting += self.store[piece].child_object_ids
             return True
 
-    def _new_answer(self, run_id: int) -> _Answer:
-        return _Answer(sum(self._sent_bytes.get(run_id, {}).values()) + MOST_OF_ITS_OWN_BYTES)
-
     def _is_available(self, name: str) -> bool:
         return name in self.store and self.store[name].is_available
-
-    def _note_sent(self, name: str) -> None:
-        if self._is_available(name):
-            piece = self.store[name]
-            for run_id in piece.runs:
-                self._sent_bytes.setdefault(run_id, {})[name] = _read_bytes(piece.content)
 
     def _put_below(self, run_id: int, piece: ObjectTree) -> None:
         below = [child.object_id for child in piece.children]
@@ -170,12 +139,3 @@ def _flat(whole: str, pieces: Iterable[str]) -> ObjectTree:
     """A message with all its pieces right below it, each once."""
     below = [ObjectTree(object_id=name) for name in dict.fromkeys(pieces) if name != whole]
     return ObjectTree(object_id=whole, children=below)
-
-
-def _read_bytes(content: bytes) -> int:
-    """What a piece adds to its message: an array's equal parts, of zeros perhaps, are sent once."""
-    kind, parts, _ = get_object_head_values_from_object_content(content)
-    if kind != Array.__qualname__:
-        return len(content)
-    places = json.loads(get_object_body(content, Array))["arraychunk_ids"]
-    return len(content) + (len(places) - len(parts)) * FLWR_PRIVATE_MAX_ARRAY_CHUNK_SIZE

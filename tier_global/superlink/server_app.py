@@ -1,6 +1,11 @@
 """The Flower ServerApp: one run conducts one round, named by ``task`` and ``round`` of its configuration."""
 
+import fcntl
 import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from flwr.app import Context
@@ -32,17 +37,46 @@ def conduct(grid: Grid, context: Context) -> None:
     """Conduct the round that the run configuration names."""
     show_logs()
     journal = os.environ.get(JOURNAL_VARIABLE)
-    Conductor(
-        _number(context, "task"),
-        _number(context, "round"),
-        hub=HttpHub(_variable(URL_VARIABLE), _file(TOKEN_VARIABLE).decode().strip()),
-        mailbox=FlowerMailbox(grid, FlowerAnswers.of(grid), SystemClock()),
-        domain=Deployment.parse(_file(DEPLOYMENT_VARIABLE)).rounds_domain,
-        clock=SystemClock(),
-        journal=JournalFile(Path(journal)) if journal else NoJournal(),
-        book=ConnectionBookFile(flower_home() / "collegium-connections.json"),
-        registered_only=_flag(REGISTERED_VARIABLE),
-    ).run()
+    task, round_number = _number(context, "task"), _number(context, "round")
+    with _folder_of(task) as folder:
+        Conductor(
+            task,
+            round_number,
+            hub=HttpHub(_variable(URL_VARIABLE), _file(TOKEN_VARIABLE).decode().strip()),
+            mailbox=FlowerMailbox(grid, FlowerAnswers.of(grid), SystemClock()),
+            domain=Deployment.parse(_file(DEPLOYMENT_VARIABLE)).rounds_domain,
+            clock=SystemClock(),
+            journal=JournalFile(Path(journal)) if journal else NoJournal(),
+            book=ConnectionBookFile(flower_home() / "collegium-connections.json"),
+            folder=folder,
+            registered_only=_flag(REGISTERED_VARIABLE),
+        ).run()
+
+
+@contextmanager
+def _folder_of(task: int) -> Iterator[Path]:
+    """An empty folder for a conductor's files. Those of killed conductors go: nobody holds their lock."""
+    folders = flower_home() / "collegium-files"
+    folders.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with ExitStack() as held:
+        with _locked(folders, fcntl.LOCK_EX):
+            for other in folders.iterdir():
+                with suppress(OSError), _locked(other, fcntl.LOCK_EX | fcntl.LOCK_NB):
+                    shutil.rmtree(other)
+            folder = Path(tempfile.mkdtemp(prefix=f"{task}-", dir=folders))
+            held.enter_context(_locked(folder, fcntl.LOCK_EX))
+        held.callback(shutil.rmtree, folder, ignore_errors=True)
+        yield folder
+
+
+@contextmanager
+def _locked(folder: Path, how: int) -> Iterator[None]:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, how)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def flower_home() -> Path:

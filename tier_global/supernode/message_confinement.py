@@ -24,7 +24,7 @@ _FOLDER_OF_CURVES = "tensorboard:"
 def confinement_of(config: NodeConfig, scratch_folder: Path) -> Confinement:
     """What the node of ``config`` needs to answer."""
     named = dict(_named(config))
-    own = [config.file, config.deployment_file]
+    own = [config.file, config.deployment_file, *filter(None, [config.hub_ca_file])]
     if config.signer_socket is None:
         own.append(config.key_file)
     command = [Path(word) for word in config.inner_command or () if Path(word).is_file()]

@@ -1,17 +1,24 @@
 """Artifacts to and from the hub; what breaks off goes on where it stopped."""
 
+import fcntl
 import hashlib
 import os
 import time
 from collections.abc import Iterator
+from http import HTTPStatus
 from pathlib import Path
+from typing import BinaryIO
 
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.client.session import TRIES, Session
-from contracts.digests import sha256_digest
+from contracts.digests import digest_text
+from contracts.net.client import UNCOMPRESSED
 
 PIECES_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
+MOST_BYTES = 1 << 40
+_OF_BYTES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
+"""Refusals after which what has come is worth nothing."""
 _CHUNK_BYTES = 1 << 20
 _NOTICED_WITHIN_S = 30.0
 _ASK_AGAIN_S = 0.2
@@ -43,55 +50,77 @@ def upload(session: Session, digest: str, file: Path) -> None:
             time.sleep(failures * _BUSY_S)
 
 
-def download(session: Session, digest: str, file: Path) -> None:
+def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_BYTES) -> None:
     """Write an artifact to a file, which appears when it is whole and right.
 
+    What a broken connection or a killed process has left beside the file is not fetched again.
+
     Raises:
-        HubError: it is not there for this token, the hub does not answer, or it gave other bytes.
+        HubError: it is not there for this token, the hub does not answer, or gave other bytes or too many.
         OSError: the file cannot be written.
     """
     part = file.with_name(f"{file.name}.part")
-    failures = 0
-    with part.open("wb") as written:
-        while True:
-            begun_at = written.tell()
-            try:
-                headers = {"Range": f"bytes={begun_at}-"} if begun_at else {}
-                with session.stream("GET", _path(digest), headers=headers) as response:
-                    if begun_at and response.status_code != 206:
-                        written.seek(0)
-                        written.truncate()
-                    for chunk in response.iter_bytes(_CHUNK_BYTES):
-                        written.write(chunk)
-                break
-            except HubUnavailable:
-                failures = 0 if written.tell() > begun_at else failures + 1
-                if failures >= TRIES:
-                    raise
-                time.sleep(failures * _BUSY_S)
-    with part.open("rb") as whole:
-        found = "0x" + hashlib.file_digest(whole, "sha256").hexdigest()
-    if found != digest:
-        part.unlink()
-        raise _wrong_bytes(digest)
-    os.replace(part, file)
+    with part.open("a+b") as written:
+        # Another process may be at the same file, and have moved it when this one has its turn.
+        fcntl.flock(written, fcntl.LOCK_EX)
+        if not _is(written, part):
+            return download(session, digest, file, most_bytes)
+        written.seek(0)
+        sha256 = hashlib.file_digest(written, "sha256")
+        was_begun = written.tell() > 0
+        try:
+            if digest_text(sha256.digest()) != digest or not was_begun:
+                sha256 = _rest(session, digest, written, sha256, most_bytes)
+            if digest_text(sha256.digest()) != digest:
+                raise HubRefused(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
+        except HubRefused as refusal:
+            is_of_bytes = refusal.code in _OF_BYTES
+            if is_of_bytes or not written.tell():
+                part.unlink()
+            if not (is_of_bytes and was_begun):
+                raise
+        else:
+            written.flush()
+            os.replace(part, file)
+            return None
+    # What lay there may have been of another artifact.
+    return download(session, digest, file, most_bytes)
 
 
-def read(session: Session, digest: str, most_bytes: int) -> bytes:
-    """An artifact's bytes, in one try. Raises HubError, also where they are too many or others."""
-    received = bytearray()
-    with session.stream("GET", _path(digest)) as response:
-        for chunk in response.iter_bytes():
-            received += chunk
-            if len(received) > most_bytes:
-                raise HubRefused(f"{digest} has more than {most_bytes} bytes", code="artifact_too_large")
-    if sha256_digest(data := bytes(received)) != digest:
-        raise _wrong_bytes(digest)
-    return data
+def _is(opened: BinaryIO, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(opened.fileno()), path.stat())
+    except FileNotFoundError:
+        return False
 
 
-def _wrong_bytes(digest: str) -> HubRefused:
-    return HubRefused(f"the orchestrator gave other bytes than those of {digest}", code="wrong_bytes")
+def _rest(
+    session: Session, digest: str, written: BinaryIO, sha256: "hashlib._Hash", most_bytes: int
+) -> "hashlib._Hash":
+    """Append what is missing, hashing it as it comes; the hash of the whole file."""
+    failures, reached = 0, written.tell()
+    while True:
+        headers = {"Range": f"bytes={written.tell()}-"} if written.tell() else {}
+        try:
+            with session.stream("GET", _path(digest), headers=UNCOMPRESSED | headers) as response:
+                if headers and response.status_code != HTTPStatus.PARTIAL_CONTENT:
+                    written.truncate(written.seek(0))
+                    sha256 = hashlib.sha256()
+                for chunk in response.iter_bytes():
+                    if written.tell() + len(chunk) > most_bytes:
+                        raise HubRefused(
+                            f"{digest} has more than {most_bytes} bytes", code="artifact_too_large"
+                        )
+                    written.write(chunk)
+                    sha256.update(chunk)
+            return sha256
+        except HubUnavailable:
+            # Again, as long as attempts get further than those before.
+            failures = 0 if written.tell() > reached else failures + 1
+            reached = max(reached, written.tell())
+            if failures >= TRIES:
+                raise
+            time.sleep(failures * _BUSY_S)
 
 
 def _offset(session: Session, digest: str, total_bytes: int) -> int:

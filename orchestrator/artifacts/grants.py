@@ -1,0 +1,84 @@
+"""Grants: tokens with which a drawn node fetches a round's files, and a proposer stores its own.
+
+The conductor hands them out with its questions. However many a node gets, what it can store in a round is
+bounded: so many files, each no larger than an adapter.
+"""
+
+from dataclasses import dataclass
+
+from sqlalchemy import delete, select
+
+from contracts.api.rounds import GrantAnswer
+from contracts.messages import MAX_REPORT_BYTES
+from orchestrator.access.principal import Principal
+from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.artifacts.tables import Grant
+from orchestrator.audit.service import logged_digest
+from orchestrator.common.errors import Conflict, NotAllowed, TooLarge
+from orchestrator.database import Records
+from orchestrator.identity.tables import TokenRecord
+from orchestrator.identity.tokens import TokenOrder, TokenService
+from orchestrator.projection.lookups import round_of_unit, task_of_unit
+
+OPERATIONS = ("get_artifact", "get_artifact_size", "put_artifact")
+LASTS_S = 7 * 86_400
+"""A node whose grant has ended says so, and gets another."""
+MOST_FILES = 4
+"""An adapter and its report; and both again, for a node that trains anew after a reorganisation."""
+
+
+@dataclass(frozen=True)
+class Grants:
+    """Gives grants, and holds uploads to them."""
+
+    records: Records
+    artifacts: ArtifactStore
+    tokens: TokenService
+
+    def give(self, task: int, round_number: int, node: str, by: Principal) -> GrantAnswer:
+        """A grant for an open round, in the place of the node's last one for the task.
+
+        Raises:
+            NotFound: the chain has no such round.
+            Conflict: it is closed.
+            NotAllowed: it has not drawn the node.
+        """
+        with self.records.read() as unit:
+            state, terms = round_of_unit(unit, task, round_number), task_of_unit(unit, task).terms
+        if state.phase.closed:
+            raise Conflict(f"round {round_number} of task {task} is closed", code="wrong_phase")
+        if node not in state.drawn:
+            raise NotAllowed(f"{node} is not drawn in round {round_number} of task {task}", code="not_drawn")
+        most_bytes = 0
+        if node in state.proposers:
+            adapter_bytes = stored_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
+            most_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
+        name = f"files of task {task}"
+        order = TokenOrder(name=name, role="operator", node=node, operations=OPERATIONS, lasts_s=LASTS_S)
+        with self.records.write() as unit:
+            files = []
+            if (last := unit.get(Grant, (task, node))) is not None:
+                unit.execute(delete(TokenRecord).filter_by(id=last.token, node=node, name=name))
+                files = last.files if last.round == round_number else []
+            token = self.tokens.add(unit, order, issued_by=by.name)
+            unit.merge(Grant(task, node, round_number, token.token, most_bytes, files))
+        return GrantAnswer(secret=token.secret)
+
+    def require(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
+        """Count a file against a node's grant, before any of it is stored.
+
+        Raises:
+            NotAllowed: the token is no proposer's grant, or the node has begun its files for the round.
+            TooLarge: the file is larger than an adapter, or does not say how large it is.
+        """
+        with self.records.write() as unit:
+            grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))
+            if grant is None or not grant.most_bytes:
+                raise NotAllowed("a node stores files only with the grant of a proposer", code="no_grant")
+            if size_bytes is None or size_bytes > grant.most_bytes:
+                raise TooLarge(f"a file of this round says its length, {grant.most_bytes} bytes at most")
+            if (file := logged_digest(digest)) not in grant.files:
+                if len(grant.files) >= MOST_FILES:
+                    raise NotAllowed(f"a proposer stores {MOST_FILES} files in a round", code="grant_used")
+                grant.files = [*grant.files, file]

@@ -1,0 +1,38 @@
+"""The inner tier of ``scale``: it moves files of the right size, and computes next to nothing.
+
+Training adds a step to every number of the parent; the loss is how far an adapter's last number is from 1.
+"""
+
+import argparse
+import json
+import tomllib
+from pathlib import Path
+
+import numpy as np
+
+_PIECE_BYTES = 1 << 22
+
+
+def main() -> None:
+    """One job, with the command line of ``python -m tier_local``."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("job")
+    for name in ("--network", "--parent", "--out"):
+        parser.add_argument(name, type=Path)
+    parser.add_argument("--candidate", action="append", default=[])
+    given, _ = parser.parse_known_args()
+    given.out.mkdir(parents=True, exist_ok=True)
+    if given.job == "train":
+        step = np.float32(tomllib.loads(given.network.read_text())["network"]["step"])
+        with given.parent.open("rb") as parent, (given.out / "adapter.safetensors").open("wb") as trained:
+            trained.write(length := parent.read(8))
+            trained.write(parent.read(int.from_bytes(length, "little")))
+            while piece := parent.read(_PIECE_BYTES):
+                trained.write((np.frombuffer(piece, np.float32) + step).data)
+    files = {"parent": given.parent} | dict(each.split("=", 1) for each in given.candidate)
+    losses_nats = {name: abs(1 - float(np.memmap(path, np.float32, "r")[-1])) for name, path in files.items()}
+    (given.out / "report.json").write_text(json.dumps({"losses_nats": losses_nats}))
+
+
+if __name__ == "__main__":
+    main()

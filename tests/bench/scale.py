@@ -1,0 +1,237 @@
+"""One round of 4 proposers and 8 voters with adapters of 336 MB: the hub's memory, and what goes through it.
+
+``collegium serve`` and ``worker``, Anvil, the SuperLink with its conductor and eight nodes run as operators
+run them. The adapter is LoRA of rank 32 on all linear layers of Mistral 7B, in float32. Nothing is trained:
+each network's inner tier is ``_scale_network``. It needs some 30 GB of disk.
+
+Memory is the kernel's peak of resident pages (VmHWM), mapped files included. Bytes are counted between each
+node and the hub's two ports, by a forwarder that knows nothing of HTTP.
+"""
+
+import math
+import socket
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+import psutil
+
+from contracts.adapter_file import write_tensors
+from contracts.api.client import artifacts
+from contracts.api.client.session import Session
+from contracts.digests import file_digest
+from contracts.manifest import Manifest, TensorSpec
+from contracts.task import TaskSpec
+from orchestrator.common.clock import SystemClock
+from orchestrator.database import open_records
+from orchestrator.identity.tokens import TokenService
+from tests.bench._hub import peak_resident_bytes, resident_bytes
+from tests.bench._rows import Row
+from tests.bench.chain import Consortium, order, set_up
+from tests.integration.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
+from tests.integration.orchestrator_rig import Network
+from tests.node_settings import set_settings
+from tests.task_specs import task_spec
+from tier_global.flower.bundle import installed_bundle
+
+PROPOSERS, VOTERS = 4, 8
+MOST_MEMORY_MB = 300
+DEADLINE_S = 1_800.0
+RANK, BLOCKS = 32, 32
+WIDTHS = {
+    "q_proj": (4096, 4096),
+    "k_proj": (4096, 1024),
+    "v_proj": (4096, 1024),
+    "o_proj": (4096, 4096),
+    "gate_proj": (4096, 14336),
+    "up_proj": (4096, 14336),
+    "down_proj": (14336, 4096),
+}
+"""Inputs and outputs of a block's linear layers (Jiang et al. 2023, arXiv:2310.06825)."""
+_MB = 1e6
+
+
+@dataclass
+class Line:
+    """A port that leads to another, and counts."""
+
+    url: str
+    in_bytes: int = 0
+    out_bytes: int = 0
+
+
+def run() -> list[Row]:
+    """The rows of ``scale``."""
+    with ExitStack() as open_things:
+        folder = Path(open_things.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
+        (folder / "flower").mkdir()
+        home = str(folder / "flower" / "client-home")
+        hub = set_up(open_things, folder, VOTERS, COLLEGIUM_FLOWER_HOME=home)
+        api_port = hub.session.base_url.port or 0
+        of_conductor = open_things.enter_context(_line(api_port))
+        rig = open_things.enter_context(
+            FlowerRig.running(folder / "flower", _conductors_environment(hub, folder, of_conductor))
+        )
+        to_api = {node: open_things.enter_context(_line(api_port)) for node in hub.networks}
+        to_link = {node: open_things.enter_context(_line(rig.port)) for node in hub.networks}
+        for node, network in hub.networks.items():
+            config = _write_node(hub, folder, network)
+            rig.start_node(node, config, hub_url=to_api[node].url, superlink_url=to_link[node].url)
+        until(lambda: all(map(rig.answering_pids, hub.networks)), 4 * START_TIMEOUT_S, "the nodes")
+
+        starter = rig.daemons[SUPERLINK].pid
+        (superlink,) = psutil.Process(starter).children()
+        idle = {name: resident_bytes(pid) for name, pid in (hub.pids | {"conductor": starter}).items()}
+        idle_link_bytes = resident_bytes(superlink.pid)
+        spec = _stored_task(hub, folder)
+        began_s = time.monotonic()
+        order(hub, 1, spec, rounds=1, proposers=PROPOSERS, voters=VOTERS)
+        conductor_bytes, proposers = _watch(hub, rig)
+        taken_s = time.monotonic() - began_s
+        peaks = {name: peak_resident_bytes(pid) for name, pid in hub.pids.items()} | {
+            "conductor": conductor_bytes
+        }
+        link_bytes = peak_resident_bytes(superlink.pid)
+
+    above_mb = {name: (peaks[name] - idle[name]) / _MB for name in peaks}
+    adapter_bytes = spec.manifest.file_bytes
+    # A network needs the parent, and every proposal that is not its own.
+    copies = [
+        max(line.in_bytes, line.out_bytes / (1 + PROPOSERS - (node in proposers))) / adapter_bytes
+        for node, line in to_api.items()
+    ]
+    return [
+        Row.at_most(
+            "scale.hub_memory_mb",
+            sum(above_mb.values()),
+            "MB",
+            MOST_MEMORY_MB,
+            "peaks above idle, added: " + ", ".join(f"{name} {mb:.0f}" for name, mb in above_mb.items()),
+        ),
+        Row.at_most(
+            "scale.superlink_memory_mb",
+            link_bytes / _MB,
+            "MB",
+            MOST_MEMORY_MB,
+            f"its peak; idle {idle_link_bytes / _MB:.0f}; through it {_traffic(*to_link.values())}",
+        ),
+        Row.at_most(
+            "scale.bytes_through_hub",
+            round(max(copies), 2),
+            "",
+            1,
+            f"copies in, and out of each adapter that it needs, of the network with the most, to two places; "
+            f"an adapter has {adapter_bytes / _MB:.0f} MB; all networks {_traffic(*to_api.values())}; "
+            f"the conductor, on the hub's machine, {_traffic(of_conductor)}; the round took {taken_s:.0f} s",
+        ),
+    ]
+
+
+def _traffic(*lines: Line) -> str:
+    in_mb, out_mb = sum(each.in_bytes for each in lines) / _MB, sum(each.out_bytes for each in lines) / _MB
+    return f"{in_mb:,.1f} MB in, {out_mb:,.1f} MB out"
+
+
+def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
+    """The conductor's peak and the proposers, when the round is final with all that it could have."""
+    peak_bytes, give_up_s = 0, time.monotonic() + DEADLINE_S
+    while (state := hub.get("/v1/tasks/1/rounds/1")) is None or state["phase"] not in (
+        "final",
+        "rejected",
+        "aborted",
+    ):
+        for pid in rig.conductor_pids():
+            with suppress(OSError, RuntimeError):
+                peak_bytes = max(peak_bytes, peak_resident_bytes(pid))
+        if time.monotonic() > give_up_s:
+            raise RuntimeError(f"the round does not end:\n{rig.log_of(SUPERLINK)[-4000:]}")
+        time.sleep(0.5)
+    accepted = sum(proposal["standing"] == "accepted" for proposal in state["proposals"])
+    revealed = sum(vote["revealed"] for vote in state["votes"])
+    is_stored = hub.session.head(f"/v1/artifacts/{state['aggregate_digest']}").is_success
+    if (state["phase"], accepted, revealed, is_stored) != ("final", PROPOSERS, VOTERS, True):
+        raise RuntimeError(f"the round is not whole: {state}")
+    return peak_bytes, state["proposers"]
+
+
+def _stored_task(hub: Consortium, folder: Path) -> TaskSpec:
+    shapes = {
+        f"layers.{block}.{module}.lora_{factor}.weight": shape
+        for block in range(BLOCKS)
+        for module, (inputs, outputs) in WIDTHS.items()
+        for factor, shape in (("A", (RANK, inputs)), ("B", (outputs, RANK)))
+    }
+    manifest = Manifest(
+        tensors=tuple(TensorSpec(name=name, dtype="F32", shape=shapes[name]) for name in sorted(shapes))
+    )
+    random, genesis = np.random.default_rng(1), folder / "genesis"
+    tensors = ((name, random.random(shape, np.float32) / math.sqrt(4096)) for name, shape in shapes.items())
+    write_tensors(manifest, tensors, genesis)
+    token = hub.session.headers["Authorization"].removeprefix("Bearer ")
+    with Session(str(hub.session.base_url), token) as session:
+        artifacts.upload(session, digest := file_digest(genesis), genesis)
+    genesis.unlink()
+    return task_spec(manifest, genesis_digest=digest)
+
+
+def _conductors_environment(hub: Consortium, folder: Path, line: Line) -> dict[str, str]:
+    records = open_records(hub.database_url)
+    (folder / "conductor-token").write_text(
+        TokenService(records, SystemClock()).issue("conductor", "conductor")
+    )
+    records.close()
+    return {
+        "COLLEGIUM_URL": line.url,
+        "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(folder / "conductor-token"),
+        "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
+    }
+
+
+def _write_node(hub: Consortium, folder: Path, network: Network) -> Path:
+    config = folder / "nodes" / network.address / "node.toml"
+    config.parent.mkdir(parents=True)
+    config.with_name("node.key").touch(mode=0o600)
+    config.with_name("node.key").write_text("0x" + network.key.hex())
+    set_settings(
+        config,
+        address=network.address,
+        rpc_url=hub.anvil.rpc_url,
+        deployment_file=str(folder / "deployment.json"),
+        inner_command=[sys.executable, str(Path(__file__).with_name("_scale_network.py"))],
+        allowed_bundles=[installed_bundle()],
+        network={"step": 0.1 + network.value / 1e6},
+    )
+    return config
+
+
+@contextmanager
+def _line(to_port: int) -> Iterator[Line]:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        line, counting = Line(f"http://127.0.0.1:{server.getsockname()[1]}"), threading.Lock()
+
+        def pass_on(source: socket.socket, target: socket.socket, counter: str) -> None:
+            with suppress(OSError):
+                while data := source.recv(1 << 20):
+                    with counting:
+                        setattr(line, counter, getattr(line, counter) + len(data))
+                    target.sendall(data)
+            with suppress(OSError):
+                target.shutdown(socket.SHUT_RDWR)
+
+        def accept() -> None:
+            with suppress(OSError):
+                while True:
+                    near, _ = server.accept()
+                    far = socket.create_connection(("127.0.0.1", to_port))
+                    for way in ((near, far, "in_bytes"), (far, near, "out_bytes")):
+                        way[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                        threading.Thread(target=pass_on, args=way, daemon=True).start()
+
+        threading.Thread(target=accept, daemon=True).start()
+        yield line

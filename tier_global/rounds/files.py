@@ -1,0 +1,120 @@
+"""The files of a round, in a folder by their digests; what is missing is fetched from the hub's store.
+
+A file is held against its digest when it is first used, so nobody who passes it on is trusted. Adapters stay
+in their files: memory does not grow with their size or number.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Protocol
+
+from contracts.adapter_file import FileTensors, write_tensors
+from contracts.api.client.errors import HubRefused
+from contracts.digests import file_digest, sha256_digest
+from contracts.files import partial, write_whole
+from contracts.manifest import Manifest, Named
+from contracts.parent import Parent, open_parent
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+
+MAX_ARTIFACT_BYTES = 1 << 30
+_NOT_TO_BE_HAD = ("not_found", "wrong_bytes", "artifact_too_large")
+"""What says something of the file; other refusals are about who asks, or when."""
+
+
+class Store(Protocol):
+    """Artifacts by digest. Every method may raise HubUnavailable, HubRefused or OSError."""
+
+    def download(self, digest: str, file: Path, most_bytes: int) -> None:
+        """Put the artifact at ``file``, whole and checked; what broke off goes on."""
+
+    def upload(self, digest: str, file: Path) -> None:
+        """Store a file, unless it is there; what broke off goes on."""
+
+
+class FileMissing(HubRefused):
+    """The store has no file with the digest."""
+
+
+class RoundFiles:
+    """Whatever needs a file may raise FileMissing, and as ``Store``."""
+
+    def __init__(self, folder: Path, store: Store) -> None:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._folder = folder
+        self._store = store
+        self._checked: set[str] = set()
+        self._written: list[str] = []
+        self.fetched_bytes = self.stored_bytes = 0
+
+    def has(self, digest: str) -> bool:
+        """Whether the file is here, and its bytes have not gone bad."""
+        path = self._folder / digest
+        if digest not in self._checked and path.exists() and file_digest(path) == digest:
+            self._checked.add(digest)
+        return digest in self._checked
+
+    def path(self, digest: str, most_bytes: int = MAX_ARTIFACT_BYTES) -> Path:
+        """Where the file is, once it is here."""
+        path = self._folder / digest
+        if not self.has(digest):
+            try:
+                self._store.download(digest, path, most_bytes)
+            except HubRefused as refusal:
+                if refusal.code in _NOT_TO_BE_HAD:
+                    raise FileMissing(
+                        f"{digest} is not to be had: {refusal}", code="file_missing"
+                    ) from refusal
+                raise
+            self._checked.add(digest)
+            self.fetched_bytes += path.stat().st_size
+        return path
+
+    def spec(self, digest: str) -> TaskSpec:
+        """A task's spec. Raises InvalidTaskSpec."""
+        return TaskSpec.parse(self.path(digest, MAX_SPEC_BYTES).read_bytes())
+
+    def parent(self, spec: TaskSpec, digest: str) -> Parent:
+        """A round's parent. Raises InvalidAdapter."""
+        return open_parent(spec, digest, self.path(digest))
+
+    def adapter(self, manifest: Manifest, digest: str) -> FileTensors:
+        """A proposal's tensors. Raises InvalidAdapter."""
+        return FileTensors(manifest, self.path(digest))
+
+    def keep(self, data: bytes) -> str:
+        """Put bytes here that could not be made again, durably; their digest."""
+        digest = sha256_digest(data)
+        write_whole(self._folder / digest, data, is_private=True)
+        self._checked.add(digest)
+        return digest
+
+    def write(self, manifest: Manifest, tensors: Iterable[Named]) -> str:
+        """Put the canonical file of tensors here; its digest. Raises InvalidAdapter."""
+        beside = partial(self._folder / "new")
+        try:
+            write_tensors(manifest, tensors, beside)
+            digest = file_digest(beside)
+            if not (self._folder / digest).exists():
+                self._written.append(digest)
+            beside.replace(self._folder / digest)
+        finally:
+            beside.unlink(missing_ok=True)
+        self._checked.add(digest)
+        return digest
+
+    def upload(self, digest: str) -> None:
+        """Have the store hold a file that is here."""
+        self._store.upload(digest, self._folder / digest)
+        self.stored_bytes += (self._folder / digest).stat().st_size
+
+    @contextmanager
+    def scratch(self) -> Iterator[None]:
+        """The files that ``write`` adds in the block go at its end."""
+        self._written.clear()
+        try:
+            yield
+        finally:
+            for digest in self._written:
+                (self._folder / digest).unlink(missing_ok=True)
+                self._checked.discard(digest)
