@@ -5,7 +5,8 @@ run them. The adapter is LoRA of rank 32 on all linear layers of Mistral 7B, in 
 each network's inner tier is ``_scale_network``. It needs some 30 GB of disk.
 
 Memory is the kernel's peak of resident pages (VmHWM), mapped files included. Bytes are counted between each
-node and the hub's two ports, by a forwarder that knows nothing of HTTP.
+node and the hub's two ports, by a forwarder that knows nothing of HTTP. A conductor is a fork: idle is the
+process that it is forked from.
 """
 
 import math

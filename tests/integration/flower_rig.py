@@ -135,7 +135,7 @@ class FlowerRig:
         until(lambda: _listens(self.proxy_port), START_TIMEOUT_S, "the proxy")
 
     def start_node(self, name: str, config: Path, **urls: str) -> None:
-        """Start a node by its own command; it dials the conductor's hub and this rig, unless told otherwise."""
+        """Start a node by its own command; it dials the conductor's hub and this rig, or the ``urls``."""
         link = f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self._dialled_port}"
         urls = {"hub_url": self.conductor_environment["COLLEGIUM_URL"], "superlink_url": link} | urls
         set_settings(config, **urls, supernode_port=free_port())
