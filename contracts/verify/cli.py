@@ -31,7 +31,11 @@ from contracts.verify.watch.loop import keep_watching, log
 from contracts.verify.watch.watcher import Watched, Watcher
 from contracts.verify.watch.webhook import Webhook
 
-app = typer.Typer(help="Recompute a task from the chain and its artifacts.", add_completion=False)
+app = typer.Typer(
+    help="Recompute a task from the chain and its artifacts.",
+    add_completion=False,
+    pretty_exceptions_show_locals=False,
+)
 
 _WATCHING = "With --watch"
 _watch_option = partial(typer.Option, rich_help_panel=_WATCHING)

@@ -10,10 +10,17 @@ from pydantic import BaseModel
 from orchestrator.flower.command import CONNECTION
 
 
+class Registration(BaseModel):
+    """Flower's number for a key, and the address that it is registered for."""
+
+    id: int
+    node: str
+
+
 class SuperLinkNodes(BaseModel):
     """Registered keys, and addresses of nodes that are online: None without authentication."""
 
-    keys: frozenset[str]
+    keys: dict[str, Registration]
     online: frozenset[str] | None
 
     def is_online(self, node: str) -> bool:

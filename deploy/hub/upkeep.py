@@ -2,8 +2,11 @@
 
 import logging
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
 
 from sqlalchemy import delete, select
 
@@ -17,7 +20,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Records
 from orchestrator.enrolment.tables import EnrolmentRecord
-from orchestrator.flower.command import register_node
+from orchestrator.flower.command import register_node, unregister_node
 from orchestrator.flower.ports import FlowerError
 from orchestrator.identity.tokens import TokenService
 from orchestrator.notices.tables import Notice, notices
@@ -34,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class Upkeep:
-    """Renews the conductor's token, registers Flower keys, and keeps the notices; for the lease's holder."""
+    """Renews the conductor's token, and keeps Flower's keys and the notices; for the lease's holder."""
 
     settings: Settings
     records: Records
@@ -113,19 +116,7 @@ class Upkeep:
     def _nodes_missing(self, tasks: list[TaskState]) -> str | None:
         if self._nodes is None or self.settings.flower_home is None:
             return None
-        with self.records.read() as unit:
-            admitted = {node.node for node in unit[ProjectionRepository].nodes() if node.admitted}
-            approved = select(EnrolmentRecord).filter_by(status="approved")
-            enrolments = [each for each in unit.scalars(approved) if each.node in admitted]
-        for each in enrolments:
-            # Flower's command takes seconds, and may refuse a network's key for ever.
-            key = each.statement["flower_key"]
-            if key and key not in self._nodes.keys and self._is_due(key, _REGISTER_AGAIN_S):
-                try:
-                    register_node(self.settings.flower_home, each.node, key)
-                    logger.info("the Flower key of %s is registered", each.node)
-                except FlowerError as error:
-                    logger.warning("the Flower key of %s is not registered: %s", each.node, error)
+        self._keep_keys(self.settings.flower_home, self._nodes, tasks)
         waiting = (task for task in tasks if task.may_open_rounds and not task.has_open_round)
         short = [
             f"{_HOLDS_ROUNDS} for task {task.task}: it needs {task.terms.min_seats} nodes, "
@@ -134,6 +125,40 @@ class Upkeep:
             if self._online(task) < task.terms.min_seats
         ]
         return "; ".join(short) or None
+
+    def _keep_keys(self, home: Path, known: SuperLinkNodes, tasks: list[TaskState]) -> None:
+        """Register admitted nodes' keys; remove those of dismissed ones, once their last round is over."""
+        with self.records.read() as unit:
+            admitted = {node.node: node.admitted for node in unit[ProjectionRepository].nodes()}
+            approved = select(EnrolmentRecord).filter_by(status="approved")
+            wanted = {
+                each.statement["flower_key"]: each.node
+                for each in unit.scalars(approved)
+                if admitted.get(each.node)
+            }
+            rounds = (
+                unit[ProjectionRepository].round(task.task, task.rounds_requested)
+                for task in tasks
+                if task.has_open_round
+            )
+            seated = {node for state in rounds if state is not None for node in state.seats}
+        for key, node in wanted.items():
+            if key and key not in known.keys:
+                self._have(f"the Flower key of {node}", "registered", partial(register_node, home, node, key))
+        for each in known.keys.values():
+            if admitted.get(each.node) is False and each.node not in seated:
+                self._have(
+                    f"the Flower key of {each.node}", "removed", partial(unregister_node, home, each.id)
+                )
+
+    def _have(self, what: str, done: str, command: Callable[[], object]) -> None:
+        # Flower's command takes seconds, and may refuse a network's key for ever.
+        if self._is_due(f"{what} {done}", _REGISTER_AGAIN_S):
+            try:
+                command()
+                logger.info("%s is %s", what, done)
+            except FlowerError as error:
+                logger.warning("%s is not %s: %s", what, done, error)
 
     def _online(self, task: TaskState) -> int:
         nodes = self._nodes

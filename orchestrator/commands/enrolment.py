@@ -42,7 +42,7 @@ def invite(
         raise bad_input(f"{out} exists already; an invite goes into a new file", "bad_file")
     hub = settings_or_error()
     if hub.public_url is None:
-        raise bad_input("the invite names the hub's address: set COLLEGIUM_PUBLIC_URL", "bad_settings")
+        raise bad_input("the invite names the hub's address: set public_url in hub.toml", "bad_settings")
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
     letter = Invite.without_secret(name, hub.public_url, ca, deployment_in(hub.deployment_file))
     lasts_s = lasts_h * _HOUR_S

@@ -57,6 +57,11 @@ def register_node(home: Path, node: str, public_key: str) -> bool:
     return True
 
 
+def unregister_node(home: Path, number: int) -> None:
+    """Have a SuperLink let the key with its number in no more. Raises FlowerError."""
+    run_flwr(home, TIMEOUT_S, "supernode", "unregister", str(number), CONNECTION)
+
+
 def _environment(home: Path) -> dict[str, str]:
     return {
         **os.environ,

@@ -57,7 +57,7 @@ class WebhookService:
             Unacceptable: a kind is none, or there are too many webhooks.
         """
         if self.key is None:
-            raise Unavailable("webhooks are off: COLLEGIUM_WEBHOOK_KEY_FILE is not set")
+            raise Unavailable("webhooks are off: the hub's webhook_key_file is not set")
         for kind in kinds:
             if not is_kind_pattern(kind):
                 raise Unacceptable(f"{kind[:80]!r} is no kind of events, such as round.final or round.*")

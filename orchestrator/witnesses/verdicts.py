@@ -49,7 +49,7 @@ def _own_fault(sighting: Sighting, chain_id: int, highest: int) -> str | None:
     if sighting.chain_id is not None and sighting.chain_id != chain_id:
         return f"the {name} is chain {sighting.chain_id}, the deployment's is {chain_id}"
     if isinstance(sighting.error, QuotaUsedUp):
-        return f"the quota of the {name} is used up; get a larger one, or raise COLLEGIUM_POLL_S"
+        return f"the quota of the {name} is used up; get a larger one, or raise poll_s in hub.toml"
     if sighting.error is not None or sighting.head is None:
         return f"the {name} does not answer as it should"
     if sighting.head + MOST_LAG_BLOCKS < highest:

@@ -6,7 +6,9 @@ Other pages go on from here, on further machines.
 import json
 import re
 import shlex
+import shutil
 import ssl
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -18,12 +20,26 @@ import httpx
 from tests.chain.anvil import Anvil, start_anvil
 from tests.deploy.machines import Machine, machines
 from tests.deploy.pages import Page
+from tests.integration.certificates import self_signed
 from tests.integration.flower_rig import until
 from tests.integration.network_hosts import NetworkHosts
 
 MEMBERS = ("ADA", "BEN", "EVA")
 WAIT_S = 300.0
+CERTIFICATE = "certificate.pem"
+"""Of the chain's endpoint, which vouches for itself."""
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
+_PROVIDER = """
+daemon off; master_process off; pid {folder}/nginx.pid; events {{}}
+http {{
+    access_log off;
+    server {{
+        listen 443 ssl; ssl_certificate {certificate}; ssl_certificate_key {key};
+        client_body_buffer_size 1m;
+        location / {{ proxy_pass http://127.0.0.1:8545; proxy_buffering off; }}
+    }}
+}}
+"""
 
 
 @dataclass
@@ -108,20 +124,28 @@ def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterato
         _chain(folder, hosts) as chain,
     ):
         whole = Consortium(page, hosts, made, chain)
+        for machine in made.values():
+            machine.variables["RPC_URL"] = "https://chain.example.org"
+        shutil.copy(folder / CERTIFICATE, whole.hub.file("/usr/local/share/ca-certificates/chain.crt"))
+        whole.hub.run("update-ca-certificates")
         _found(whole, settings)
         yield whole
 
 
 @contextmanager
 def _chain(folder: Path, hosts: NetworkHosts) -> Iterator[Anvil]:
-    options = ("--block-time", "1", "--host", hosts["chain"].address)
+    """Anvil behind TLS, as a provider has it."""
+    certificate, key = self_signed(folder, "chain.example.org")
+    (folder / "nginx.conf").write_text(_PROVIDER.format(folder=folder, certificate=certificate, key=key))
     with hosts["chain"].entered():
-        process, anvil = start_anvil(folder / "anvil.log", *options, port=8545)
+        process, anvil = start_anvil(folder / "anvil.log", "--block-time", "1", port=8545)
+        proxy = subprocess.Popen(["/usr/sbin/nginx", "-e", "stderr", "-c", folder / "nginx.conf"])
     try:
         yield anvil
     finally:
-        process.terminate()
-        process.wait()
+        for each in (proxy, process):
+            each.terminate()
+            each.wait()
 
 
 def _found(whole: Consortium, settings: dict[str, object]) -> None:
@@ -131,7 +155,6 @@ def _found(whole: Consortium, settings: dict[str, object]) -> None:
         (hub.variables[member],) = re.findall(
             _ADDRESS, council.run(page["member makes a key"], HOME=f"/root/{member}")
         )
-    hub.variables["RPC_URL"] = whole.chain.rpc_url.replace("127.0.0.1", "chain.example.org")
     hub.run(page["prepare"], online=True)
     hub.run(page["database"])
     hub.run(page["install"], online=True)

@@ -17,9 +17,9 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
 from contracts.manifest import adapter_digest
 from contracts.phase import Phase
-from deploy.hub.superlink_nodes import SuperLinkNodes, superlink_nodes
+from deploy.hub.superlink_nodes import Registration, superlink_nodes
 from orchestrator.chain.ports import RequestRound
-from orchestrator.flower.command import register_node
+from orchestrator.flower.command import register_node, unregister_node
 from tests.chain.anvil import running_anvil
 from tests.chain.world import GENESIS, MANIFEST, World
 from tests.integration.certificates import self_signed
@@ -385,9 +385,13 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         assert register(node, keys["honest"])
         assert register(other, keys["thief"])
         assert not register(other, keys["thief"])
-        assert superlink_nodes(rig.client_home) == SuperLinkNodes(
-            keys={keys["honest"], keys["thief"]}, online=set()
-        )
+        # It was in once.
+        assert register(node, keys["stranger"])
+        unregister_node(rig.client_home, registered(rig)[keys["stranger"]].id)
+        assert {key: each.node for key, each in registered(rig).items()} == {
+            keys["honest"]: node,
+            keys["thief"]: other,
+        }
         # The thief has the node's account key and the other's Flower key. Nobody knows the stranger's.
         for name, account in (("honest", node), ("thief", node), ("stranger", other)):
             key_file = str(tmp_path / name)
@@ -411,6 +415,13 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         assert consortium.jobs("thief") == consortium.jobs("stranger") == []
         assert "SuperNode ID" not in rig.log_of("stranger")
         assert not rig.has_ended("stranger")
+
+
+def registered(rig: FlowerRig) -> dict[str, Registration]:
+    known = superlink_nodes(rig.client_home)
+    assert known is not None
+    assert known.online == set()
+    return known.keys
 
 
 def make_flower_key(file: Path) -> str:

@@ -12,10 +12,11 @@ from typing import Any
 import pytest
 
 from contracts.digests import sha256_digest
+from contracts.orders import Dismiss
 from deploy.hub import endings
 from deploy.hub import upkeep as service
 from deploy.hub.certificates import keep_authority
-from deploy.hub.superlink_nodes import SuperLinkNodes
+from deploy.hub.superlink_nodes import Registration, SuperLinkNodes
 from deploy.hub.upkeep import Upkeep
 from orchestrator.common.clock import DAY_S, SystemClock
 from orchestrator.flower.ports import FlowerError
@@ -42,7 +43,7 @@ class Around:
     upkeep: Upkeep = field(init=False)
 
     def nodes(self, _home: Path) -> SuperLinkNodes | None:
-        keys = frozenset(key for _, key in self.keys)
+        keys = {key: Registration(id=place, node=node) for place, (node, key) in enumerate(self.keys)}
         return None if self.online is None else SuperLinkNodes(keys=keys, online=self.online)
 
     def number(self, _method: str, *_: object) -> int:
@@ -72,6 +73,7 @@ def around(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Around]:
     monkeypatch.setattr(endings, "gas_price_wei", lambda _chain: 7)
     monkeypatch.setattr(service, "superlink_nodes", around.nodes)
     monkeypatch.setattr(service, "register_node", lambda _home, *key: around.keys.append(key))
+    monkeypatch.setattr(service, "unregister_node", lambda _home, place: around.keys.pop(place))
     yield around
     around.rig.close()
 
@@ -175,3 +177,18 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
     for _ in range(2):
         around.look()
     assert around.keys == [(ACCOUNT, FLOWER_KEY)]
+
+
+def test_a_dismissed_nodes_flower_key_goes_when_its_last_round_is_over(around: Around) -> None:
+    rig, (dismissed, other) = around.rig, (each.address for each in NETWORKS[:2])
+    around.keys += [(dismissed, "a key"), (other, "another"), (RELAYER, "registered by hand")]
+    around.look()
+    rig.start_task(rounds=1)
+    rig.round_in("training")
+    rig.order(Dismiss(node=dismissed))
+    around.look()
+    assert len(around.keys) == 3
+
+    rig.play_round()
+    around.look()
+    assert [node for node, _ in around.keys] == [other, RELAYER]

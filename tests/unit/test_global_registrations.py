@@ -39,6 +39,7 @@ def test_a_node_that_was_removed_is_not_although_it_never_came(folder: Path) -> 
     state.delete_node(NOOP_FLWR_AID, state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30))
     assert not list(folder.iterdir())
     assert started().get_node_id_by_public_key(KEY) is None
+    assert state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30), "it may begin anew"
 
 
 def test_a_node_that_cannot_be_written_down_is_not_registered(

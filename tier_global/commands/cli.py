@@ -17,7 +17,11 @@ from tier_global.commands.output import (
 )
 
 app = typer.Typer(
-    help="A network's node: make it, approve tasks, run it.", add_completion=False, no_args_is_help=True
+    help="A network's node: make it, approve tasks, run it.",
+    add_completion=False,
+    no_args_is_help=True,
+    # A traceback would show the key that a function holds.
+    pretty_exceptions_show_locals=False,
 )
 
 ParentOption = Annotated[int | None, typer.Option(hidden=True, help="End with this process.")]

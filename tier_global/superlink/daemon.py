@@ -113,7 +113,11 @@ class Roll:
             nodes = scope["app"].state.linkstate_factory.state().get_node_info()
             # Without authentication, keys are thrown away and names are empty.
             nodes = nodes if self._knows_nodes else ()
-            keys = [_as_enrolled(node.public_key) for node in nodes if node.status != NodeStatus.UNREGISTERED]
+            keys = {
+                _as_enrolled(node.public_key): {"id": node.node_id, "node": node.name or ""}
+                for node in nodes
+                if node.status != NodeStatus.UNREGISTERED
+            }
             online = [node.name for node in nodes if node.status == NodeStatus.ONLINE]
             app = JSONResponse({"keys": keys, "online": online if self._knows_nodes else None})
         await app(scope, receive, send)

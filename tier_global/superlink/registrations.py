@@ -76,7 +76,9 @@ class RegisteredNodes(InMemoryLinkState):
             if node is not None and node.online_until is None:
                 node.online_until = 0.0  # Flower compares it, also where the node never came
             super().delete_node(owner_aid, node_id)
-            self._file(self.nodes[node_id].public_key).unlink(missing_ok=True)
+            self._file(key := self.nodes[node_id].public_key).unlink(missing_ok=True)
+            # As after a restart: Flower would refuse the key for good.
+            del self.node_public_key_to_node_id[key]
 
     def _file(self, public_key: bytes) -> Path:
         return self.folder / base64.b64encode(public_key).decode()[-_NAME_CHARACTERS:]

@@ -1,0 +1,188 @@
+"""``docs/deploy-network.md``, command by command: two networks of two hospitals, until the adapter is home.
+
+The page speaks of the network aurora and of hospital-1; for the others, these names are replaced.
+"""
+
+import csv
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from contracts.digests import file_digest
+from deploy.local import random_llama, toy_data
+from tests.deploy.consortium import CERTIFICATE, MEMBERS, WAIT_S, Consortium, consortium
+from tests.deploy.machines import SOURCES, Machine
+from tests.deploy.pages import Page, commands_in
+from tests.integration.flower_rig import until
+
+pytestmark = pytest.mark.timeout(3600)
+
+PAGE = Page("deploy-network.md")
+NETWORKS = ("aurora", "boreas")
+SITES = [(network, number) for network in NETWORKS for number in (1, 2)]
+MODEL = "/srv/random-llama"
+ROUND_S = 1_500.0
+_DIGEST = r"0x[0-9a-f]{64}"
+
+
+@dataclass
+class Operator:
+    """Types the page's steps on one machine, with the names of its network and hospital."""
+
+    machine: Machine
+    network: str
+    number: int = 1
+
+    def step(self, name: str, *, typed: str = "", **variables: str) -> str:
+        """What a step says. Only the installation reaches package registries."""
+        said = []
+        for command in commands_in(self.commands(name)):
+            online = command.startswith("/opt/collegium/bin/pip")
+            said.append(self.machine.run(command, typed=typed, online=online, **variables))
+        return "".join(said)
+
+    def commands(self, name: str) -> str:
+        """A step with this operator's names."""
+        text = PAGE[name].replace("aurora", self.network)
+        text = text.replace("--group 1", f"--group {NETWORKS.index(self.network) + 1}")
+        return text if self.number == 1 else text.replace("hospital-1", f"hospital-{self.number}")
+
+
+def site(whole: Consortium, network: str, number: int) -> Operator:
+    return Operator(whole.machines[f"{network}{number}"], network, number)
+
+
+def council_signs(whole: Consortium, said: str) -> None:
+    (digest,) = set(re.findall(rf"council approve ({_DIGEST})", said))
+    environment = "".join(line + "\n" for line in commands_in(whole.page["member signs"])[:3])
+    for member in MEMBERS[:2]:
+        commands = environment + PAGE["member approves"]
+        whole.machines["council"].run(commands, typed="yes\n", HOME=f"/root/{member}", DIGEST=digest)
+
+
+def prepare(operator: Operator, like: Machine | None) -> None:
+    """Where another machine has installed the same, pip finds its packages there already."""
+    operator.step("prepare")
+    if like is not None:
+        subprocess.run(
+            ["cp", "-a", like.file("/opt/collegium/lib"), operator.machine.file("/opt/collegium")], check=True
+        )
+
+
+def join(whole: Consortium, folder: Path, network: str) -> str:
+    """A network's node, until it is admitted; the fingerprint of its authority."""
+    hub, node = Operator(whole.hub, network), Operator(whole.machines[network], network)
+    for machine in whole.machines.values():
+        with machine.file("/etc/hosts").open("a") as hosts:
+            hosts.write(f"{node.machine.host.address} fl.{network}.example\n")
+    hub.step("invite")
+    whole.hub.copy(f"/root/{network}.invite", node.machine)
+    prepare(node, None if network == NETWORKS[0] else whole.machines[NETWORKS[0]])
+    shutil.copy(folder / CERTIFICATE, node.machine.file("/root/chain.pem"))
+    said = node.step("node", COLLEGIUM_CA_FILE="/root/chain.pem")
+    council_signs(whole, hub.step("approve the enrolment", ENROLMENT=str(NETWORKS.index(network) + 1)))
+    return fingerprint_in(said)
+
+
+def fingerprint_in(said: str) -> str:
+    found = re.search(r"fingerprint[^:\n]*:\s+(\S+)", said)
+    assert found, said
+    return found[1]
+
+
+def connect(whole: Consortium, folder: Path, network: str, number: int, authority: str) -> None:
+    """A hospital, until its site runs."""
+    hospital, name = site(whole, network, number), f"hospital-{number}"
+    prepare(hospital, None if (network, number) == SITES[0] else site(whole, *SITES[0]).machine)
+    shutil.copytree(folder / "records" / network / name, hospital.machine.file("/srv/records"))
+    random_llama.write(hospital.machine.file(MODEL))
+    key = fingerprint_in(hospital.step("hospital", AUTHORITY=authority))
+    hospital.step("hospital gives the records")
+    node = Operator(whole.machines[network], network, number)
+    request = f"{name}.request.zip"
+    hospital.machine.copy(
+        f"/var/lib/collegium-hospital/kit/request/{request}", node.machine, f"/root/{request}"
+    )
+    answer = re.search(r"/\S+\.signed\.zip", node.step("certify", KEY=key))
+    assert answer
+    node.machine.copy(answer[0], hospital.machine, f"/var/lib/collegium-hospital/{name}.signed.zip")
+    hospital.step("hospital starts")
+
+
+@pytest.fixture(scope="module")
+def whole(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
+    folder = tmp_path_factory.mktemp("networks")
+    toy_data.build(1, folder / "records", NETWORKS, 2)
+    with consortium(folder, *NETWORKS, *(f"{network}{number}" for network, number in SITES)) as made:
+        authorities = {network: join(made, folder, network) for network in NETWORKS}
+        for network, number in SITES:
+            connect(made, folder, network, number, authorities[network])
+        yield made
+
+
+def order_task(whole: Consortium) -> None:
+    """Its author works at the first hospital, with a sample of the records there."""
+    author = site(whole, *SITES[0])
+    records = [json.loads(line) for line in author.machine.file("/srv/records/train.jsonl").open()]
+    with author.machine.file(f"{SOURCES}/notes.csv").open("w", newline="") as file:
+        csv.writer(file).writerows([records[0].keys(), *(record.values() for record in records)])
+    whole.hub.copy("/var/lib/collegium/tokens/admin", author.machine, "/root/token")
+    whole.hub.copy("/etc/collegium/tls/authority.pem", author.machine, "/root/authority.pem")
+    of_hub = {"COLLEGIUM_URL": "https://hub.example.org", "COLLEGIUM_TOKEN_FILE": "/root/token"}
+    council_signs(whole, author.step("task", MODEL=MODEL, COLLEGIUM_CA_FILE="/root/authority.pem", **of_hub))
+    until(lambda: whole.ask("GET", "/v1/tasks/1").is_success, WAIT_S, "the task")
+
+
+def approve(whole: Consortium, network: str) -> None:
+    node = Operator(whole.machines[network], network)
+
+    def are_connected() -> bool:
+        return "hospitals: all are connected" in node.machine.attempt("collegium node doctor")[1]
+
+    until(are_connected, WAIT_S, f"the hospitals of {network}")
+    code, said = node.machine.attempt(node.commands("node approves"), typed="yes\n")
+    assert code == 3, said
+    assert "the base model is missing" in said
+    for number in (1, 2):
+        hospital = site(whole, network, number)
+        hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --at {MODEL}")
+    assert "small round" in site(whole, network, 1).step("hospital doctor")
+    node.step("node approves", typed="yes\n")
+
+
+def test_a_task_goes_from_its_draft_to_the_adapter_at_home(whole: Consortium) -> None:
+    order_task(whole)
+    for network in NETWORKS:
+        approve(whole, network)
+
+    def is_closed() -> bool:
+        return whole.ask("GET", "/v1/tasks/1/rounds/1").json().get("phase") in (
+            "final",
+            "rejected",
+            "aborted",
+        )
+
+    until(is_closed, ROUND_S, "the first round")
+    first = whole.ask("GET", "/v1/tasks/1/rounds/1").json()
+    assert (first["phase"], len(first["proposals"]), first["faults"]) == ("final", len(NETWORKS), [])
+    node = Operator(whole.machines[NETWORKS[1]], NETWORKS[1])
+    node.step("fetch")
+    models = {each["aggregate_digest"] for each in whole.ask("GET", "/v1/tasks/1/rounds").json()["items"]}
+    assert file_digest(node.machine.file("/root/trained/adapter.safetensors")) in models
+    assert not list(node.machine.file("/opt/collegium/lib").glob("*/site-packages/torch"))
+
+
+def test_every_step_of_the_page_was_run_and_they_are_few() -> None:
+    assert PAGE.not_run == set()
+    counted = {
+        ("node",): 4,
+        ("hospital", "hospital starts"): 3,
+        ("task", "member approves", "node approves", "fetch"): 5,
+    }
+    assert {steps: sum(len(commands_in(PAGE[step])) for step in steps) for steps in counted} == counted
