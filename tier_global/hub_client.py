@@ -31,6 +31,7 @@ from contracts.messages import (
     Rotation,
     UnixSeconds,
 )
+from contracts.net.deadline import deadline
 from contracts.phase import Phase
 from contracts.task import MAX_SPEC_BYTES
 from tier_global.rounds.files import Store
@@ -40,6 +41,7 @@ NodeMessage = Approval | Revocation | Rotation
 _TIMEOUT_S = 20.0
 _STORING_S = 120.0
 """The hub is silent while it checks a whole upload and hands it on to its store."""
+_LEAST_CACHE_BYTES_PER_S = 2e6
 
 log = logging.getLogger("collegium.node")
 
@@ -95,7 +97,7 @@ class Hub(Store, Protocol):
 
 
 class HttpStore:
-    """The hub's artifacts. A cache is asked first; what it does not give, the hub is asked for."""
+    """The hub's artifacts. A cache is asked first, without the token, until it fails once."""
 
     def __init__(
         self,
@@ -106,15 +108,17 @@ class HttpStore:
         cache_url: str | None = None,
     ) -> None:
         self._files = Session(url, token, timeout_s=_STORING_S, transport=transport)
-        self._cache = None if cache_url is None else Session(cache_url, token, timeout_s=_TIMEOUT_S)
+        self._cache = None if cache_url is None else Session(cache_url, None, timeout_s=_TIMEOUT_S)
 
     def download(self, digest: str, file: Path, most_bytes: int) -> None:
         if self._cache is not None:
             try:
-                artifacts.download(self._cache, digest, file, most_bytes)
+                with deadline(_TIMEOUT_S + most_bytes / _LEAST_CACHE_BYTES_PER_S):
+                    artifacts.download(self._cache, digest, file, most_bytes)
                 return
             except HubError as error:
                 log.warning("the cache does not give %s, so the hub is asked: %s", digest, error)
+                self._cache = None
         artifacts.download(self._files, digest, file, most_bytes)
 
     def upload(self, digest: str, file: Path) -> None:

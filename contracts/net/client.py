@@ -44,16 +44,19 @@ def open_client(
 
 
 def uncompressed_chunks(response: httpx.Response) -> Iterator[bytes]:
-    """The body of an answer that is not trusted, piece by piece, each as large as it came.
+    """The body of an answer that is not trusted, piece by piece. Errors as ``require_uncompressed``."""
+    require_uncompressed(response)
+    yield from response.iter_raw()
 
-    What is compressed grows a thousandfold when it is read, all of it before a size can be checked.
+
+def require_uncompressed(response: httpx.Response) -> None:
+    """What is compressed grows a thousandfold when it is read, all of it before a size can be checked.
 
     Raises:
         httpx.DecodingError: it is compressed.
     """
     if response.headers.get("Content-Encoding", "").strip().lower() not in ("", "identity"):
         raise httpx.DecodingError("it answered with compressed data, which was not asked for")
-    yield from response.iter_raw()
 
 
 @dataclass(frozen=True)

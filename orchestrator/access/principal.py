@@ -6,6 +6,8 @@ from typing import get_args
 from contracts.api.identity import Role
 
 ROLES: tuple[Role, ...] = get_args(Role)
+GRANT = "grant of a round"
+"""The name of those tokens of a node that are not its operators', and of no others."""
 
 
 @dataclass(frozen=True)
@@ -30,5 +32,10 @@ class Principal:
 
     @property
     def account(self) -> str:
-        """Whom bounds count: however many tokens a network's operators have, they are one."""
+        """Whom bounds count: however many tokens a network's operators have, they are one.
+
+        Its grants are another: a thief among its operators does not keep it from its rounds.
+        """
+        if self.name == GRANT:
+            return f"grant:{self.node}"
         return f"node:{self.node}" if self.node is not None else f"{self.role}:{self.name}:{self.token}"

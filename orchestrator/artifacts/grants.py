@@ -6,11 +6,11 @@ bounded: so many files, each no larger than an adapter.
 
 from dataclasses import dataclass
 
-from sqlalchemy import delete, select
+from sqlalchemy import delete, select, update
 
 from contracts.api.rounds import GrantAnswer
 from contracts.messages import MAX_REPORT_BYTES
-from orchestrator.access.principal import Principal
+from orchestrator.access.principal import GRANT, Principal
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
@@ -54,14 +54,15 @@ class Grants:
         if node in state.proposers:
             adapter_bytes = stored_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
             most_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
-        name = f"files of task {task}"
-        order = TokenOrder(name=name, role="operator", node=node, operations=OPERATIONS, lasts_s=LASTS_S)
+        order = TokenOrder(name=GRANT, role="operator", node=node, operations=OPERATIONS, lasts_s=LASTS_S)
         with self.records.write() as unit:
             files = []
             if (last := unit.get(Grant, (task, node))) is not None:
-                unit.execute(delete(TokenRecord).filter_by(id=last.token, node=node, name=name))
+                unit.execute(delete(TokenRecord).filter_by(id=last.token, node=node, name=GRANT))
                 files = last.files if last.round == round_number else []
             token = self.tokens.add(unit, order, issued_by=by.name)
+            # SQLite gives the number of a token that has ended to the next one.
+            unit.execute(update(Grant).filter_by(token=token.token).values(token=0))
             unit.merge(Grant(task, node, round_number, token.token, most_bytes, files))
         return GrantAnswer(secret=token.secret)
 
@@ -74,7 +75,7 @@ class Grants:
         """
         with self.records.write() as unit:
             grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))
-            if grant is None or not grant.most_bytes:
+            if principal.name != GRANT or grant is None or not grant.most_bytes:
                 raise NotAllowed("a node stores files only with the grant of a proposer", code="no_grant")
             if size_bytes is None or size_bytes > grant.most_bytes:
                 raise TooLarge(f"a file of this round says its length, {grant.most_bytes} bytes at most")

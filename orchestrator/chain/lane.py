@@ -23,6 +23,9 @@ from orchestrator.chain.ports import (
 
 _MOST_BATCH_BYTES = 120 * 1024
 """Nodes pass on no transaction above 128 KiB: its nonce, and all after it, would wait for ever."""
+_WALLETS, _WALLET_GAS = 8, 100_000
+"""One estimate stands for many calls, and a contract wallet may take so much more (``Signatures.sol``).
+A large batch has room for more of them anyway; gas that is not used is not paid."""
 
 
 class RpcTransactionLane(SendingAccount):
@@ -73,6 +76,7 @@ class RpcTransactionLane(SendingAccount):
             data = function_data(
                 self._deployment, "Rounds", "relay", [messages[place].data for place in taken]
             )
+        gas += min(len(taken) - 1, _WALLETS) * _WALLET_GAS
         return SignedBatch(self._signed(data, gas, nonce), tuple(taken), refused)
 
     def receipt(self, transaction_hash: str) -> Receipt | None:

@@ -22,7 +22,7 @@ from contracts.files import written_whole
 from contracts.messages import Address
 from orchestrator.access import permissions
 from orchestrator.access.attempts import attempt_here, attempting
-from orchestrator.access.principal import Principal
+from orchestrator.access.principal import GRANT, Principal
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable, Unauthenticated
@@ -115,7 +115,7 @@ class TokenService:
         """The tokens, oldest first; an operator's are those of its node."""
         query = select(TokenRecord)
         if caller.role == "operator":
-            query = query.filter_by(node=caller.node)
+            query = query.filter_by(node=caller.node).where(TokenRecord.name != GRANT)
         with self.records.read() as unit:
             return unit.page(query, TokenRecord.id, after, limit).shown_as(_answer)
 
@@ -240,7 +240,7 @@ class TokenService:
 
 def _of_node(unit: Unit, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
     """A node's tokens that came from signing in, or the others, oldest first."""
-    query = select(TokenRecord).filter_by(node=node).order_by(TokenRecord.id)
+    query = select(TokenRecord).filter_by(node=node).where(TokenRecord.name != GRANT).order_by(TokenRecord.id)
     found = unit.scalars(query.limit(3 * MOST_TOKENS_OF_A_NODE))
     return [token for token in found if (token.issued_by == BY_KEY) is by_key]
 
@@ -258,7 +258,7 @@ def is_live(unit: Unit, token: TokenRecord, now_unix_s: int) -> bool:
 def _owned(unit: Unit, caller: Principal, token: int | None) -> TokenRecord:
     record = None if token is None else unit.get(TokenRecord, token)
     if record is not None:
-        is_of_its_node = caller.role == "operator" and record.node == caller.node
+        is_of_its_node = caller.role == "operator" and record.node == caller.node and record.name != GRANT
         if caller.role == "admin" or record.id == caller.token or is_of_its_node:
             return record
     # In the same words as for a number that was never given: whose tokens there are is not told.
@@ -291,8 +291,8 @@ def _require_no_longer(caller: Principal, ends_unix_s: int) -> None:
 
 
 def _require_sense(request: TokenOrder) -> None:
-    if request.name == BY_KEY:
-        raise Unacceptable(f"no token may be named {BY_KEY!r}")
+    if request.name in (BY_KEY, GRANT):
+        raise Unacceptable(f"no token may be named {request.name!r}")
     if (request.role == "operator") != (request.node is not None):
         raise Unacceptable("an operator's token names its node, and no other token names one")
     if request.lasts_s > LONGEST_LIFETIME_S:

@@ -3,7 +3,7 @@
 import json
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -205,6 +205,33 @@ def test_what_a_cache_does_not_give_comes_from_the_hub(
         store.download(digest, tmp_path / "adapter", len(GENESIS))
         cache.shutdown()
     assert (tmp_path / "adapter").read_bytes() == GENESIS
+
+
+def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
+    rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tier_global.hub_client._TIMEOUT_S", 0.3)
+    monkeypatch.setattr("contracts.api.client.artifacts._BUSY_S", 0)
+    seen: list[str | None] = []
+    ended = threading.Event()
+
+    class Trickle(SimpleHTTPRequestHandler):
+        def do_GET(self) -> None:
+            seen.append(self.headers["Authorization"])
+            with suppress(OSError):
+                self.wfile.write(b"HTTP/1.0 200 OK\r\nX-Slow: ")
+                while not ended.wait(0.01):
+                    self.wfile.write(b"x")
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Trickle) as cache:
+        threading.Thread(target=cache.serve_forever, args=(0.01,), daemon=True).start()
+        token = rig.auditor.headers["Authorization"].removeprefix("Bearer ")
+        store = HttpStore(url, token, cache_url=f"http://127.0.0.1:{cache.server_port}")
+        for name in ("first", "second"):
+            store.download(sha256_digest(GENESIS), tmp_path / name, len(GENESIS))
+        ended.set()
+        cache.shutdown()
+    assert seen in ([None], []), "once, unless the machine was too slow even for that"
 
 
 def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:

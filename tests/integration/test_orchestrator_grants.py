@@ -5,10 +5,15 @@ from pathlib import Path
 
 import httpx
 import pytest
+from sqlalchemy import select
 
 from contracts.digests import sha256_digest
 from contracts.messages import MAX_REPORT_BYTES
+from orchestrator.access.principal import GRANT
 from orchestrator.artifacts.grants import MOST_FILES
+from orchestrator.artifacts.tables import Grant
+from orchestrator.audit.usage import MOST_CHANGES
+from orchestrator.identity.tables import TokenRecord
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS
@@ -107,3 +112,28 @@ def test_grants_are_for_drawn_nodes_of_open_rounds(rig: Rig) -> None:
     assert ask(node, "/v1/tasks/1/rounds/9") == (404, "not_found")
     rig.play_round()
     assert ask(node) == (409, "wrong_phase")
+
+
+def test_a_thief_among_its_operators_does_not_keep_a_node_from_storing(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(MOST_CHANGES, "operator", 2)
+    node = rig.get(ROUND)["proposers"][0]
+    headers, thief = grant(rig, node), rig.operator(node)
+    (number,) = (each["token"] for each in rig.get("/v1/tokens")["items"] if each["name"] == GRANT)
+    assert number not in [each["token"] for each in thief.get("/v1/tokens").json()["items"]]
+    assert thief.delete(f"/v1/tokens/{number}").status_code == 404
+    order = {"name": GRANT, "role": "operator", "node": node, "lasts_s": 60}
+    assert thief.post("/v1/tokens", json=order).status_code == 422
+    made = [thief.post("/v1/tokens", json=order | {"name": "more"}).status_code for _ in range(3)]
+
+    assert made == [201, 201, 429]
+    assert put(rig, headers, b"an adapter").status_code == 201
+
+
+def test_an_old_grant_does_not_speak_for_a_token_that_gets_its_number(rig: Rig) -> None:
+    node = rig.get(ROUND)["proposers"][0]
+    with rig.records.write() as unit:
+        number = max(unit.scalars(select(TokenRecord.id))) + 1
+        unit.add(Grant(0, node, 1, number, 0, []))
+    assert put(rig, grant(rig, node), b"an adapter").status_code == 201

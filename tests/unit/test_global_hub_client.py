@@ -1,12 +1,13 @@
 """The orchestrator's client: what it sends, what it checks, and how refusals and outages differ."""
 
 import json
+from itertools import count
 from pathlib import Path
 
 import httpx
 import pytest
 
-from contracts.api.client.errors import HubRefused, HubUnavailable
+from contracts.api.client.errors import HubError, HubRefused, HubUnavailable
 from contracts.digests import sha256_digest
 from contracts.messages import Reveal, Revocation, Rotation
 from contracts.phase import Phase
@@ -88,6 +89,18 @@ def test_an_artifact_larger_than_any_adapter_is_not_kept(tmp_path: Path) -> None
     with pytest.raises(HubRefused, match="more than 10 bytes"):
         Server(httpx.Response(200, content=DATA)).hub().download(sha256_digest(DATA), tmp_path / "file", 10)
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("status", [200, 404])
+def test_no_answer_is_unpacked_and_no_refusal_read_to_its_end(
+    status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("contracts.api.client.artifacts._BUSY_S", 0)
+    endless = (bytes(1 << 10) for _ in count())
+    headers = {"Content-Encoding": "gzip"} if status == 200 else {}
+    hub = Server(*(httpx.Response(status, headers=headers, content=endless) for _ in range(3))).hub()
+    with pytest.raises(HubError, match=r"compressed|answered 404"):
+        hub.spec_bytes(DIGEST)
 
 
 def test_whether_the_store_has_an_artifact() -> None:

@@ -169,6 +169,23 @@ def test_the_aggregate_is_stored_before_an_attestation_is_handed_in(
     assert was_stored == [True] * len(sim.chain.voters)
 
 
+def test_a_conductor_stays_until_the_store_has_taken_the_last_aggregate(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    upload, tried = sim.hub.upload, list[Phase]()
+
+    def busy(digest: str, file: Path) -> None:
+        tried.append(sim.chain.phase)
+        if tried.count(Phase.FINAL) < 2:
+            raise HubRefused("another piece is on its way", 409, "upload_under_way")
+        upload(digest, file)
+
+    monkeypatch.setattr(sim.hub, "upload", busy)
+    assert sim.conduct() is Phase.FINAL
+    assert {each.aggregate_digest for each in sim.chain.attestations.values()} <= sim.chain.artifacts.keys()
+    assert len(tried) < 5, "not at every tick"
+
+
 def _lose_the_aggregate(sim: Sim) -> tuple[str, bytes]:
     assert sim.conduct() is Phase.FINAL
     (digest,) = {each.aggregate_digest for each in sim.chain.attestations.values()}
@@ -192,7 +209,7 @@ def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
         )
     monkeypatch.setattr(sim.hub, "round", lambda _, number: rounds[number])
 
-    Aggregates(sim.hub, sim.folder / "conductor").store(rounds[3])
+    Aggregates(sim.hub, sim.folder / "conductor", sim.clock).store(rounds[3])
     assert sim.chain.artifacts[digest] == data
 
 

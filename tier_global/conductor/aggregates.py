@@ -3,13 +3,17 @@
 import logging
 from pathlib import Path
 
-from contracts.api.client.errors import HubRefused, HubUnavailable
+from contracts.api.client.errors import HubError
 from contracts.api.rounds import ProposalAnswer, RoundAnswer
 from contracts.errors import ContractViolation
 from contracts.phase import Phase
+from tier_global.backoff import Backoff
+from tier_global.clock import Clock
 from tier_global.hub_client import Hub
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import accepted_parent
+
+_LONGEST_PAUSE_S = 20.0
 
 log = logging.getLogger("collegium.conductor")
 
@@ -17,8 +21,9 @@ log = logging.getLogger("collegium.conductor")
 class Aggregates:
     """Of one round; the adapters that they are made of lie in ``folder`` meanwhile."""
 
-    def __init__(self, hub: Hub, folder: Path) -> None:
+    def __init__(self, hub: Hub, folder: Path, clock: Clock) -> None:
         self._hub = hub
+        self._failures = Backoff[None](clock)
         self._files = RoundFiles(folder, hub)
         self._parent_digest = ""
         """The parent that was seen to."""
@@ -26,12 +31,18 @@ class Aggregates:
         """What the round's aggregate was made of; a reorganisation may bring others."""
         self._unstored: list[str] = []
 
-    def store(self, view: RoundAnswer) -> None:
+    def doubt_parent(self) -> None:
+        """Look again whether the store has the parent: it may have been restored from a backup."""
+        self._parent_digest = ""
+
+    def store(self, view: RoundAnswer) -> bool:
         """Store the round's aggregate once it is tallied, and a parent that the store lacks; each once.
 
-        Raises nothing: a store that takes nothing now must keep nobody from answering. The next call
-        tries again.
+        Raises nothing: a store that takes nothing now must keep nobody from answering. Returns whether
+        nothing is left to try; else a call after a pause tries again.
         """
+        if not self._failures.is_over(None):
+            return False
         is_tallied = view.phase in (Phase.ATTESTING, Phase.FINAL)
         try:
             if self._parent_digest != view.parent_digest:
@@ -43,16 +54,18 @@ class Aggregates:
             while self._unstored:
                 self._files.upload(self._unstored[0])
                 log.info("the aggregate %s is stored", self._unstored.pop(0))
-        except (HubUnavailable, OSError) as error:
+        except (HubError, OSError) as error:
             log.warning("the aggregate is not stored yet: %s", error)
-        except (ContractViolation, HubRefused) as refusal:
-            log.error("the aggregate cannot be made or stored: %s", refusal)
-            self._parent_digest, self._unstored = view.parent_digest, []
-            self._made_of = _accepted(view) if is_tallied else []
+            self._failures.count(None, most_s=_LONGEST_PAUSE_S)
+            return False
+        except ContractViolation as violation:
+            log.error("the aggregate cannot be made: %s", violation)
+            self._parent_digest, self._made_of = view.parent_digest, _accepted(view) if is_tallied else []
+        return True
 
     def _find_parent(self, view: RoundAnswer) -> None:
         """Rebuild the parent from the last final round, if the store lacks it."""
-        if self._hub.has_artifact(view.parent_digest):
+        if view.parent_digest in self._unstored or self._hub.has_artifact(view.parent_digest):
             return
         earlier = (self._hub.round(view.task, number) for number in range(view.round - 1, 0, -1))
         if final := next((each for each in earlier if each.phase is Phase.FINAL), None):

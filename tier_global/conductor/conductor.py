@@ -124,7 +124,7 @@ class Conductor:
         self._roster = Roster(
             task, round_number, domain, mailbox, signers, clock, book, registered_only=registered_only
         )
-        self._aggregates = Aggregates(hub, folder)
+        self._aggregates = Aggregates(hub, folder, clock)
         self._absences = Absences(hub, clock)
         self._relay = Relay(hub, domain, clock, signers, self._absences)
         self._waiting: dict[str, _Asked] = {}
@@ -145,7 +145,7 @@ class Conductor:
             HubUnavailable: the orchestrator was away for too long.
             HubRefused: the orchestrator does not know the round, or does not let this conductor read it.
         """
-        seen_s = in_time_s = self._clock.steady_s()
+        seen_s = in_time_s = entered_s = self._clock.steady_s()
         phase: Phase | None = None
         while True:
             now_s = self._clock.steady_s()
@@ -154,13 +154,17 @@ class Conductor:
                 seen_s, self._deadline_unix_s = now_s, view.deadline_unix_s
                 self._notice_reorganisation(view)
                 if view.phase != phase:
-                    phase = view.phase
+                    phase, entered_s = view.phase, now_s
                     self._grace_ends_s = now_s + min(OPENING_GRACE_S, self._left_s() / 4)
                     log.info("round %d of task %d is in phase %s", self._round, self._task, phase.label)
                 # Before attestations are handed in: they may end the round, and this process with it.
-                self._aggregates.store(view)
+                is_stored = self._aggregates.store(view)
                 if view.phase.closed:
-                    return view.phase
+                    # After a task's last round no other conductor comes who would store its aggregate.
+                    if is_stored or view.phase is not Phase.FINAL or now_s - entered_s > HUB_PATIENCE_S:
+                        return view.phase
+                    self._clock.sleep(TICK_S)
+                    continue
                 if self._left_s() >= 0:
                     in_time_s = now_s
                 elif now_s - in_time_s > STANDSTILL_S:
@@ -300,6 +304,7 @@ class Conductor:
         if code == "hub_unavailable":
             # Its grant may have ended, or be one that a restored hub does not know.
             self._grants.pop(node, None)
+            self._aggregates.doubt_parent()
         self._absences.say(node, PHASE_OF[stage], AbsenceReason.of_code(code))
         # A node that is itself, and says that it is not the one, sees an older chain than we do.
         # Work that was not done in time ends when little is left; before, only a clock can be wrong.

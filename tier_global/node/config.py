@@ -34,7 +34,7 @@ class NodeConfig(BaseModel):
     superlink_url: Annotated[HttpUrl | None, Field(examples=["https://hub.example.org:8443"])] = None
     """Where Flower's SuperLink answers, if not at ``hub_url``."""
     cache_url: Annotated[HttpUrl | None, Field(examples=["https://cache.example.org"])] = None
-    """A cache of the hub's ``/v1/artifacts/`` near this node. It is asked first, and need not be trusted."""
+    """A cache of the hub's ``/v1/artifacts/`` near this node. It is asked first, and gets no token."""
     deployment_file: Path = Path("deployment.json")
     """The addresses of the consortium's contracts. Never take a new copy from the hub."""
     key_file: Path = Path("node.key")

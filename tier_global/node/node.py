@@ -163,6 +163,7 @@ class Node:
         deadline_unix_s = self._checks.work_deadline_unix_s(facts)
         with folder.sole_worker(stage, deadline_unix_s, self._clock):
             folder.take_over((spec_digest, facts.parent_digest))
+            folder.files.remove_partial()
             spec = folder.files.spec(spec_digest)
             parent = folder.files.parent(spec, facts.parent_digest)
             yield _Work(stage, request, facts, folder, spec, spec_digest, parent, deadline_unix_s)

@@ -12,8 +12,9 @@ from typing import Protocol
 from contracts.adapter_file import FileTensors, write_tensors
 from contracts.api.client.errors import HubRefused
 from contracts.digests import file_digest, sha256_digest
-from contracts.files import partial, write_whole
+from contracts.files import PARTIAL, partial, write_whole
 from contracts.manifest import Manifest, Named
+from contracts.messages import MAX_REPORT_BYTES
 from contracts.parent import Parent, open_parent
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 
@@ -76,11 +77,12 @@ class RoundFiles:
 
     def parent(self, spec: TaskSpec, digest: str) -> Parent:
         """A round's parent. Raises InvalidAdapter."""
-        return open_parent(spec, digest, self.path(digest))
+        return open_parent(spec, digest, self.path(digest, spec.parent_manifest.file_bytes))
 
     def adapter(self, manifest: Manifest, digest: str) -> FileTensors:
         """A proposal's tensors. Raises InvalidAdapter."""
-        return FileTensors(manifest, self.path(digest))
+        # As large as the hub takes it from a proposer: what is no adapter is seen to be none.
+        return FileTensors(manifest, self.path(digest, max(manifest.file_bytes, MAX_REPORT_BYTES)))
 
     def keep(self, data: bytes) -> str:
         """Put bytes here that could not be made again, durably; their digest."""
@@ -107,6 +109,11 @@ class RoundFiles:
         """Have the store hold a file that is here."""
         self._store.upload(digest, self._folder / digest)
         self.stored_bytes += (self._folder / digest).stat().st_size
+
+    def remove_partial(self) -> None:
+        """Remove what a killed process was writing."""
+        for path in self._folder.glob(f"{PARTIAL}*"):
+            path.unlink(missing_ok=True)
 
     @contextmanager
     def scratch(self) -> Iterator[None]:

@@ -12,7 +12,6 @@ from typing import BinaryIO
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.client.session import TRIES, Session
 from contracts.digests import digest_text
-from contracts.net.client import UNCOMPRESSED
 
 PIECES_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
@@ -102,7 +101,7 @@ def _rest(
     while True:
         headers = {"Range": f"bytes={written.tell()}-"} if written.tell() else {}
         try:
-            with session.stream("GET", _path(digest), headers=UNCOMPRESSED | headers) as response:
+            with session.stream("GET", _path(digest), headers=headers) as response:
                 if headers and response.status_code != HTTPStatus.PARTIAL_CONTENT:
                     written.truncate(written.seek(0))
                     sha256 = hashlib.sha256()

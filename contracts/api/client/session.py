@@ -12,10 +12,11 @@ from pydantic_core import from_json
 
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.hostile_text import first_fault, shown
-from contracts.net.client import open_client
+from contracts.net.client import UNCOMPRESSED, open_client, require_uncompressed
 
 TIMEOUT_S = 60.0
 TRIES = 3
+_REFUSAL_BYTES = 1 << 16
 _FIRST_PAUSE_S = 0.2
 _KEY_HEADER = "Idempotency-Key"
 _TRY_AGAIN = (408, 425, 429)
@@ -95,13 +96,19 @@ class Session:
         raise AssertionError("the last attempt returns or raises")
 
     @contextmanager
-    def stream(self, method: str, path: str, **arguments: Any) -> Iterator[httpx.Response]:
+    def stream(
+        self, method: str, path: str, *, headers: Mapping[str, str], **arguments: Any
+    ) -> Iterator[httpx.Response]:
         """An answer that is no refusal, before its body is read. Raises HubError."""
         try:
-            with self._http.stream(method, path, **arguments) as response:
+            with self._http.stream(
+                method, path, headers=UNCOMPRESSED | dict(headers), **arguments
+            ) as response:
+                require_uncompressed(response)
                 if not response.is_success:
-                    response.read()
-                yield accepted(response)
+                    said = next(response.iter_bytes(_REFUSAL_BYTES), b"")
+                    accepted(httpx.Response(response.status_code, content=said))
+                yield response
         except httpx.HTTPError as error:
             raise self._unreachable(error) from error
 
