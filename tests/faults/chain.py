@@ -110,6 +110,8 @@ class MortalChain(Chain):
 
     def kill(self) -> None:
         """Kill the node; nobody answers at its address."""
+        if self._process.poll() is not None:
+            return  # a case that failed left it so, and the next ones need not fail with it
         # Anvil's command only starts the binary.
         processes = psutil.Process(self._process.pid).children(recursive=True)
         for process in processes:

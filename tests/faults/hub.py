@@ -156,6 +156,8 @@ class Hub:
 
     def start_worker(self, death: Death | None = None) -> None:
         """Start a worker, which may be told when to die."""
+        # A test may look into it before the process has got so far.
+        (self.folder / "worker.log").touch()
         self.worker = _PROCESSES.Process(
             target=run_worker,
             args=(self.settings, death, self.folder, self.clock_offset_s, self.rpc_timeout_s),
