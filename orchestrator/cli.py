@@ -1,5 +1,7 @@
 """The ``collegium`` command; other packages add theirs by entry points (``commands.plugins``)."""
 
+from importlib.metadata import version
+
 import typer
 
 from contracts.collecting import spare_imports
@@ -47,6 +49,17 @@ app.add_typer(models.models, name="models")
 app.add_typer(rounds.rounds, name="rounds")
 app.add_typer(sessions.sessions, name="sessions")
 app.add_typer(webhooks.webhooks, name="webhooks")
+
+
+def _say_version(is_asked: bool) -> None:
+    if is_asked:
+        typer.echo(f"collegium {version('collegium')}")
+        raise typer.Exit
+
+
+@app.callback()
+def _root(_: bool = typer.Option(False, "--version", callback=_say_version, help="Say the version.")) -> None:
+    pass
 
 
 def main() -> None:

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 import sys
-from importlib.metadata import EntryPoint
+from importlib.metadata import EntryPoint, version
 from pathlib import Path
 
 import pytest
@@ -86,6 +86,11 @@ def test_a_package_that_is_not_installed(other_packages: list[str]) -> None:
     done = runner.invoke(app, ["absent"])
     assert done.exit_code == ExitCode.FAILED
     assert "not installed" in done.stderr
+
+
+def test_the_version_is_the_packages() -> None:
+    result = runner.invoke(app, ["--version"])
+    assert (result.exit_code, result.stdout) == (0, f"collegium {version('collegium')}\n")
 
 
 def test_an_unknown_command_is_bad_usage(other_packages: list[str]) -> None:
