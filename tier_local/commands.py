@@ -3,6 +3,7 @@
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
+from importlib.machinery import PathFinder
 from pathlib import Path
 
 from contracts.digests import sha256_digest
@@ -219,11 +220,18 @@ def run_job(request: JobRequest) -> JobResult:
     """Run the job to its end: simulated here, by POC here, or in the deployed federation.
 
     Raises:
-        BadInput: a hospital found its input wrong; the message names site and reason.
+        BadInput: a hospital found its input wrong; the message names site and reason. Or the hospitals are
+            to work here, and torch is missing.
         DeadlinePassed: the deadline came first.
         JobFailed: the federation ended without an outcome.
         RefusedBySite: a hospital's policy forbids it; the message names site and rule.
     """
+    # On the disk: this process itself may have said that it does without torch.
+    if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
+        raise BadInput(
+            f"in the environment {request.network.environment} the hospitals work on this machine: "
+            "install collegium[hospital] here"
+        )
     started = time.monotonic()
     request.check_deadline()
     request.out_folder.joinpath(LOG_FILE).unlink(missing_ok=True)
