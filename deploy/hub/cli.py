@@ -129,7 +129,7 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
 @reporting
 @in_words()
 def start(
-    only: Annotated[Part | None, typer.Option(help="Be this part alone, as systemd's units do.")] = None,
+    only: Annotated[Part | None, typer.Option(help="Be this part alone, as units and containers do.")] = None,
     _config: ConfigOption = None,
 ) -> None:
     """Run API, worker, SuperLink and proxy in the foreground; each is started again when it dies."""
@@ -141,6 +141,9 @@ def start(
     from orchestrator.commands.server import require_strength
     from orchestrator.monitoring.logs import configure_logs
 
+    if only in (Part.SUPERLINK, Part.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
+        # In a container these two are not given hub.toml, and the environment says all that they need.
+        become_part(only, settings_or_error())
     settings, config = _hub()
     os.environ["COLLEGIUM_CONFIG"] = str(config)
     if only is not None:

@@ -30,6 +30,11 @@ def superlink_folder(settings: Settings) -> Path:
     return settings.state_folder / "superlink"
 
 
+def registered_nodes_folder(settings: Settings) -> Path:
+    """Where the SuperLink keeps a file for each node, and the proxy looks for it."""
+    return superlink_folder(settings) / "nodes"
+
+
 def proxy_folder(settings: Settings) -> Path:
     """Where nginx's file is."""
     return settings.state_folder / "proxy"
@@ -66,6 +71,9 @@ def make_folders(settings: Settings) -> None:
     make_folder(proxy_folder(settings), 0o755)
     # The proxy looks there who is a registered node.
     make_folder(superlink_folder(settings), 0o711, superlink)
+    if superlink is None:
+        # The proxy's container mounts it, maybe before the SuperLink has made it.
+        make_folder(registered_nodes_folder(settings), 0o711)
     conductor = required(settings.conductor_token_file, "conductor_token_file").parent
     if hub is not None and superlink is not None:
         # What the worker writes there gets the SuperLink's group.

@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from string import Template
 
-from deploy.hub.folders import PUBLIC, proxy_folder, put, required, superlink_folder
+from deploy.hub.folders import PUBLIC, proxy_folder, put, registered_nodes_folder, required
 from deploy.hub.users import PROXY, user_of
 from orchestrator.commands.output import CommandError, bad_input
 from orchestrator.settings import Settings
@@ -54,7 +54,7 @@ class ProxySettings:
             superlink_certificates=required(
                 settings.superlink_certificate_file, "superlink_certificate_file"
             ),
-            superlink_nodes=superlink_folder(settings) / "nodes",
+            superlink_nodes=registered_nodes_folder(settings),
             api=settings.local_url.removeprefix("http://"),
             user="root" if user is None else user.name,
         )
