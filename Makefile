@@ -14,6 +14,9 @@ FORGE := node script/forge.mjs
 SLITHER := $(CURDIR)/var/slither
 DASHBOARD := orchestrator/dashboard
 OIDC_PROVIDER := tests/oidc
+TOOLS := var/tools
+VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
+WHEEL := dist/collegium-$(VERSION)-py3-none-any.whl
 
 SEED ?= 1
 INNER ?=
@@ -23,6 +26,9 @@ ONLY ?=
 DATA ?=
 MODEL ?=
 COLUMN ?=
+ENGINE ?= podman
+BUILD_OPTIONS ?=
+IMAGES ?= hub node hospital
 
 # Hundreds of processes start in a run; with Python's compiled files kept, none compiles the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -110,7 +116,14 @@ test-network: setup ## the whole on hosts of their own (network namespaces, as r
 
 .PHONY: test-deploy
 test-deploy: setup ## the commands of docs/deploy.md, on machines of their own (namespaces, as root; installs packages)
-	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy $(PYTEST_ARGS)
+	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy --ignore=tests/deploy/containers $(PYTEST_ARGS)
+
+CONTAINER_PACKAGES := podman buildah runc catatonit netavark aardvark-dns iptables iproute2 mmdebstrap postgresql
+
+.PHONY: test-containers
+test-containers: setup s3-server $(TOOLS)/.ready ## the release's files, and the commands of docs/containers.md with podman (as root; installs packages)
+	dpkg -s $(CONTAINER_PACKAGES) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(CONTAINER_PACKAGES); }
+	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy/containers $(PYTEST_ARGS)
 
 .PHONY: test-hostile
 test-hostile: setup ## a running copy under attack by a stranger, a thief, a network and a hospital; says what it cost
@@ -182,6 +195,36 @@ tables: setup ## write the pages that are made from the code
 artifacts: setup ## compile the contracts and rewrite the committed ABI and bytecode
 	cd $(EVM) && npm run --silent artifacts
 
+$(TOOLS)/.ready: deploy/tools.txt
+	$(PYTHON) -m venv --clear $(TOOLS)
+	$(TOOLS)/bin/pip install --quiet -r $<
+	touch $@
+
+# setuptools would pack what an older build left in build/. With a fixed date, the same sources give the same file.
+.PHONY: wheel
+wheel: $(DASHBOARD)/node_modules/.ready ## build the wheel into dist/, with the dashboard's browser libraries
+	rm -rf build dist/*.whl
+	SOURCE_DATE_EPOCH=315532800 $(PYTHON) -m pip wheel --quiet --no-deps --wheel-dir dist .
+	rm -rf build
+
+.PHONY: release
+release: $(addprefix sbom-,hub node hospital verify) ## the wheel, and an SBOM (CycloneDX) for each role, in dist/
+
+# Of what is really installed: the wheel with one extra, in an empty environment.
+sbom-%: wheel $(TOOLS)/.ready
+	$(PYTHON) -m venv --clear --without-pip var/release/$*
+	$(TOOLS)/bin/pip --python var/release/$* install --quiet --no-compile \
+	  $(if $(TORCH_INDEX),--extra-index-url $(TORCH_INDEX)) -c constraints.txt '$(WHEEL)[$*]'
+	$(TOOLS)/bin/cyclonedx-py environment var/release/$* --pyproject pyproject.toml --output-reproducible \
+	  --output-file dist/collegium-$(VERSION)-$*.cdx.json
+
+.PHONY: images
+images: wheel ## build the images of hub, node and hospital; IMAGES=hub, ENGINE=docker, BUILD_OPTIONS=…
+	for role in $(IMAGES); do \
+	  $(ENGINE) build $(BUILD_OPTIONS) --file deploy/containers/Containerfile --target $$role \
+	    --tag localhost/collegium-$$role:$(VERSION) . || exit; \
+	done
+
 .PHONY: clean
 clean: ## remove what runs and builds left behind; keeps the environment and the model cache
-	rm -rf var/demo $(EVM)/out $(EVM)/cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf var/demo var/release dist $(EVM)/out $(EVM)/cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -1,0 +1,65 @@
+# A network's node and one hospital: docs/containers.md. On each machine, start only the services that belong there.
+
+x-confined: &confined
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: [no-new-privileges]
+  tmpfs: [/tmp]
+
+x-node: &node
+  <<: *confined
+  image: localhost/collegium-node:${COLLEGIUM_VERSION:-0.1.0}
+
+x-hospital: &hospital
+  <<: *confined
+  image: localhost/collegium-hospital:${COLLEGIUM_VERSION:-0.1.0}
+
+services:
+  # The signer, and what answers the hub. It has neither the server's key nor the authority's.
+  node:
+    <<: *node
+    command: [node, start, --only, signer, --only, supernode]
+    restart: always
+    volumes:
+      - ./node:/node
+      - ./node/node.toml:/node/node.toml:ro
+      - ./federation/admin:/node/federation/admin
+
+  # What the hospitals connect to. It has nothing of the node's.
+  server:
+    <<: *node
+    entrypoint: [tini, --, python, -P, -m, tier_local]
+    command: [serve, --kit, /node/federation/server]
+    restart: always
+    ports: ["${SERVER_PORT:-8102}:${SERVER_PORT:-8102}"]
+    networks:
+      default:
+        # The node asks for the name that the server's certificate has.
+        aliases: ["${SERVER_HOST:-server}"]
+    volumes:
+      - ./federation/server:/node/federation/server
+
+  hospital:
+    <<: *hospital
+    command: [hospital, start]
+    restart: always
+    volumes:
+      - ./hospital:/hospital
+      - ./hospital/hospital.toml:/hospital/hospital.toml:ro
+      - ./hospital/policy:/hospital/policy:ro
+      - ${RECORDS:-./records}:/records:ro
+
+  # For commands: `--profile admin run --rm node-admin node doctor`. `up` starts neither.
+  node-admin:
+    <<: *node
+    profiles: [admin]
+    volumes:
+      - ./node:/node
+      - ./federation:/node/federation
+
+  hospital-admin:
+    <<: *hospital
+    profiles: [admin]
+    volumes:
+      - ./hospital:/hospital
+      - ${RECORDS:-./records}:/records:ro
