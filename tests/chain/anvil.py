@@ -64,9 +64,9 @@ class Anvil:
 
 
 @contextmanager
-def running_anvil(log: Path, *arguments: str) -> Iterator[Anvil]:
+def running_anvil(log: Path, *arguments: str, port: int = 0) -> Iterator[Anvil]:
     """Start Anvil, wait until it listens, and stop it at the end."""
-    process, anvil = start_anvil(log, *arguments)
+    process, anvil = start_anvil(log, *arguments, port=port)
     try:
         yield anvil
     finally:

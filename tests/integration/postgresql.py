@@ -25,7 +25,6 @@ _UNPRIVILEGED = ("postgres", "nobody")
 _SETTINGS = {
     "fsync": "off",
     "full_page_writes": "off",
-    "listen_addresses": "",
     "max_connections": "300",
     "shared_buffers": "32MB",
 }
@@ -43,6 +42,8 @@ class PostgresqlServer:
     binaries: Path
     user: int | None
     """Whom the server runs as; None: whoever runs the tests."""
+    address: str = ""
+    """Where it listens for TCP too: for a test that has a network of its own."""
     process: "subprocess.Popen[bytes] | None" = None
     _names: int = field(default=0)
 
@@ -72,7 +73,7 @@ class PostgresqlServer:
     def start(self) -> None:
         """Start the server and wait until it answers."""
         command: list[str | Path] = [self.binaries / "postgres", "-D", self.folder / "data"]
-        command += ["-k", str(self.folder)]
+        command += ["-k", str(self.folder), "-h", self.address]
         for name, value in _SETTINGS.items():
             command += ["-c", f"{name}={value}"]
         give_up_s = time.monotonic() + START_TIMEOUT_S
@@ -121,12 +122,12 @@ class PostgresqlServer:
 
 
 @contextmanager
-def running_postgresql() -> Iterator[PostgresqlServer]:
+def running_postgresql(address: str = "") -> Iterator[PostgresqlServer]:
     """Make a cluster in a temporary folder and run it; raises PostgresqlMissing."""
     binaries, user = _binaries(), _server_user()
     # Not one of pytest's folders: those may be entered by their owner alone, and a socket's path is short.
     folder = Path(tempfile.mkdtemp(prefix="collegium-postgresql-"))
-    server = PostgresqlServer(folder, binaries, user)
+    server = PostgresqlServer(folder, binaries, user, address)
     try:
         if user is not None:
             os.chown(folder, user, -1)
@@ -136,6 +137,9 @@ def running_postgresql() -> Iterator[PostgresqlServer]:
             # Sorts text otherwise than SQLite does: nothing may depend on that.
             *("--locale-provider", "icu", "--icu-locale", "en-US"),
         )
+        if address:
+            with (folder / "data" / "pg_hba.conf").open("a") as rules:
+                rules.write("host all all all scram-sha-256\n")
         server.start()
         yield server
     finally:

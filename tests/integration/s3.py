@@ -1,4 +1,4 @@
-"""A real S3 server, MinIO, in a temporary folder and on the loopback interface."""
+"""A real S3 server, MinIO, in a temporary folder and as a rule on the loopback interface."""
 
 import os
 import secrets
@@ -53,10 +53,10 @@ class S3Server:
 
 
 @contextmanager
-def running_s3(folder: Path) -> Iterator[S3Server]:
+def running_s3(folder: Path, host: str = "127.0.0.1") -> Iterator[S3Server]:
     """Run a server until the block ends."""
     assert PROGRAM is not None, "`make s3-server` installs it"
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"{host}:{free_ports(1)[0]}"
     server = S3Server(f"http://{address}", folder / "credentials")
     server.credentials_file.write_text(
         f"[default]\naws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n"

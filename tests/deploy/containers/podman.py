@@ -1,0 +1,135 @@
+"""A podman of the tests' own: its images stay in ``var/containers`` for the next run, and no others are seen.
+
+It asks no registry of images. The base image is made from Debian's packages.
+"""
+
+import ast
+import configparser
+import hashlib
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from urllib.parse import urlsplit
+from urllib.request import url2pathname
+
+from tests.deploy.machines import ROOT
+
+TOOLS = ROOT / "var" / "tools" / "bin"
+STEP_S = 1800.0
+_STORE = ROOT / "var" / "containers"
+_BASE = "docker.io/library/debian:bookworm-slim"
+_AUTHORITIES = "/run/pip-authorities.pem"
+
+
+@dataclass(frozen=True)
+class Shell:
+    """Where somebody types commands, with ``variables`` set."""
+
+    folder: Path
+    variables: Mapping[str, str] = field(default_factory=dict)
+    defined: str = ""
+
+    def after(self, definition: str) -> "Shell":
+        """One in which somebody has typed a function."""
+        return replace(self, defined=definition)
+
+    def at(self, folder: Path, **variables: str) -> "Shell":
+        """One in another folder, with more variables."""
+        return replace(self, folder=folder, variables={**self.variables, **variables})
+
+    def attempt(self, commands: str, *, typed: str = "", **variables: str) -> tuple[int, str]:
+        """The exit code of commands, and all that they said."""
+        done = subprocess.run(
+            ["bash", "-euo", "pipefail", "-c", self.defined + commands],
+            cwd=self.folder,
+            env={**os.environ, **self.variables, **variables},
+            input=typed,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=STEP_S,
+            check=False,
+        )
+        return done.returncode, done.stdout
+
+    def run(self, commands: str, *, typed: str = "", **variables: str) -> str:
+        """What commands say that all succeed."""
+        code, said = self.attempt(commands, typed=typed, **variables)
+        assert code == 0, f"ended with {code}:\n{commands}\n{said}"
+        return said
+
+
+def podman_shell(folder: Path) -> Shell:
+    """One in the sources, with that podman; its settings are in ``folder``."""
+    # Short, because podman takes 50 characters at most.
+    running = Path("/run") / f"collegium-{hashlib.sha256(bytes(ROOT)).hexdigest()[:8]}"
+    (folder / "storage.conf").write_text(
+        f'[storage]\ndriver = "overlay"\ngraphroot = "{_STORE}"\nrunroot = "{running}"\n'
+    )
+    # runc, cgroupfs and low limits work also where no systemd runs, and root's own limits are low.
+    (folder / "containers.conf").write_text(f"""
+        [containers]
+        default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
+        log_driver = "k8s-file"
+        [engine]
+        runtime = "runc"
+        cgroup_manager = "cgroupfs"
+        events_logger = "file"
+        tmp_dir = "{running / "libpod"}"
+        [network]
+        network_backend = "netavark"
+        network_config_dir = "{folder / "networks"}"
+    """)
+    variables = {
+        "CONTAINERS_CONF": str(folder / "containers.conf"),
+        "CONTAINERS_STORAGE_CONF": str(folder / "storage.conf"),
+        # Podman makes a probe a call of curl or nc in the container, and would end one that has neither.
+        "DISABLE_HC_SYSTEMD": "true",
+        "PATH": f"{os.environ['PATH']}:/usr/sbin:{TOOLS}",
+    }
+    return Shell(ROOT, variables)
+
+
+def make_base_image(shell: Shell, folder: Path) -> None:
+    """Debian under the name that the Containerfile asks for, unless it is there."""
+    if shell.attempt(f"podman image exists {_BASE}")[0] != 0:
+        shell.at(folder).run(
+            "mmdebstrap --quiet --mode=root --variant=minbase bookworm base.tar\n"
+            f"podman import --change ENV=PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin base.tar {_BASE}\n"
+            "rm base.tar"
+        )
+
+
+def build_options(folder: Path) -> str:
+    """Those that give pip in a build the settings of this machine's pip, and the files that they name."""
+    settings, mounts = _pip_settings(), {}
+    if "cert" in settings:
+        mounts[_AUTHORITIES], settings["cert"] = settings["cert"], _AUTHORITIES
+    for name in ("constraint", "find-links", "index-url", "extra-index-url"):
+        for place in map(urlsplit, settings.get(name, "").split()):
+            if place.scheme in ("", "file") and (path := Path(url2pathname(place.path))).exists():
+                # An index on the disk links to files beside it.
+                path = path.parent if name.endswith("index-url") else path
+                mounts[str(path)] = str(path)
+    file = configparser.ConfigParser(interpolation=None)
+    file["global"] = settings
+    with (folder / "pip.conf").open("w") as opened:
+        file.write(opened)
+    options = ["--network=host", "--isolation=chroot", f"--secret=id=pip,src={folder / 'pip.conf'}"]
+    return shlex.join([*options, *(f"--volume={here}:{there}:ro" for there, here in mounts.items())])
+
+
+def _pip_settings() -> dict[str, str]:
+    command = [sys.executable, "-m", "pip", "config", "list"]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
+    pairs = [line.partition("=") for line in lines]
+    return {
+        name.removeprefix(section): ast.literal_eval(value)
+        for section in ("global.", "install.", ":env:.")
+        for name, _, value in pairs
+        if name.startswith(section)
+    }

@@ -1,0 +1,147 @@
+"""What a hub in containers has around it: a chain, a database, a council, and an admin outside."""
+
+import json
+import re
+import ssl
+import sys
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import httpx
+
+from tests.chain.anvil import Anvil
+from tests.deploy.consortium import MEMBERS, WAIT_S
+from tests.deploy.containers.podman import Shell
+from tests.deploy.pages import Page
+
+PAGE = Page("containers.md")
+COLLEGIUM = Path(sys.executable).with_name("collegium")
+_ADDRESS = r"0x[0-9a-fA-F]{40}"
+_LOOK_AGAIN_S = 1.0
+
+
+def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
+    """Wait for a condition. Each look may start a container, so there are few."""
+    give_up_s, pause = time.monotonic() + timeout_s, threading.Event()
+    while not condition():
+        assert time.monotonic() < give_up_s, f"waited {timeout_s:.0f} s for {what}"
+        pause.wait(_LOOK_AGAIN_S)
+
+
+@dataclass(frozen=True)
+class Site:
+    """``shell`` is in the sources, and has the values that the page asks for; ``home`` is its ``~``."""
+
+    shell: Shell
+    home: Path
+    address: str
+    chain: Anvil
+
+    @classmethod
+    def with_council(cls, shell: Shell, home: Path, address: str, chain: Anvil) -> "Site":
+        """One whose members have made their keys."""
+        said = {name: shell.run(f"{COLLEGIUM} council key --out ~/{name}.key") for name in MEMBERS}
+        members = {name: re.findall(_ADDRESS, words)[0] for name, words in said.items()}
+        return cls(shell.at(shell.folder, **members), home, address, chain)
+
+    def found(self, shell: Shell, init: str, folder: Path) -> "Hub":
+        """Run a page's ``init``, pay what it asks for, and run it again; the hub of ``folder``."""
+        code, said = shell.attempt(init)
+        unpaid = re.search(rf"pay ({_ADDRESS}) at least", said)
+        assert code != 0, said
+        assert unpaid, said
+        self.chain.give_gas(unpaid[1])
+        shell.run(init)
+        with (folder / "hub.toml").open("a") as settings:
+            settings.write("confirmations = 1\n")
+        return Hub(self, folder)
+
+
+@dataclass(frozen=True)
+class Hub:
+    """A hub as others see it."""
+
+    site: Site
+    folder: Path
+
+    def ask(self, method: str, path: str, *, at: str | None = None, **options: Any) -> httpx.Response:
+        """A request of the admin: through the proxy, unless ``at`` names another address."""
+        trust = ssl.create_default_context(cafile=self.folder / "tls" / "authority.pem")
+        token = (self.folder / "tokens" / "admin").read_text().strip()
+        with httpx.Client(verify=trust, trust_env=False, timeout=60) as client:
+            url = (at or self.site.shell.variables["HUB_URL"]) + path
+            return client.request(method, url, headers={"Authorization": f"Bearer {token}"}, **options)
+
+    def wait_until_ready(self) -> None:
+        """Until the worker has read the chain, and warns of nothing: so the SuperLink answers it too."""
+
+        def is_ready() -> bool:
+            try:
+                answer = self.ask("GET", "/readyz")
+            except httpx.TransportError:
+                return False
+            return answer.is_success and not answer.json()["warnings"]
+
+        until(is_ready, "the hub")
+
+    def answer(self, command: str, typed: str = "") -> Any:
+        """What a command on another machine, with the admin's token, says under ``data``."""
+        said = self.site.shell.at(self.site.home).run(
+            f"{COLLEGIUM} {command} --json",
+            typed=typed,
+            COLLEGIUM_URL=self.site.shell.variables["HUB_URL"],
+            COLLEGIUM_TOKEN_FILE=str(self.folder / "tokens" / "admin"),
+            COLLEGIUM_DEPLOYMENT_FILE=str(self.folder / "deployment.json"),
+            COLLEGIUM_CA_FILE=str(self.folder / "tls" / "authority.pem"),
+        )
+        return json.loads(said[said.rindex('{"ok"') :])["data"]
+
+    def carry_out(self, order: str) -> None:
+        """Two members sign an order; wait until the chain has executed it."""
+        for member in MEMBERS[:2]:
+            self.answer(f"council approve {order} --key-file {member}.key", typed="yes\n")
+        until(lambda: self.ask("GET", f"/v1/orders/{order}").json()["status"] == "executed", "the order")
+
+
+def settle_bridges(shell: Shell) -> None:
+    """Have podman's bridges keep their Ethernet addresses.
+
+    Debian 12's podman lets them change when a container comes or goes. Others notice that within seconds,
+    unless they talk all the time to a port that this very machine publishes, as nodes do here.
+    """
+    shell.run("""
+        ip -brief link show type bridge | while read -r name _ address _; do
+          ip link set "$name" address "$address"
+        done
+        for pid in $(podman ps --format {{.Pid}}); do
+          nsenter --net --target "$pid" ip neighbour flush all
+        done
+    """)
+
+
+def readers_of(shell: Shell, containers: list[str], secrets: dict[str, bytes]) -> dict[str, set[str]]:
+    """For each secret, the containers in which some file of their mounts holds it."""
+    mounts = "/hub /node /hospital /secrets /tmp"
+    found: dict[str, set[str]] = {name: set() for name in secrets}
+    for container in containers:
+        everything = shell.run(
+            f"podman exec {container} sh -c 'find -L {mounts} -type f -size -99k -exec cat {{}} + "
+            "2> /dev/null | tr -cd !-~'"
+        )
+        for name, secret in secrets.items():
+            if re.sub(rb"[^!-~]", b"", secret).decode() in everything:
+                found[name].add(container)
+    return found
+
+
+def require_confined(shell: Shell, container: str) -> None:
+    """Its processes are not root, have no capability and gain none; its root file system is read-only."""
+    status = shell.run(f"podman exec {container} cat /proc/1/status")
+    facts = dict(re.findall(r"^(\w+):\s+(\S+)", status, re.MULTILINE))
+    assert facts["Uid"] != "0", container
+    assert (int(facts["CapBnd"], 16), facts["NoNewPrivs"], facts["Seccomp"]) == (0, "1", "2"), container
+    assert re.search(r"^\S+ / \S+ ro,", shell.run(f"podman exec {container} cat /proc/mounts"), re.MULTILINE)

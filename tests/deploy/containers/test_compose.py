@@ -1,0 +1,212 @@
+"""The page's commands for Compose, up to a final round of two networks. The tests follow one another."""
+
+import json
+import random
+import re
+import shutil
+import socket
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from contracts.digests import sha256_digest
+from deploy.local import random_llama
+from orchestrator.dashboard.pages import VENDOR_FILES
+from tests.deploy.containers.podman import Shell
+from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
+from tests.integration.local_world import draft, write_records
+from tier_local.learning.model_cache import named
+
+pytestmark = pytest.mark.timeout(3600)
+
+PARTS = ("api", "worker", "superlink", "proxy")
+ROUND_S = 900.0
+_FINGERPRINT = r"(?:[0-9A-Fa-f]{2}:?){32}"
+
+
+@dataclass(frozen=True)
+class Network:
+    """Node and hospital, on one machine."""
+
+    name: str
+    shell: Shell
+
+    def container(self, service: str) -> str:
+        return f"{self.name}_{service}_1"
+
+
+def of_hub(part: str) -> str:
+    return f"collegium-hub_{part}_1"
+
+
+def carry(file: Path, folder: Path) -> None:
+    shutil.copy(file, folder)
+    (folder / file.name).chmod(0o644)
+
+
+@pytest.fixture(scope="module")
+def at_hub(site: Site) -> Shell:
+    site.shell.run(PAGE["hub's folder"])
+    return site.shell.at(site.home / "collegium-hub").after(PAGE["hub's command"])
+
+
+@pytest.fixture(scope="module")
+def hub(site: Site, at_hub: Shell) -> Hub:
+    hub = site.found(at_hub, PAGE["hub init"], at_hub.folder / "hub")
+    at_hub.run(PAGE["hub starts"])
+    hub.wait_until_ready()
+    return hub
+
+
+@pytest.fixture(scope="module")
+def networks(site: Site, at_hub: Shell, hub: Hub) -> list[Network]:
+    return [join(site, at_hub, hub, name, number) for number, name in enumerate(("aurora", "boreas"), 1)]
+
+
+def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network:
+    home = site.home / name
+    home.mkdir()
+    values = {"NETWORK": name, "GROUP": str(number), "SERVER_HOST": f"fl.{name}.example"}
+    # Two machines in one: each has a port and a name for its containers.
+    values |= {"SERVER_PORT": str(8101 + number), "COMPOSE_PROJECT_NAME": name, "HOME": str(home)}
+    at_hub.run(PAGE["invite"], NETWORK=name, GROUP=str(number))
+    shutil.copy(hub.folder / f"{name}.invite", home)
+    site.shell.run(PAGE["network's folder"], **values)
+    shell = site.shell.at(folder := home / "collegium-network", **values).after(PAGE["network's command"])
+
+    said = shell.run(PAGE["node"])
+    settle_bridges(shell)
+    (authority,) = re.findall(rf"authority's fingerprint:\s+(\S*{_FINGERPRINT})", said)
+    hub.carry_out(hub.answer(f"enrolment approve {number}")["order"])
+
+    for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
+        write_records(folder / "records" / file, count, random.Random(count + number))
+    (key,) = re.findall(r"of your key: (\S+)", shell.run(PAGE["hospital"], AUTHORITY=authority))
+    carry(folder / "hospital" / "kit" / "request" / "hospital-1.request.zip", folder / "node")
+    shell.run(PAGE["certify"], KEY=key)
+    carry(folder / "node" / "hospital-1.signed.zip", folder / "hospital")
+    shell.run(PAGE["hospital starts"])
+    log = folder / "federation" / "server" / "run" / "log.txt"
+    until(lambda: log.exists() and "New client hospital-1@" in log.read_text(), "the hospital")
+    return Network(name, shell)
+
+
+def test_only_the_hospitals_image_has_torch(images: Shell) -> None:
+    code = "import importlib.util as u; print(u.find_spec('torch') is not None)"
+    found = {
+        role: images.run(
+            f'podman run --rm --network none --entrypoint python localhost/collegium-{role}:0.1.0 -c "{code}"'
+        ).split()[-1]
+        for role in ("hub", "node", "hospital")
+    }
+    assert found == {"hub": "False", "node": "False", "hospital": "True"}
+
+
+def test_the_doctor_finds_the_hub_well(hub: Hub, at_hub: Shell) -> None:
+    said = at_hub.run(PAGE["hub doctor"])
+    assert set(re.findall(r"^note +(\w+)", said, re.MULTILINE)) <= {"users", "address"}, said
+    assert "strangers reach no Flower" in said
+    assert "confined by Landlock" in said
+    for name in VENDOR_FILES:
+        assert hub.ask("GET", f"/static/vendor/{name}").is_success, name
+
+
+def test_each_part_of_the_hub_has_only_its_own_secrets(hub: Hub, at_hub: Shell) -> None:
+    expected = {
+        "hub.toml": {"api", "worker"},
+        "keys/relayer": {"api", "worker"},
+        "conductor/token": {"worker", "superlink"},
+        "superlink/superexec.secret": {"superlink"},
+        "tls/superlink.key": {"superlink"},
+        "tls/hub.key": {"proxy"},
+        "tls/authority.key": set(),
+        "tokens/admin": set(),
+    }
+    secrets = {name: (hub.folder / name).read_bytes() for name in expected}
+    found = readers_of(at_hub, [of_hub(part) for part in PARTS], secrets)
+    assert found == {name: set(map(of_hub, parts)) for name, parts in expected.items()}
+    for part in (*PARTS, "loopback"):
+        require_confined(at_hub, of_hub(part))
+
+
+def test_only_the_proxy_is_reached_from_outside(hub: Hub, at_hub: Shell) -> None:
+    address = at_hub.run(f"podman exec {of_hub('loopback')} hostname -I").split()[0]
+    socket.create_connection((address, 8443), 10).close()
+    for port in (8000, 8080):
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((address, port), 10)
+    assert hub.ask("POST", "/v1/control/list-runs").status_code == 403
+
+
+def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: list[Network]) -> None:
+    aurora = networks[0]
+    said = aurora.shell.run(PAGE["node doctor"])
+    for line in ("node: it runs", "admission", "Flower", "hospitals: all are connected: hospital-1"):
+        assert f"ok     {line}" in said, said
+    assert "ok     server" in aurora.shell.run(PAGE["hospital doctor"])
+    # As a hospital on another machine comes.
+    socket.create_connection((site.address, 8102), 10).close()
+
+
+def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]) -> None:
+    aurora, services = networks[0], ("node", "server", "hospital")
+    (authority_key,) = (aurora.shell.folder / "federation" / "authority").rglob("*.key")
+    expected = {
+        "node/node.key": {"node"},
+        "node/node.toml": {"node"},
+        "federation/server/startup/server.key": {"server"},
+        "hospital/kit/startup/client.key": {"hospital"},
+        str(authority_key): set(),
+    }
+    secrets = {name: (aurora.shell.folder / name).read_bytes() for name in expected}
+    found = readers_of(aurora.shell, [aurora.container(each) for each in services], secrets)
+    assert found == {name: set(map(aurora.container, each)) for name, each in expected.items()}
+    for service in services:
+        require_confined(aurora.shell, aurora.container(service))
+    for path in ("/hospital/policy/STOP", "/hospital/hospital.toml", "/records/more.jsonl"):
+        assert (
+            "Read-only" in aurora.shell.attempt(f"podman exec {aurora.container('hospital')} touch {path}")[1]
+        )
+
+
+def test_a_round_becomes_final_and_its_adapter_comes_home(
+    site: Site, hub: Hub, networks: list[Network]
+) -> None:
+    random_llama.write(model := site.home / "random-llama")
+    named(str(model), site.home / "models")
+    (site.home / "draft.json").write_text(json.dumps(draft()))
+    terms = "--term rounds=1 --term min_seats=2"
+    hub.carry_out(
+        hub.answer(f"task create --draft draft.json --model-cache models --folder task {terms}")["order"]
+    )
+    for network in networks:
+        network.shell.run(
+            f"cp -r {model} {site.home}/task/task.json hospital/\n"
+            "chmod -R a+rX hospital/random-llama hospital/task.json\n"
+            f"collegium hospital fetch-model --task task.json --at random-llama\n"
+            f"collegium node approve --task 1 --yes"
+        )
+
+    def phase() -> str | None:
+        phase: str | None = hub.ask("GET", "/v1/tasks/1/rounds/1").json().get("phase")
+        return phase
+
+    until(lambda: phase() in ("final", "aborted"), "the round's end", ROUND_S)
+    assert phase() == "final"
+    aurora = networks[0].shell
+    aurora.run("collegium node fetch --task 1 --out trained")
+    adapter = (aurora.folder / "node" / "trained" / "adapter.safetensors").read_bytes()
+    assert adapter != (site.home / "task" / "adapter.safetensors").read_bytes()
+    assert hub.ask("GET", f"/v1/artifacts/{sha256_digest(adapter)}").content == adapter
+
+
+def test_a_backup_is_made_and_an_upgrade_loses_nothing(hub: Hub, at_hub: Shell) -> None:
+    path = f"/v1/artifacts/{sha256_digest(b'an adapter')}"
+    assert hub.ask("PUT", path, content=b"an adapter").is_success
+    at_hub.run(PAGE["hub backup"])
+    saved = json.loads((hub.folder / "backups" / "monday" / "backup.json").read_text())
+    assert sha256_digest(b"an adapter") in saved["artifacts"]
+    at_hub.run(PAGE["hub upgrade"])
+    hub.wait_until_ready()
+    assert hub.ask("GET", path).content == b"an adapter"

@@ -1,0 +1,168 @@
+"""The manifests, played by podman against PostgreSQL, MinIO and Anvil. The tests follow one another.
+
+Podman has no services: the API's pods get the name of theirs, and the proxy's port is reached by a rule of
+the firewall.
+"""
+
+import json
+import secrets
+import shlex
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from contracts.deployment import Deployment
+from contracts.digests import sha256_digest
+from tests.deploy.containers.podman import TOOLS, Shell
+from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
+from tests.deploy.machines import ROOT
+from tests.deploy.pages import commands_in
+from tests.integration.s3 import running_s3
+from tests.integration.test_orchestrator_enrolment import ACCOUNT, statement
+
+pytestmark = pytest.mark.timeout(3600)
+
+MANIFESTS = ROOT / "deploy" / "kubernetes"
+APIS = ("collegium-api-pod-0-api", "collegium-api-pod-1-api")
+WORKERS = ("worker-1", "worker-2")
+
+
+def of_rounds(container: str) -> str:
+    return f"collegium-rounds-pod-0-{container}"
+
+
+def address_of(shell: Shell, container: str) -> str:
+    return shell.run(f"podman exec {container} hostname -I").split()[0]
+
+
+def make_secrets_of_the_page(site: Site) -> None:
+    """What its ``kubectl create secret`` commands would make."""
+    *creations, last = map(shlex.split, commands_in(PAGE["apply"]))
+    assert last == ["kubectl", "apply", "-f", "deploy/kubernetes/"]
+    for words in creations:
+        assert words[:4] == ["kubectl", "create", "secret", "generic"]
+        assert set(words[5::2]) == {"--from-file"}
+        files = [site.home / word.removeprefix("~/") for word in words[6::2]]
+        # Not in base64: podman 4.3 would put that into the files.
+        secret = json.dumps({"data": {file.name: file.read_text() for file in files}})
+        site.shell.run(f"podman secret create {words[4]} -", typed=secret)
+
+
+def play_rounds(site: Site) -> None:
+    site.shell.run(f"podman kube play --network cluster {MANIFESTS / 'rounds.yaml'}")
+    settle_bridges(site.shell)
+    proxy = address_of(site.shell, of_rounds("proxy"))
+    site.shell.run(
+        f"iptables -t nat -I OUTPUT -d {site.address} -p tcp --dport 443 -j DNAT --to {proxy}:8443"
+    )
+
+
+def lease_holder(site: Site) -> str:
+    with psycopg.connect(site.shell.variables["DATABASE_URL"]) as connection:
+        ((holder,),) = connection.execute("SELECT holder FROM worker_lease").fetchall()
+    return str(holder)
+
+
+def registered(site: Site) -> int:
+    found = f"podman exec {of_rounds('superlink')} find /hub/superlink -path '*/nodes/[!.]*'"
+    return len(site.shell.run(found).split())
+
+
+@pytest.fixture(scope="module")
+def hub(site: Site) -> Iterator[Hub]:
+    (site.home / "s3").mkdir()
+    with running_s3(site.home / "s3", site.address) as s3:
+        (site.home / "s3-credentials").write_bytes(s3.credentials_file.read_bytes())
+        shell = site.shell.at(site.home, BUCKET_URL=s3.new_bucket())
+        shell.run(PAGE["folder for Kubernetes"])
+        hub = site.found(shell, PAGE["init for Kubernetes"], site.home / "hub")
+        make_secrets_of_the_page(site)
+        shell.run("podman network create cluster")
+        shell.run(f"podman kube play --network cluster:alias=collegium-api {MANIFESTS / 'api.yaml'}")
+        play_rounds(site)
+        hub.wait_until_ready()
+        yield hub
+
+
+def test_the_manifests_fit_the_schemas_of_kubernetes() -> None:
+    files = sorted(MANIFESTS.iterdir())
+    said = Shell(ROOT).run(shlex.join(map(str, [TOOLS / "kubernetes-validate", "--strict", *files])))
+    assert said.count(" passed for ") == sum(file.read_text().count("\nkind: ") for file in files), said
+
+
+def test_what_one_api_takes_the_other_gives(site: Site, hub: Hub) -> None:
+    first, second = (f"http://{address_of(site.shell, api)}:8080" for api in APIS)
+    assert first != second
+    adapter = secrets.token_bytes(3 << 20)
+    path = f"/v1/artifacts/{sha256_digest(adapter)}"
+    assert hub.ask("GET", path, at=second).status_code == 404
+    assert hub.ask("PUT", path, at=first, content=adapter).is_success
+    assert hub.ask("GET", path, at=second).content == adapter
+    assert hub.ask("GET", path).content == adapter
+
+
+def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
+    workers, superlink, proxy = set(map(of_rounds, WORKERS)), of_rounds("superlink"), of_rounds("proxy")
+    expected = {
+        "hub.toml": {*APIS, *workers},
+        "keys/s3-credentials": {*APIS, *workers},
+        "keys/relayer": workers,
+        "tls/superlink.key": {superlink},
+        "tls/hub.key": {proxy},
+        "tls/authority.key": set(),
+        "tokens/admin": set(),
+    }
+    known = {name: (hub.folder / name).read_bytes() for name in expected}
+    # These are made in the pod.
+    for name, readers in (("conductor/token", workers), ("superlink/superexec.secret", set())):
+        known[name] = site.shell.run(f"podman exec {superlink} cat /hub/{name}").encode()
+        expected[name] = {superlink, *readers}
+    containers = [*APIS, *workers, superlink, proxy]
+    assert readers_of(site.shell, containers, known) == expected
+    for container in containers:
+        require_confined(site.shell, container)
+    assert hub.ask("POST", "/v1/control/list-runs").status_code == 403
+
+
+def test_a_process_that_is_confined_like_a_conductor_reaches_the_api(site: Site, hub: Hub) -> None:
+    ask = (
+        "import httpx; token = open('/hub/conductor/token').read().strip(); "
+        "print(httpx.get('http://collegium-api:8080/v1/tasks', headers={'Authorization': 'Bearer ' + token}))"
+    )
+    confined = "python -m contracts.confinement --read /hub/conductor/token --connect 8080 --"
+    said = site.shell.run(f"podman exec {of_rounds('superlink')} {confined} python -c {shlex.quote(ask)}")
+    assert "200 OK" in said
+
+
+def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, hub: Hub) -> None:
+    key = ec.generate_private_key(ec.SECP384R1()).public_key()
+    spelled = key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
+    domain = Deployment.parse((hub.folder / "deployment.json").read_bytes()).registry_domain
+    invite = hub.ask("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()
+    body = statement(invite["secret"], domain=domain, flower_key=spelled)
+    assert hub.ask("POST", "/v1/enrolments", json=body).is_success
+    order, killed = hub.answer("enrolment approve 1")["order"], lease_holder(site)
+
+    site.shell.run(f"podman kill {of_rounds(killed)}")
+    hub.carry_out(order)
+
+    assert {killed, lease_holder(site)} == set(WORKERS)
+    assert [node["node"] for node in hub.answer("node list")["items"]] == [ACCOUNT]
+    until(lambda: registered(site) == 1, "the Flower key")
+
+
+def test_a_new_pod_of_rounds_knows_the_nodes_again(site: Site, hub: Hub) -> None:
+    site.shell.run(f"podman exec {of_rounds('superlink')} touch /hub/superlink/old")
+    site.shell.run("podman pod rm --force --time 0 collegium-rounds-pod-0\npodman volume prune --force")
+    play_rounds(site)
+    hub.wait_until_ready()
+    assert site.shell.attempt(f"podman exec {of_rounds('superlink')} test -e /hub/superlink/old")[0] == 1
+    until(lambda: registered(site) == 1, "the Flower key")
+
+
+def test_when_a_pod_of_the_api_is_lost_the_other_answers(site: Site, hub: Hub) -> None:
+    site.shell.run(f"podman kill {APIS[0]}")
+    assert [hub.ask("GET", "/v1/nodes").status_code for _ in range(4)] == [200] * 4

@@ -1,0 +1,114 @@
+"""``make release``: the wheel, installed with each extra in an empty environment, and its SBOMs."""
+
+import json
+import tomllib
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+
+from contracts.manifest import Manifest, TensorSpec
+from orchestrator.dashboard.pages import VENDOR_FILES
+from tests.deploy.containers.podman import Shell
+from tests.deploy.containers.site import PAGE
+from tests.deploy.machines import ROOT
+from tests.task_specs import document
+
+pytestmark = pytest.mark.timeout(3600)
+
+VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+LARGE = {"flwr", "nvflare", "psycopg", "torch", "transformers"}
+NEEDED = {
+    "hub": {"flwr", "psycopg"},
+    "node": {"flwr", "nvflare"},
+    "hospital": {"nvflare", "torch", "transformers"},
+    "verify": set(),
+}
+
+
+@pytest.fixture(scope="module")
+def dist() -> Path:
+    Shell(ROOT).run(PAGE["release"])
+    return ROOT / "dist"
+
+
+def shell_of(role: str, folder: Path) -> Shell:
+    """Far from the sources, and with no other Python."""
+    return Shell(folder, {"PATH": f"{ROOT}/var/release/{role}/bin:/usr/bin:/bin", "PYTHONPATH": ""})
+
+
+def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
+    (wheel,) = dist.glob("*.whl")
+    names = set(ZipFile(wheel).namelist())
+    wanted = {f"orchestrator/dashboard/node_modules/{file}" for file in VENDOR_FILES.values()}
+    folders = "contracts/evm/artifacts deploy/proxy deploy/systemd orchestrator tier_global tier_local"
+    listed = Shell(ROOT).run(f"git ls-files {folders}").split()
+    wanted |= {name for name in listed if not name.endswith((".md", "package.json", "package-lock.json"))}
+    assert wanted - names == set()
+
+
+def test_all_that_names_a_version_names_this_one() -> None:
+    files = "deploy/containers deploy/kubernetes docs/containers.md"
+    named = Shell(ROOT).run(rf"grep -rhoP '(collegium-(\w+:)?|VERSION:-)\K\d+\.\d+\.\d+' {files}")
+    assert set(named.split()) == {VERSION}
+    assert f"\n## {VERSION}" in (ROOT / "CHANGELOG.md").read_text()
+
+
+@pytest.mark.parametrize("role", NEEDED)
+def test_a_role_has_what_it_needs_and_its_sbom_says_so(dist: Path, role: str, tmp_path: Path) -> None:
+    sbom = json.loads((dist / f"collegium-{VERSION}-{role}.cdx.json").read_text())
+    assert (sbom["bomFormat"], sbom["metadata"]["component"]["version"]) == ("CycloneDX", VERSION)
+    listed = {each["name"] for each in sbom["components"]}
+    assert listed & LARGE == NEEDED[role]
+    installed = list((ROOT / "var" / "release" / role).glob("lib/*/site-packages/*.dist-info"))
+    assert len(listed - {"collegium"}) == len(installed) - 1
+    shell = shell_of(role, tmp_path)
+    assert shell.run("collegium --version") == f"collegium {VERSION}\n"
+    assert "0x" in shell.run("collegium council key --out member.key")
+
+
+def test_the_hubs_commands_work(dist: Path, tmp_path: Path) -> None:
+    # Everything but the contracts, which need a chain.
+    init = "collegium hub init --config hub.toml --public-url https://localhost:8443 --rpc-url http://127.0.0.1:1"
+    shell = shell_of("hub", tmp_path)
+    said = shell.attempt(f"{init} --member 0x{'12' * 20} --threshold 1")[1]
+    assert "made the admin's token" in said, said
+    said = shell.attempt("collegium hub doctor --config hub.toml")[1]
+    assert all(f"ok     {name}" in said for name in ("settings", "database", "artifacts")), said
+    assert "dashboard" not in said
+
+
+def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
+    shell = shell_of("node", tmp_path)
+    assert shell.run("collegium node bundle") == Shell(ROOT).run(".venv/bin/collegium node bundle")
+    assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
+    shell.run("python -c 'import tier_local.cli, tier_local.controller, tier_local.job_process'")
+
+
+def test_a_node_that_would_simulate_its_hospitals_is_told_what_it_lacks(dist: Path, tmp_path: Path) -> None:
+    spec = document(Manifest(tensors=(TensorSpec(name="t", dtype="F32", shape=(1,)),)))
+    network = {"name": "aurora", "sites": [{"name": "nord", "data_folder": "."}], "model_cache": "."}
+    (tmp_path / "task.json").write_text(json.dumps(spec))
+    (tmp_path / "network.json").write_text(json.dumps(network))
+    shell_of("node", tmp_path).run(
+        "python -m tier_local check --network network.json --spec task.json --out ."
+    )
+    (found,) = json.loads((tmp_path / "checks.json").read_text())
+    assert found["state"] == "failed"
+    assert "install collegium[hospital]" in found["detail"]
+
+
+def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
+    shell = shell_of("hospital", tmp_path)
+    shell.run(
+        "collegium hospital init --folder site --name nord --network aurora "
+        f"--authority {'ab' * 32} --data-folder ."
+    )
+    assert "ok     policy" in shell.attempt("collegium hospital doctor --config site")[1]
+    shell.run("python -c 'import tier_local.learning.learner'")
+
+
+def test_the_verifiers_commands_work(dist: Path, tmp_path: Path) -> None:
+    shell = shell_of("verify", tmp_path)
+    assert "--rpc-url" in shell.run("collegium verify --help")
+    shell.run("python -c 'import contracts.verify.rounds'")
