@@ -272,6 +272,9 @@ def load_settings() -> Settings:
 def settings_of(written: dict[str, Any], file: Path | None) -> Settings:
     """The settings with what a file sets; its paths start at its folder. Raises SettingsError."""
     overridden = {name for name in Settings.model_fields if f"COLLEGIUM_{name.upper()}" in os.environ}
+    # TOML has no null, and an empty path would be the file's own folder.
+    optional = {name for name, field in Settings.model_fields.items() if field.default is None}
+    written = {name: None if value == "" and name in optional else value for name, value in written.items()}
     try:
         settings = Settings(**{name: value for name, value in written.items() if name not in overridden})
     except ValidationError as error:

@@ -85,3 +85,8 @@ def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None
     command = ["systemd-analyze", "security", "--offline=true", "--threshold=25", *services]
     judged = subprocess.run(command, capture_output=True, text=True)
     assert judged.returncode == 0, re.findall("Overall.*", judged.stdout)
+
+
+def test_an_empty_text_is_nothing(config: Path) -> None:
+    settings = settings_of({"ca_file": "", "second_rpc_url": ""}, config)
+    assert (settings.ca_file, settings.second_rpc_url) == (None, None)
