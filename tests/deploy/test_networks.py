@@ -151,6 +151,7 @@ def approve(whole: Consortium, network: str) -> None:
     assert "the base model is missing" in said
     for number in (1, 2):
         hospital = site(whole, network, number)
+        hospital.machine.run(f"chmod -R a+rX {MODEL}")
         hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --at {MODEL}")
     assert "small round" in site(whole, network, 1).step("hospital doctor")
     node.step("node approves", typed="yes\n")
