@@ -115,7 +115,7 @@ test-network: setup ## the whole on hosts of their own (network namespaces, as r
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/network $(PYTEST_ARGS)
 
 .PHONY: test-deploy
-test-deploy: setup ## the commands of docs/deploy.md, on machines of their own (namespaces, as root; installs packages)
+test-deploy: setup ## the commands of docs/deploy.md and deploy-network.md, on machines of their own (namespaces, as root; installs packages)
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy --ignore=tests/deploy/containers $(PYTEST_ARGS)
 
 CONTAINER_PACKAGES := podman buildah runc catatonit netavark aardvark-dns iptables iproute2 mmdebstrap postgresql
