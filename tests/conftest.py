@@ -11,6 +11,7 @@ from zlib import crc32
 
 import httpx
 import pytest
+from hypothesis import HealthCheck, settings
 
 if TYPE_CHECKING:
     from tests.integration.dashboard_story import Story
@@ -18,6 +19,10 @@ if TYPE_CHECKING:
     from tests.integration.postgresql import PostgresqlServer
     from tests.integration.postgresql_pool import DatabasePool
     from tests.integration.s3 import S3Server
+
+# No test looks at a clock: on a busy machine any example can take its time.
+settings.register_profile("collegium", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("collegium")
 
 KINDS = ("sqlite", "postgresql")
 ON_BOTH_KINDS = (
