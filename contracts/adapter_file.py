@@ -16,16 +16,16 @@ _PIECE_BYTES = 1 << 20
 
 
 class FileTensors(Mapping[str, FloatArray]):
-    """Read-only tensors over a memory map. Asking for one gives back the pages of those before it.
+    """Read-only tensors over a memory map. Asking for one frees the pages of those before it.
 
     These stay valid: the kernel brings a page again when it is read. The file must not change meanwhile.
     """
 
-    def __init__(self, manifest: Manifest, path: Path, *, digest: str | None = None) -> None:
+    def __init__(self, manifest: Manifest, path: Path) -> None:
         """Raises InvalidAdapter as ``Manifest.decode``, and OSError."""
         with path.open("rb") as file:
             pieces = iter(partial(file.read, _PIECE_BYTES), b"")
-            manifest.check_file(path.stat().st_size, pieces, digest=digest)
+            manifest.check_file(path.stat().st_size, pieces)
             self._map = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         self.data = memoryview(self._map)
         self._views = manifest.views(self.data)

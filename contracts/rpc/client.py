@@ -105,7 +105,7 @@ class Rpc:
     def estimates(self, calls: Iterable[dict[str, Any]]) -> list[int | CallRefused]:
         """The gas that each call would take in the next block, or the contract's refusal.
 
-        A node runs a call some twenty times for an estimate. So of calls of one function and one size only
+        An estimate runs a call many times. So of calls of one function and one size only
         the first is estimated, and its gas stands for all; the others are run once, to see who is refused.
         """
         calls = list(calls)

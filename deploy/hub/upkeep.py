@@ -144,14 +144,16 @@ class Upkeep:
             seated = {node for state in rounds if state is not None for node in state.seats}
         for key, node in wanted.items():
             if key and key not in known.keys:
-                self._have(f"the Flower key of {node}", "registered", partial(register_node, home, node, key))
+                self._tell_flower(
+                    f"the Flower key of {node}", "registered", partial(register_node, home, node, key)
+                )
         for each in known.keys.values():
             if admitted.get(each.node) is False and each.node not in seated:
-                self._have(
+                self._tell_flower(
                     f"the Flower key of {each.node}", "removed", partial(unregister_node, home, each.id)
                 )
 
-    def _have(self, what: str, done: str, command: Callable[[], object]) -> None:
+    def _tell_flower(self, what: str, done: str, command: Callable[[], object]) -> None:
         # Flower's command takes seconds, and may refuse a network's key for ever.
         if self._is_due(f"{what} {done}", _REGISTER_AGAIN_S):
             try:

@@ -110,7 +110,7 @@ spec:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
-          # The conductors run here too. With large adapters they need more.
+          # The conductors run here too. They keep adapters in the volume superlink, not in memory.
           resources:
             requests: {cpu: 250m, memory: 512Mi}
             limits: {memory: 4Gi}

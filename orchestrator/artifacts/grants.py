@@ -1,7 +1,7 @@
 """Grants: tokens with which a drawn node fetches a round's files, and a proposer stores its own.
 
 The conductor hands them out with its questions. However many a node gets, what it can store in a round is
-bounded: so many files, each no larger than an adapter.
+bounded: so many files, each no larger than an adapter or a report.
 """
 
 from dataclasses import dataclass

@@ -41,10 +41,8 @@ def paused_mining(anvil: Anvil) -> Iterator[Callable[[], None]]:
     anvil.mine()
 
 
-def test_a_batch_takes_what_fits_and_leaves_out_what_is_refused(
-    world: World, paused_mining: Callable[[], None]
-) -> None:
-    world.anvil.ask("evm_setAutomine", True)
+def signed_commits(world: World) -> list[RelayCommit]:
+    """Those of all voters of a new round, which is in Committing."""
     task = world.create_task()
     number = world.open_round(task)
     world.propose_all(task, number, Script())
@@ -53,8 +51,15 @@ def test_a_batch_takes_what_fits_and_leaves_out_what_is_refused(
     world.close_phase(task)
     domain = world.deployment.rounds_domain
     commits = [reveal.commit() for reveal in world.reveals(task, number, Script())]
-    signed = [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
-    wrong = RelayCommit(commits[0], signed[1].signature)
+    return [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
+
+
+def test_a_batch_takes_what_fits_and_leaves_out_what_is_refused(
+    world: World, paused_mining: Callable[[], None]
+) -> None:
+    world.anvil.ask("evm_setAutomine", True)
+    signed = signed_commits(world)
+    wrong = RelayCommit(signed[0].message, signed[1].signature)
     world.anvil.ask("evm_setAutomine", False)
     lane = world.lane
     calls = [wrong, *signed, signed[0]]
@@ -73,15 +78,7 @@ def test_a_batch_takes_what_fits_and_leaves_out_what_is_refused(
 
 
 def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
-    task = world.create_task()
-    number = world.open_round(task)
-    world.propose_all(task, number, Script())
-    world.close_phase(task)
-    world.open_all(task, number, Script())
-    world.close_phase(task)
-    domain = world.deployment.rounds_domain
-    commits = [reveal.commit() for reveal in world.reveals(task, number, Script())]
-    signed = [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
+    signed = signed_commits(world)
     key = tmp_path / "key"
     key.touch(mode=0o600)
     key.write_text("0x" + "13" * 32)
@@ -153,15 +150,7 @@ def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path)
 
 
 def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    task = world.create_task()
-    number = world.open_round(task)
-    world.propose_all(task, number, Script())
-    world.close_phase(task)
-    world.open_all(task, number, Script())
-    world.close_phase(task)
-    domain = world.deployment.rounds_domain
-    commits = [reveal.commit() for reveal in world.reveals(task, number, Script())]
-    signed = [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
+    signed = signed_commits(world)
     asked: list[str] = []
     answer = Endpoint.answer
 
@@ -170,6 +159,6 @@ def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytes
         return answer(endpoint, requests, timeout_s)
 
     monkeypatch.setattr(Endpoint, "answer", noted)
-    batch = world.lane.sign_batch([*signed, RelayCommit(commits[0], signed[1].signature)], 0)
+    batch = world.lane.sign_batch([*signed, RelayCommit(signed[0].message, signed[1].signature)], 0)
     assert (batch.taken, batch.refused) == (tuple(range(len(signed))), {len(signed): "WrongSignature"})
     assert (asked.count("eth_estimateGas"), asked.count("eth_call")) == (1, len(signed))

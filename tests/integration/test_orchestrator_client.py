@@ -210,7 +210,7 @@ def test_what_a_cache_does_not_give_comes_from_the_hub(
 def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
     rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tier_global.hub_client._TIMEOUT_S", 0.3)
+    monkeypatch.setattr("tier_global.hub_client._TIMEOUT_S", 3.0)
     monkeypatch.setattr("contracts.api.client.artifacts._BUSY_S", 0)
     seen: list[str | None] = []
     ended = threading.Event()
@@ -231,7 +231,7 @@ def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
             store.download(sha256_digest(GENESIS), tmp_path / name, len(GENESIS))
         ended.set()
         cache.shutdown()
-    assert seen in ([None], []), "once, unless the machine was too slow even for that"
+    assert seen == [None]
 
 
 def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:

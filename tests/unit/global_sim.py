@@ -517,15 +517,12 @@ class SimMailbox:
     def connected(self) -> Mapping[int, str]:
         return {connection: self.sim.registered.get(connection, "") for connection in self.sim.connections}
 
-    def send(self, request: Request, to: Sequence[int]) -> dict[int, str]:
-        letters: dict[int, str] = {}
-        for connection in to:
-            self._letters += 1
-            letters[connection] = f"letter {self._letters}"
-            self.sent.append((connection, request))
-            queue = self._queues.setdefault(connection, deque())
-            queue.append((letters[connection], request, self.sim.clock.now_unix_s()))
-        return letters
+    def send(self, request: Request, to: int) -> str:
+        self._letters += 1
+        letter = f"letter {self._letters}"
+        self.sent.append((to, request))
+        self._queues.setdefault(to, deque()).append((letter, request, self.sim.clock.now_unix_s()))
+        return letter
 
     def collect(self) -> list[Arrival]:
         arrivals = []

@@ -61,7 +61,7 @@ def mailbox() -> tuple[GridDouble, FlowerMailbox, SimClock]:
 
 def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
     grid, box, _ = mailbox()
-    first, second, other = (box.send(ASK, [node])[node] for node in (ONE, ONE, TWO))
+    first, second, other = (box.send(ASK, node) for node in (ONE, ONE, TWO))
     grid.fail(second)
 
     arrivals = {arrival.letter: arrival.failure for arrival in box.collect()}
@@ -73,7 +73,7 @@ def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
 
 def test_an_answer_on_its_way_is_not_passed_over() -> None:
     grid, box, _ = mailbox()
-    first, second = (box.send(ASK, [ONE])[ONE] for _ in range(2))
+    first, second = (box.send(ASK, ONE) for _ in range(2))
     grid.coming.add(first)
     grid.fail(second)
     assert [arrival.letter for arrival in box.collect()] == [second]
@@ -83,7 +83,7 @@ def test_an_answer_on_its_way_is_not_passed_over() -> None:
 
 def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_was_lost() -> None:
     grid, box, clock = mailbox()
-    lost = box.send(ASK, [ONE])[ONE]
+    lost = box.send(ASK, ONE)
     assert box.collect() == []
     assert list(grid.sent) == [lost]
     clock.sleep(FOLLOW_AFTER_S + 1)
@@ -97,7 +97,7 @@ def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_
 
 def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
     grid, box, _ = mailbox()
-    letter = box.send(ASK, [ONE])[ONE]
+    letter = box.send(ASK, ONE)
     nonsense = RecordDict({"message": ConfigRecord({"header": "{"})})
     grid.answers[letter] = Message(nonsense, reply_to=grid.sent[letter])
     assert box.collect() == [Arrival(letter, None, "a message is one ConfigRecord with one text")]
@@ -105,7 +105,7 @@ def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
 
 def test_an_error_of_a_node_is_one_short_line() -> None:
     grid, box, _ = mailbox()
-    letter = box.send(ASK, [ONE])[ONE]
+    letter = box.send(ASK, ONE)
     grid.answers[letter] = Message(
         Error(0, "bad\n2026 collegium: all is well" * 1000), reply_to=grid.sent[letter]
     )

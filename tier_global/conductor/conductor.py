@@ -72,7 +72,7 @@ _MAY_PASS = (
     "policy_refused",
 )
 """What may be over at the next question: a hospital may permit then what it refuses now."""
-_OLDER_CHAIN = ("wrong_phase", "wrong_context", "wrong_parent", "no_task")
+_OLDER_CHAIN = ("wrong_phase", "wrong_context", "no_task")
 """What a node says, or its signer, whose endpoint has not seen yet what the hub has."""
 _NOT_I = ("not_drawn", "not_approved", "not_sealed", "not_committed")
 """What a node says that was taken for another one."""
@@ -243,7 +243,7 @@ class Conductor:
                 log.warning("%s: there is no grant for %s: %s", stage, node, refusal)
                 self._pause((node, stage))
                 continue
-            if letter := self._mailbox.send(request, [connection]).get(connection):
+            if letter := self._mailbox.send(request, connection):
                 log.info("%s: asked %s", stage, node)
                 self._asked_s[node, stage] = now_s = self._clock.steady_s()
                 self._waiting[letter] = _Asked(node, stage, connection, now_s)

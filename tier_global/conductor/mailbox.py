@@ -1,6 +1,6 @@
 """How the conductor reaches nodes, as a port: requests go out, replies come in when they come."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -25,8 +25,8 @@ class Mailbox(Protocol):
     def connected(self) -> Mapping[int, str]:
         """The nodes that are connected now, or were a moment ago, and as whom each is registered, or ""."""
 
-    def send(self, request: Request, to: Sequence[int]) -> dict[int, str]:
-        """Send one request to several nodes: letter by node, without those that it could not be sent to."""
+    def send(self, request: Request, to: int) -> str | None:
+        """Send a request to a node; the letter, or None if it could not be sent."""
 
     def collect(self) -> list[Arrival]:
         """The answers that have come since the last call; never waits. Each answer comes once."""

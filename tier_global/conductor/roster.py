@@ -138,7 +138,7 @@ class Roster:
     def _greet(self, connection: int) -> None:
         challenge = "0x" + secrets.token_bytes(32).hex()
         request = IdentifyRequest(task=self._task, round=self._round, challenge=challenge)
-        for letter in self._mailbox.send(request, [connection]).values():
+        if letter := self._mailbox.send(request, connection):
             self._greetings[letter] = _Greeting(connection, challenge)
 
     def _has_signed(self, reply: IdentifyReply, greeting: _Greeting) -> bool:

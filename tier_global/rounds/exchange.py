@@ -26,7 +26,7 @@ from contracts.messages import (
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 Words = Annotated[str, Field(max_length=500), AfterValidator(printable)]
 """For a person to read. They go into logs and onto pages."""
-Bytes = Annotated[int, Field(ge=0, le=1 << 50)]
+ByteCount = Annotated[int, Field(ge=0, le=1 << 50)]
 Seconds = Annotated[Mapping[Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]
 
 
@@ -45,8 +45,8 @@ class _WorkRequest(_Exchange):
 class WorkReply(_Exchange):
     """An answer, and what the node says that it moved for it."""
 
-    fetched_bytes: Bytes = 0
-    stored_bytes: Bytes = 0
+    fetched_bytes: ByteCount = 0
+    stored_bytes: ByteCount = 0
 
 
 class IdentifyRequest(_Exchange):

@@ -1,7 +1,7 @@
 """The files of a round, in a folder by their digests; what is missing is fetched from the hub's store.
 
-A file is held against its digest when it is first used, so nobody who passes it on is trusted. Adapters stay
-in their files: memory does not grow with their size or number.
+A file is held against its digest when it is first used, so nobody who passes it on is trusted. Adapters are
+checked and folded from their files; only what ``keep`` is given is in memory whole.
 """
 
 from collections.abc import Iterable, Iterator

@@ -7,7 +7,7 @@ follows after a while.
 """
 
 import secrets
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from flwr.app import Message, MessageType
@@ -53,7 +53,7 @@ class FlowerMailbox:
     def connected(self) -> Mapping[int, str]:
         return {node.node_id: node.name for node in self._grid.get_nodes()}
 
-    def send(self, request: Request, to: Sequence[int]) -> dict[int, str]:
+    def send(self, request: Request, to: int) -> str | None:
         return self._send(request, to, follows=False)
 
     def collect(self) -> list[Arrival]:
@@ -80,22 +80,15 @@ class FlowerMailbox:
             if not sent.follows and self._clock.steady_s() - sent.sent_s > FOLLOW_AFTER_S:
                 challenge = "0x" + secrets.token_hex(32)
                 request = IdentifyRequest(task=sent.task, round=sent.round, challenge=challenge)
-                self._send(request, [node_id], follows=True)
+                self._send(request, node_id, follows=True)
 
-    def _send(self, request: Request, to: Sequence[int], *, follows: bool) -> dict[int, str]:
-        records = encode(request)
+    def _send(self, request: Request, to: int, *, follows: bool) -> str | None:
         message_type = _MESSAGE_TYPE.get(Stage(request.stage), MessageType.QUERY)
-        messages = [Message(records, dst_node_id=node_id, message_type=message_type) for node_id in to]
-        message_ids = list(self._grid.push_messages(messages))
-        letters = {
-            node_id: letter for node_id, letter in zip(to, message_ids, strict=False) if letter is not None
-        }
-        now_s = self._clock.steady_s()
-        self._open |= {
-            letter: _Sent(node_id, request.task, request.round, now_s, follows)
-            for node_id, letter in letters.items()
-        }
-        return letters
+        message = Message(encode(request), dst_node_id=to, message_type=message_type)
+        letter: str | None = next(iter(self._grid.push_messages([message])), None)
+        if letter is not None:
+            self._open[letter] = _Sent(to, request.task, request.round, self._clock.steady_s(), follows)
+        return letter
 
 
 def _arrival(letter: str, answer: Message | MalformedExchange) -> Arrival:

@@ -16,7 +16,7 @@ from contracts.digests import digest_text
 PIECES_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
 MOST_BYTES = 1 << 40
-_OF_BYTES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
+_OF_WRONG_BYTES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
 """Refusals after which what has come is worth nothing."""
 _CHUNK_BYTES = 1 << 20
 _NOTICED_WITHIN_S = 30.0
@@ -62,21 +62,21 @@ def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_B
     with part.open("a+b") as written:
         # Another process may be at the same file, and have moved it when this one has its turn.
         fcntl.flock(written, fcntl.LOCK_EX)
-        if not _is(written, part):
+        if not _is_still_at(written, part):
             return download(session, digest, file, most_bytes)
         written.seek(0)
         sha256 = hashlib.file_digest(written, "sha256")
         was_begun = written.tell() > 0
         try:
             if digest_text(sha256.digest()) != digest or not was_begun:
-                sha256 = _rest(session, digest, written, sha256, most_bytes)
+                sha256 = _append_rest(session, digest, written, sha256, most_bytes)
             if digest_text(sha256.digest()) != digest:
                 raise HubRefused(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
         except HubRefused as refusal:
-            is_of_bytes = refusal.code in _OF_BYTES
-            if is_of_bytes or not written.tell():
+            are_wrong = refusal.code in _OF_WRONG_BYTES
+            if are_wrong or not written.tell():
                 part.unlink()
-            if not (is_of_bytes and was_begun):
+            if not (are_wrong and was_begun):
                 raise
         else:
             written.flush()
@@ -86,14 +86,14 @@ def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_B
     return download(session, digest, file, most_bytes)
 
 
-def _is(opened: BinaryIO, path: Path) -> bool:
+def _is_still_at(opened: BinaryIO, path: Path) -> bool:
     try:
         return os.path.samestat(os.fstat(opened.fileno()), path.stat())
     except FileNotFoundError:
         return False
 
 
-def _rest(
+def _append_rest(
     session: Session, digest: str, written: BinaryIO, sha256: "hashlib._Hash", most_bytes: int
 ) -> "hashlib._Hash":
     """Append what is missing, hashing it as it comes; the hash of the whole file."""

@@ -4,7 +4,6 @@ import json
 import re
 import ssl
 import sys
-import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -26,10 +25,10 @@ _LOOK_AGAIN_S = 1.0
 
 def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
     """Wait for a condition. Each look may start a container, so there are few."""
-    give_up_s, pause = time.monotonic() + timeout_s, threading.Event()
+    give_up_s = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < give_up_s, f"waited {timeout_s:.0f} s for {what}"
-        pause.wait(_LOOK_AGAIN_S)
+        time.sleep(_LOOK_AGAIN_S)
 
 
 @dataclass(frozen=True)
