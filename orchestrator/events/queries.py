@@ -13,10 +13,12 @@ class StreamRepository(Repository):
     """What happened, for whoever follows."""
 
     def append(self, announcement: Announcement, now_unix_s: int) -> None:
-        """Add one line; a unit's lines are numbered in the order in which they were added."""
+        """Add one line."""
         self._session.add(
             StreamRow(created_unix_s=now_unix_s, **vars(announcement) | {"facts": dict(announcement.facts)})
         )
+        # Flushed at once, so that lines are numbered in the order they were added.
+        self._session.flush()
 
     def after(self, event_id: int, limit: int) -> list[StreamEvent]:
         """The lines after a number, oldest first."""
