@@ -130,7 +130,7 @@ test-hostile: setup ## a running copy under attack by a stranger, a thief, a net
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/hostile $(PYTEST_ARGS)
 
 .PHONY: test-surroundings
-test-surroundings: setup tests/surroundings/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
+test-surroundings: setup s3-server tests/surroundings/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/test_outgoing_http.py tests/surroundings $(PYTEST_ARGS)
 
 .PHONY: test-fast

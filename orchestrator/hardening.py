@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from sqlalchemy import make_url
 from sqlalchemy.exc import ArgumentError
 
-from orchestrator.settings import Settings
+from orchestrator.settings import Settings, named
 
 _LEAST_SECRET_LENGTH = 32
 _LEAST_PASSWORD_LENGTH = 16
@@ -26,30 +26,30 @@ def weaknesses(settings: Settings) -> tuple[str, ...]:
 def _addresses(settings: Settings) -> list[str]:
     found = []
     if settings.public_url is None or urlsplit(settings.public_url).scheme != "https":
-        found.append("COLLEGIUM_PUBLIC_URL must be the https address by which the hub is reached")
+        found.append(f"{named('public_url')} must be the https address by which the hub is reached")
     if settings.oidc_issuer is not None and urlsplit(settings.oidc_issuer).scheme != "https":
-        found.append("COLLEGIUM_OIDC_ISSUER must be https")
+        found.append(f"{named('oidc_issuer')} must be https")
     return found
 
 
 def _secrets(settings: Settings) -> list[str]:
-    named = {"COLLEGIUM_WEBHOOK_KEY_FILE": settings.webhook_key_file}
+    files = {named("webhook_key_file"): settings.webhook_key_file}
     if settings.oidc_issuer is not None:
-        named["COLLEGIUM_OIDC_CLIENT_SECRET_FILE"] = settings.oidc_client_secret_file
+        files[named("oidc_client_secret_file")] = settings.oidc_client_secret_file
     found = [
         f"{name} must hold {_LEAST_SECRET_LENGTH} random characters"
-        for name, file in named.items()
+        for name, file in files.items()
         if file is not None and _is_weak(file)
     ]
     try:
         password = make_url(settings.database_url).password
     except ArgumentError:
-        return [*found, "COLLEGIUM_DATABASE_URL is no address of a database"]
+        return [*found, f"{named('database_url')} is no address of a database"]
     if password is not None and (
         len(password) < _LEAST_PASSWORD_LENGTH or len(set(password)) < _LEAST_DIFFERENT_OF_PASSWORD
     ):
         found.append(
-            f"COLLEGIUM_DATABASE_URL's password must have {_LEAST_PASSWORD_LENGTH} random characters or more"
+            f"{named('database_url')} needs a password of {_LEAST_PASSWORD_LENGTH} random characters or more"
         )
     return found
 
@@ -63,20 +63,20 @@ def _is_weak(file: Path) -> bool:
 
 
 def _files(settings: Settings) -> list[str]:
-    named = [
-        ("COLLEGIUM_RELAYER_KEY_FILE", settings.relayer_key_file),
-        ("COLLEGIUM_OIDC_CLIENT_SECRET_FILE", settings.oidc_client_secret_file),
-        ("COLLEGIUM_WEBHOOK_KEY_FILE", settings.webhook_key_file),
+    files = [
+        (named("relayer_key_file"), settings.relayer_key_file),
+        (named("oidc_client_secret_file"), settings.oidc_client_secret_file),
+        (named("webhook_key_file"), settings.webhook_key_file),
     ]
     if settings.token_folder.is_dir():
-        named += [
-            ("COLLEGIUM_TOKEN_FOLDER", file)
+        files += [
+            (named("token_folder"), file)
             for file in sorted(settings.token_folder.iterdir())
             if file.is_file()
         ]
     return [
         f"{name}: {file} can be read by others; run chmod 600 on it"
-        for name, file in named
+        for name, file in files
         if file is not None and _others_read(file)
     ]
 

@@ -30,7 +30,7 @@ Port = Annotated[int, Field(ge=1, le=65535)]
 
 
 class SettingsError(Exception):
-    """A setting is missing or wrong; the message names its environment variable."""
+    """A setting is missing or wrong; the message says where it is set."""
 
 
 class Settings(BaseSettings):
@@ -173,7 +173,7 @@ class Settings(BaseSettings):
         try:
             return tuple(ip_network(each, strict=False) for each in named if each)
         except ValueError as error:
-            raise SettingsError(f"COLLEGIUM_TRUSTED_PROXIES: {error}") from error
+            raise SettingsError(f"{named('trusted_proxies')}: {error}") from error
 
     def app_options(self) -> AppOptions:
         """What the web application takes of the settings. Raises SettingsError."""
@@ -182,7 +182,7 @@ class Settings(BaseSettings):
             limits = Limits(requests=self.request_limit, processes=self.api_processes)
             limits.check()
         except ValueError as error:
-            raise SettingsError(f"COLLEGIUM_OIDC_ROLES or a limit: {error}") from error
+            raise SettingsError(f"{named('oidc_roles')}, or {named('request_limit')}: {error}") from error
         return AppOptions(
             public_url=self.public_url or f"http://{self.host}:{self.port}",
             limits=limits,
@@ -198,11 +198,11 @@ class Settings(BaseSettings):
         # Authlib is loaded where people sign in by it, and nowhere else.
         from orchestrator.identity.oidc import OidcProvider
 
-        secret_file = _given(self.oidc_client_secret_file, "COLLEGIUM_OIDC_CLIENT_SECRET_FILE")
+        secret_file = _given(self.oidc_client_secret_file, "oidc_client_secret_file")
         try:
             secret = read_private(secret_file)
         except PrivateFileError as error:
-            raise SettingsError(f"COLLEGIUM_OIDC_CLIENT_SECRET_FILE: {error}") from error
+            raise SettingsError(f"{named('oidc_client_secret_file')}: {error}") from error
         return OidcProvider(
             issuer=self.oidc_issuer,
             client_id=self.oidc_client_id,
@@ -223,7 +223,7 @@ class Settings(BaseSettings):
             return Deployment.parse(self.deployment_file.read_bytes())
         except OSError as error:
             raise SettingsError(
-                f"COLLEGIUM_DEPLOYMENT_FILE {self.deployment_file}: {error.strerror}; "
+                f"{named('deployment_file')}: {self.deployment_file}: {error.strerror}; "
                 "`collegium hub init` writes it"
             ) from error
 
@@ -234,7 +234,7 @@ class Settings(BaseSettings):
 
     def chain_rpc_url(self) -> str:
         """``rpc_url``. Raises SettingsError without it."""
-        return _given(self.rpc_url, "COLLEGIUM_RPC_URL")
+        return _given(self.rpc_url, "rpc_url")
 
     def chain_rpc_urls(self) -> tuple[str, ...]:
         """``rpc_url``, and ``second_rpc_url`` where there is one. Raises SettingsError without the first."""
@@ -243,7 +243,7 @@ class Settings(BaseSettings):
 
     def relayer_key(self) -> Path:
         """``relayer_key_file``. Raises SettingsError without it."""
-        return _given(self.relayer_key_file, "COLLEGIUM_RELAYER_KEY_FILE")
+        return _given(self.relayer_key_file, "relayer_key_file")
 
     def webhook_key(self) -> bytes | None:
         """What is in ``webhook_key_file``; None without it. Raises SettingsError."""
@@ -253,11 +253,11 @@ class Settings(BaseSettings):
             key = self.webhook_key_file.read_bytes().strip()
         except OSError as error:
             raise SettingsError(
-                f"COLLEGIUM_WEBHOOK_KEY_FILE {self.webhook_key_file}: {error.strerror}"
+                f"{named('webhook_key_file')}: {self.webhook_key_file}: {error.strerror}"
             ) from error
         if len(key) < _LEAST_KEY_BYTES:
             raise SettingsError(
-                f"COLLEGIUM_WEBHOOK_KEY_FILE {self.webhook_key_file}: fewer than {_LEAST_KEY_BYTES} bytes; "
+                f"{named('webhook_key_file')}: {self.webhook_key_file}: fewer than {_LEAST_KEY_BYTES} bytes; "
                 "`openssl rand -hex 32` makes a key"
             )
         return key
@@ -292,6 +292,12 @@ def settings_of(written: dict[str, Any], file: Path | None) -> Settings:
     return settings.model_copy(update={name: found[name] for name in found.keys() - overridden})
 
 
+def named(setting: str) -> str:
+    """Where a person changes a setting: in the environment if it is set there, else in the file."""
+    variable = f"COLLEGIUM_{setting.upper()}"
+    return variable if variable in os.environ else f"{setting} in hub.toml"
+
+
 def _reached(host: str) -> str:
     return "127.0.0.1" if host in ("0.0.0.0", "::") else host
 
@@ -299,7 +305,7 @@ def _reached(host: str) -> str:
 Value = TypeVar("Value")
 
 
-def _given(value: Value | None, variable: str) -> Value:
+def _given(value: Value | None, name: str) -> Value:
     if value is None:
-        raise SettingsError(f"{variable} is not set")
+        raise SettingsError(f"{named(name)} is not set")
     return value

@@ -179,7 +179,8 @@ def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
         # The site can never read a folder that is not there when it starts.
         if not os.access(folder, os.R_OK | os.X_OK):
             raise BadInput(
-                f"{folder} is missing, or the site's user cannot read it; {settings_file} names it"
+                f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
+                "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
             )
     kit.set_up_site(hospital.site_file())
     return kit

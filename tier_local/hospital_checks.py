@@ -80,7 +80,8 @@ def _records(hospital: Hospital, name: str) -> str:
         return f"{count_records(hospital.data_folder / name)} in {hospital.data_folder / name}"
     except InnerRoundError as error:
         raise InnerRoundError(
-            f"{error}; `collegium local data check` writes such files, and the site's user must read them"
+            f"{error}; `collegium local data check` writes such files, and "
+            "`collegium hospital init --data-folder FOLDER` lets the site's user read them"
         ) from error
 
 

@@ -8,6 +8,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
 from contracts.errors import ContractViolation
 from contracts.key_file import ChainKeyError
+from deploy.system import SystemRefuses
 from orchestrator.chain.ports import CallRefused, ChainError
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
 from orchestrator.common.errors import OrchestratorError, RecordsUnavailable
@@ -22,6 +23,8 @@ def in_words() -> Iterator[None]:
         yield
     except UnknownSchema as error:
         raise bad_input(str(error), "unknown_schema") from error
+    except SystemRefuses as error:
+        raise CommandError(str(error)) from error
     except (SettingsError, ContractViolation, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error
     except CallRefused as error:

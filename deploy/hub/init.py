@@ -1,7 +1,5 @@
 """``collegium hub init``: from what a person chooses to a hub that can be started."""
 
-import fcntl
-import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -17,8 +15,9 @@ from deploy.hub import certificates, steps
 from deploy.hub.chain import Founding
 from deploy.hub.folders import PRIVATE, make_folder, put, require_no_restore, required
 from deploy.hub.settings_file import CERTIFICATE, first_settings, settings_text
+from deploy.system import alone_in
 from orchestrator.commands.inputs import address_in
-from orchestrator.commands.output import CommandError, bad_input
+from orchestrator.commands.output import bad_input
 from orchestrator.commands.server import trusting
 from orchestrator.hardening import weaknesses
 from orchestrator.settings import Settings, settings_of
@@ -89,18 +88,11 @@ def checked_founding(founding: Founding) -> Founding:
 
 @contextmanager
 def alone(config: Path) -> Iterator[None]:
-    """Keep a second command from changing the same hub meanwhile. Raises CommandError."""
+    """Keep a second command from changing the same hub meanwhile. Raises SystemRefuses."""
     if not config.parent.exists():
         make_folder(config.parent, 0o755)
-    folder = os.open(config.parent, os.O_RDONLY)
-    try:
-        try:
-            fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise CommandError(f"another command changes the hub of {config}: wait for its end") from None
+    with alone_in(config.parent):
         yield
-    finally:
-        os.close(folder)
 
 
 def _require_the_same(has: Settings, wanted: Settings, config: Path) -> None:

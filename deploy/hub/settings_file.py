@@ -26,8 +26,7 @@ The hub has one settings file, `hub.toml`, which [`collegium hub init`](deploy.m
 one that `--config` names, else `COLLEGIUM_CONFIG`, else `/etc/collegium/hub.toml`.
 
 * Paths start at the folder of that file. A name that is no setting is refused.
-* The environment goes first: `COLLEGIUM_RPC_URL` is `rpc_url`, and so for every setting. Errors may name a
-  setting in that way.
+* The environment goes first: `COLLEGIUM_RPC_URL` is `rpc_url`, and so for every setting.
 * No key and no token is a setting: settings name their files. `database_url` and `rpc_url` may hold a
   password, so other users must not read `hub.toml`.
 

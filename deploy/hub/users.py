@@ -2,18 +2,17 @@
 
 import os
 import pwd
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from orchestrator.commands.output import CommandError, bad_input
+from deploy.system import make_user
+from orchestrator.commands.output import bad_input
 from orchestrator.settings import Settings
 
 HUB, SUPERLINK, PROXY = "", "-superlink", "-proxy"
 """What the users' names end in. Only the first can read the relayer's key and the database."""
-_TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True)
@@ -38,18 +37,9 @@ def user_of(settings: Settings, ending: str = HUB) -> User | None:
 
 
 def make_users(settings: Settings) -> list[str]:
-    """Make those that are missing; their names. Raises CommandError."""
-    known = {entry.pw_name for entry in pwd.getpwall()}
+    """Make those that are missing; their names. Raises SystemRefuses."""
     names = [] if settings.user is None else [settings.user + ending for ending in (HUB, SUPERLINK, PROXY)]
-    missing = [name for name in names if name not in known]
-    for name in missing:
-        options = ("--system", "--user-group", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
-        done = subprocess.run(
-            ["/usr/sbin/useradd", *options, name], capture_output=True, text=True, timeout=_TIMEOUT_S
-        )
-        if done.returncode:
-            raise CommandError(f"the user {name} cannot be made, which only root may: {done.stderr.strip()}")
-    return missing
+    return [name for name in names if make_user(name)]
 
 
 @contextmanager

@@ -36,6 +36,9 @@ def init(
         str | None, typer.Option(help="The fingerprint of its authority, as told by telephone.")
     ] = None,
     data_folder: Annotated[Path | None, typer.Option(help="With train.jsonl and heldout.jsonl.")] = None,
+    model: Annotated[
+        str | None, typer.Option(help="The consortium's base model, hub:NAME or a folder: get it now.")
+    ] = None,
     model_cache: Annotated[Path | None, typer.Option(help="A folder of base models that you have.")] = None,
     threads: Annotated[int | None, typer.Option(min=1, max=256, help="Else one for each core.")] = None,
     folder: Annotated[
@@ -45,17 +48,21 @@ def init(
     as_json: JsonOption = False,
 ) -> None:
     """Make hospital.toml, a first policy, a key and its request; what is there stays."""
+    from contracts.owner import is_anothers
     from contracts.settings_file import CONFIG_VARIABLE, usual_folder
     from deploy.network import units
-    from deploy.network.machine import asked, by_owner_of, make_folder, telling
+    from deploy.network.machine import asked, by_owner_of, let_read, make_folder, owner_of, telling
+    from deploy.system import SYSTEM_UNITS
     from tier_local import hospital as hospitals
+    from tier_local.learning.model_cache import take
+    from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE
     from tier_local.provision import read_request
 
     is_of_system = folder is None and os.geteuid() == 0
     home = (folder or usual_folder("hospital")).resolve()
     file = home / hospitals.SETTINGS_FILE
     with telling(as_json):
-        text = None
+        text, records = None, data_folder and data_folder.resolve()
         if not file.exists():
             records = Path(asked(data_folder, "--data-folder", "the folder of the records")).resolve()
             text = hospitals.settings_text(
@@ -75,12 +82,24 @@ def init(
         made = by_owner_of(home, hospitals.Hospital, lambda: hospitals.make_hospital(file, text))
         texts = units.hospital_units(file, made)
         if is_of_system:
-            units.write_units(texts, units.SYSTEM_UNITS)
+            units.write_units(texts, SYSTEM_UNITS)
         else:
             by_owner_of(home, type(None), lambda: units.write_units(texts, home / "systemd"))
         key = read_request(made.request_file).public_key_sha256
+        # Only the folder that root itself names: hospital.toml is the site's user's to change.
+        is_let = (
+            records is not None
+            and records.is_dir()
+            and is_anothers(home)
+            and let_read(owner_of(home), records, (TRAINING_FILE, HELDOUT_FILE))
+        )
+        if model is not None:
+            typer.echo(f"getting {model} …", err=True)
+            wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
+            by_owner_of(home, str, lambda: take(wanted, made.model_cache))
     lines = [
         f"{made.name} is in {home}, with its settings in {file.name}" + ("." if text else " as they were."),
+        *([f"The user {owner_of(home)} may now read the two files in {records}, by an ACL."] * is_let),
         f"Read its policy, {made.policy_file}: a first one permits any task that your network approves.",
         "",
         "Next:",

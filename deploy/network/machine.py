@@ -1,12 +1,11 @@
 """What ``init`` does on any machine: asks for what is not said, makes the users, and works as them."""
 
-import fcntl
 import multiprocessing
 import os
 import pwd
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import GenericAlias
@@ -18,7 +17,8 @@ from pydantic import ConfigDict, TypeAdapter
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.errors import ContractViolation
 from contracts.owner import become_owner_of, is_anothers
-from tier_local.errors import BadInput, ExitCode, InnerRoundError
+from deploy.system import administer, alone_in, make_user
+from tier_local.errors import ExitCode, InnerRoundError
 from tier_local.output import fail
 
 _T = TypeVar("_T")
@@ -85,18 +85,36 @@ def give(path: Path, user: str, home: Path) -> None:
     """Make a folder and all in it a user's, who is made if need be. Raises Failure, unless root asks."""
     if os.geteuid() != 0:
         raise Failure(f"only root can give {path} to the user {user}")
-    try:
-        pwd.getpwnam(user)
-    except KeyError:
-        options = ("--system", "--user-group", "--shell", "/usr/sbin/nologin", "--home-dir", str(home))
-        done = subprocess.run(["/usr/sbin/useradd", *options, user], capture_output=True, check=False)
-        if done.returncode != 0:
-            raise Failure(f"the user {user} cannot be made: {done.stderr.decode().strip()}") from None
+    make_user(user, home)
     entry = pwd.getpwnam(user)
     # Follows no link, and takes the folder itself last: a run that is killed is seen to be unfinished.
-    command = ["chown", "-R", "-h", "-P", f"{entry.pw_uid}:{entry.pw_gid}", "--", str(path)]
-    if (done := subprocess.run(command, capture_output=True, check=False)).returncode != 0:
-        raise Failure(f"{path} cannot be given to {user}: {done.stderr.decode().strip()}")
+    owner = f"{entry.pw_uid}:{entry.pw_gid}"
+    administer(f"{path} cannot be given to {user}", "chown", "-R", "-h", "-P", owner, "--", str(path))
+
+
+def let_read(user: str, folder: Path, names: Iterable[str]) -> bool:
+    """Let a user read these files of a folder, by an ACL (acl(5)); whether that was needed.
+
+    Their owner stays. Links are not followed. Raises SystemRefuses, unless root asks.
+    """
+    files = [str(path) for name in names if (path := folder / name).is_file() and not path.is_symlink()]
+    wanted = {str(folder): "rx"} | dict.fromkeys(files, "r")
+    missing = [path for path, rights in wanted.items() if not _has_rights(user, path, rights)]
+    for path in missing:
+        # With the recursion, which a file does not have, setfacl passes over a link that came meanwhile.
+        options = ("--recursive", "--physical") if path in files else ()
+        change = ("--modify", f"user:{user}:{wanted[path]}")
+        administer(f"{user} cannot be let to read {path}", "setfacl", *options, *change, "--", path)
+    return bool(missing)
+
+
+def _has_rights(user: str, path: str, rights: str) -> bool:
+    entry = pwd.getpwnam(user)
+    groups = os.getgrouplist(user, entry.pw_gid)
+    return not any(
+        subprocess.call(["test", f"-{right}", path], user=user, group=entry.pw_gid, extra_groups=groups)
+        for right in rights
+    )
 
 
 def owner_of(path: Path) -> str:
@@ -117,7 +135,7 @@ def by_owner_of(folder: Path, kind: type[_T], work: Callable[[], _T]) -> _T:
         Failure: as ``as_failures``, or another command is at work there.
     """
     if not is_anothers(folder):
-        with as_failures(), _alone_in(folder):
+        with as_failures(), alone_in(folder):
             return work()
     here, there = multiprocessing.Pipe(duplex=False)
     # In a tuple, because a model or a dataclass by itself takes no settings from outside.
@@ -128,7 +146,7 @@ def by_owner_of(folder: Path, kind: type[_T], work: Callable[[], _T]) -> _T:
         try:
             with as_failures():
                 become_owner_of(folder)
-                with _alone_in(folder):
+                with alone_in(folder):
                     there.send_bytes(done.dump_json((work(),)))
         except Failure as failure:
             there.send_bytes(_FAILED + _FAILURE.dump_json((failure.words, failure.exit_code)))
@@ -145,16 +163,3 @@ def by_owner_of(folder: Path, kind: type[_T], work: Callable[[], _T]) -> _T:
     if said.startswith(_FAILED):
         raise Failure(*_FAILURE.validate_json(said.removeprefix(_FAILED)))
     return done.validate_json(said)[0]
-
-
-@contextmanager
-def _alone_in(folder: Path) -> Iterator[None]:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise BadInput(f"another command is at work in {folder}: wait for its end") from None
-        yield
-    finally:
-        os.close(descriptor)

@@ -43,6 +43,7 @@ def init(
     from contracts.text_file import read_text
     from deploy.network import node_setup, units
     from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, owner_of, telling
+    from deploy.system import SYSTEM_UNITS
     from tier_global.errors import SetupError
     from tier_global.keys import read_key
     from tier_global.node.config import SETTINGS_FILE
@@ -87,7 +88,7 @@ def init(
             give(kit, server_user, kit)
         texts = units.node_units(settings_file, made.server_kit, made.authority_folder)
         if is_of_system:
-            units.write_units(texts, units.SYSTEM_UNITS)
+            units.write_units(texts, SYSTEM_UNITS)
         else:
             by_owner_of(home, type(None), lambda: units.write_units(texts, home / "systemd"))
     lines = [

@@ -121,7 +121,7 @@ def require_strength(settings: "Settings") -> None:
     from orchestrator.hardening import weaknesses
 
     if found := weaknesses(settings):
-        raise bad_input("; ".join(found) + " (COLLEGIUM_MODE=development takes them all)", "weak_settings")
+        raise bad_input("; ".join(found) + " (the mode `development` takes them all)", "weak_settings")
 
 
 def require_schema(settings: "Settings") -> None:

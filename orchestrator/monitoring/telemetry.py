@@ -1,4 +1,4 @@
-"""Traces over OTLP: off without ``COLLEGIUM_OTLP_ENDPOINT``; needs the extra ``telemetry``."""
+"""Traces over OTLP: off without ``otlp_endpoint``; needs the extra ``telemetry``."""
 
 import os
 from typing import TYPE_CHECKING, Any
@@ -33,9 +33,7 @@ def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
         from opentelemetry.sdk.trace import TracerProvider
         from opentelemetry.sdk.trace.export import BatchSpanProcessor
     except ImportError as error:
-        raise SettingsError(
-            "COLLEGIUM_OTLP_ENDPOINT is set, but collegium[telemetry] is not installed"
-        ) from error
+        raise SettingsError("otlp_endpoint is set, but collegium[telemetry] is not installed") from error
     os.environ.update(direct_to_loopback())
     provider = TracerProvider(resource=Resource({"service.name": service}))
     endpoint = settings.otlp_endpoint.rstrip("/") + "/v1/traces"

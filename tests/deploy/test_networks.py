@@ -27,6 +27,8 @@ PAGE = Page("deploy-network.md")
 NETWORKS = ("aurora", "boreas")
 SITES = [(network, number) for network in NETWORKS for number in (1, 2)]
 MODEL = "/srv/random-llama"
+OTHER_MODEL = "/srv/other-llama"
+"""What the second network's hospitals begin with."""
 ROUND_S = 1_500.0
 _DIGEST = r"0x[0-9a-f]{64}"
 
@@ -102,8 +104,11 @@ def connect(whole: Consortium, folder: Path, network: str, number: int, authorit
     prepare(hospital, None if (network, number) == SITES[0] else site(whole, *SITES[0]).machine)
     shutil.copytree(folder / "records" / network / name, hospital.machine.file("/srv/records"))
     random_llama.write(hospital.machine.file(MODEL))
-    key = fingerprint_in(hospital.step("hospital", AUTHORITY=authority))
-    hospital.step("hospital gives the records")
+    random_llama.write(other := hospital.machine.file(OTHER_MODEL))
+    (other / "config.json").write_text((other / "config.json").read_text() + "\n")
+    hospital.machine.run(f"chmod -R a+rX {MODEL} {OTHER_MODEL}; chmod -R go= /srv/records")
+    model = MODEL if network == NETWORKS[0] else OTHER_MODEL
+    key = fingerprint_in(hospital.step("hospital", AUTHORITY=authority, MODEL=model))
     node = Operator(whole.machines[network], network, number)
     request = f"{name}.request.zip"
     hospital.machine.copy(
@@ -146,15 +151,15 @@ def approve(whole: Consortium, network: str) -> None:
         return "hospitals: all are connected" in node.machine.attempt("collegium node doctor")[1]
 
     until(are_connected, WAIT_S, f"the hospitals of {network}")
-    code, said = node.machine.attempt(node.commands("node approves"), typed="yes\n")
-    assert code == 3, said
-    assert "the base model is missing" in said
-    for number in (1, 2):
-        hospital = site(whole, network, number)
-        hospital.machine.run(f"chmod -R a+rX {MODEL}")
-        hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --at {MODEL}")
-    assert "small round" in site(whole, network, 1).step("hospital doctor")
+    if network != NETWORKS[0]:
+        code, said = node.machine.attempt(node.commands("node approves"), typed="yes\n")
+        assert code == 3, said
+        assert "the base model is missing" in said
+        for number in (1, 2):
+            hospital = site(whole, network, number)
+            hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --at {MODEL}")
     node.step("node approves", typed="yes\n")
+    assert "small round" in site(whole, network, 1).step("hospital doctor")
 
 
 def test_a_task_goes_from_its_draft_to_the_adapter_at_home(whole: Consortium) -> None:

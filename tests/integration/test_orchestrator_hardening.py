@@ -113,27 +113,27 @@ def test_strong_settings_are_taken(tmp_path: Path) -> None:
 
 def test_production_is_what_nobody_has_to_ask_for() -> None:
     assert Settings().mode == "production"
-    assert any("COLLEGIUM_PUBLIC_URL" in each for each in weaknesses(Settings()))
+    assert any("public_url in hub.toml" in each for each in weaknesses(Settings()))
 
 
 @pytest.mark.parametrize(
     ("change", "variable"),
     [
-        ({"public_url": None}, "COLLEGIUM_PUBLIC_URL"),
-        ({"public_url": "http://hub.test"}, "COLLEGIUM_PUBLIC_URL"),
-        ({"oidc_issuer": "http://id.test"}, "COLLEGIUM_OIDC_ISSUER"),
-        ({"oidc_client_secret_file": ("oidc2", "short", 0o600)}, "COLLEGIUM_OIDC_CLIENT_SECRET_FILE"),
-        ({"oidc_client_secret_file": ("oidc2", "a" * 40, 0o600)}, "COLLEGIUM_OIDC_CLIENT_SECRET_FILE"),
-        ({"relayer_key_file": ("relayer2", "key", 0o644)}, "COLLEGIUM_RELAYER_KEY_FILE"),
-        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY, 0o640)}, "COLLEGIUM_WEBHOOK_KEY_FILE"),
-        ({"webhook_key_file": ("webhooks2", "a" * 64, 0o600)}, "COLLEGIUM_WEBHOOK_KEY_FILE"),
-        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY[:31], 0o600)}, "COLLEGIUM_WEBHOOK_KEY_FILE"),
-        ({"database_url": "postgresql+psycopg://hub:short@db.test/hub"}, "COLLEGIUM_DATABASE_URL"),
+        ({"public_url": None}, "public_url in hub.toml"),
+        ({"public_url": "http://hub.test"}, "public_url in hub.toml"),
+        ({"oidc_issuer": "http://id.test"}, "oidc_issuer in hub.toml"),
+        ({"oidc_client_secret_file": ("oidc2", "short", 0o600)}, "oidc_client_secret_file in hub.toml"),
+        ({"oidc_client_secret_file": ("oidc2", "a" * 40, 0o600)}, "oidc_client_secret_file in hub.toml"),
+        ({"relayer_key_file": ("relayer2", "key", 0o644)}, "relayer_key_file in hub.toml"),
+        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY, 0o640)}, "webhook_key_file in hub.toml"),
+        ({"webhook_key_file": ("webhooks2", "a" * 64, 0o600)}, "webhook_key_file in hub.toml"),
+        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY[:31], 0o600)}, "webhook_key_file in hub.toml"),
+        ({"database_url": "postgresql+psycopg://hub:short@db.test/hub"}, "database_url in hub.toml"),
         (
             {"database_url": "postgresql+psycopg://hub:passsssssssssssss@db.test/hub"},
-            "COLLEGIUM_DATABASE_URL",
+            "database_url in hub.toml",
         ),
-        ({"database_url": "nonsense"}, "COLLEGIUM_DATABASE_URL"),
+        ({"database_url": "nonsense"}, "database_url in hub.toml"),
     ],
 )
 def test_weak_settings_are_refused_and_named(tmp_path: Path, change: dict[str, Any], variable: str) -> None:
@@ -155,7 +155,7 @@ def test_tokens_that_others_can_read_are_refused(tmp_path: Path) -> None:
 
 
 def test_single_sign_on_needs_its_secret(tmp_path: Path) -> None:
-    with pytest.raises(SettingsError, match="COLLEGIUM_OIDC_CLIENT_SECRET_FILE"):
+    with pytest.raises(SettingsError, match="oidc_client_secret_file in hub"):
         Settings(oidc_issuer="https://id.test").app_options()
-    with pytest.raises(SettingsError, match="COLLEGIUM_OIDC_ROLES"):
+    with pytest.raises(SettingsError, match="oidc_roles in hub"):
         Settings(oidc_roles={"group": "root"}).app_options()

@@ -6,8 +6,19 @@ from functools import cache
 from unittest import mock
 
 from deploy.local.__main__ import main
+from deploy.local.main_job import MainJob
 from deploy.local.system import HubAddresses
 from tests.chain.provider import AWKWARD, running_provider
+
+_verify_command = MainJob._verify_command
+
+
+def _verify_by_the_hub(job: MainJob, task: int) -> list[str]:
+    """With a bucket, no folder of this machine has the artifacts."""
+    token_file = str(job._layout.tokens / "auditor")
+    store = ("--artifacts", job.addresses.orchestrator_url, "--token-file", token_file)
+    return [*_verify_command(job, task), *store]
+
 
 if __name__ == "__main__":
     chain_url = HubAddresses.rpc_url.fget  # type: ignore[attr-defined]
@@ -15,4 +26,5 @@ if __name__ == "__main__":
         provider_of = cache(lambda url: stack.enter_context(running_provider(url, AWKWARD)))
         behind = property(lambda hub: provider_of(chain_url(hub)).url)
         stack.enter_context(mock.patch.object(HubAddresses, "rpc_url", behind))
+        stack.enter_context(mock.patch.object(MainJob, "_verify_command", _verify_by_the_hub))
         sys.exit(main())

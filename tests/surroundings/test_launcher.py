@@ -1,4 +1,4 @@
-"""Everything, tiny: behind a provider with many habits, on a machine whose proxy for the internet is dead."""
+"""Everything, tiny: behind a provider with many habits and a dead proxy, with the artifacts in a bucket."""
 
 import json
 import os
@@ -9,14 +9,17 @@ from pathlib import Path
 import pytest
 
 from tests.chain.provider import KEY
+from tests.integration.s3 import S3Server
 
 DEAD_PROXY = "http://127.0.0.1:9"
 
 
 @pytest.mark.timeout(2_400)
-def test_the_whole_path(tmp_path: Path) -> None:
-    run = tmp_path / "run"
+def test_the_whole_path(tmp_path: Path, s3: S3Server) -> None:
+    run, bucket_url = tmp_path / "run", s3.new_bucket()
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    environment["COLLEGIUM_ARTIFACT_BUCKET_URL"] = bucket_url
+    environment["COLLEGIUM_ARTIFACT_CREDENTIALS_FILE"] = str(s3.credentials_file)
     done = subprocess.run(
         [
             *(sys.executable, "-m", "tests.surroundings.launcher_behind_provider"),
@@ -30,6 +33,9 @@ def test_the_whole_path(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout
-    assert {each["phase"] for each in json.loads((run / "report.json").read_text())["rounds"]} == {"final"}
+    rounds = json.loads((run / "report.json").read_text())["rounds"]
+    assert {each["phase"] for each in rounds} == {"final"}
+    stored = {"0x" + key.rpartition("/")[2] for key in s3.keys(bucket_url)}
+    assert {each["aggregate"] for each in rounds} <= stored
     assert KEY not in done.stdout
     assert [log.name for log in (run / "logs").iterdir() if KEY in log.read_text(errors="replace")] == []

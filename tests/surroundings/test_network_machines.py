@@ -323,7 +323,6 @@ def test_root_gives_each_part_a_user_of_its_own(
         *("--server-port", free_port(), "--supernode-port", free_port()),
     )
     records = "/var/lib/records"
-    machine.run("mkdir", "-m", "700", records)
     asked = machine.data(
         *("hospital", "init", "--name", "nord", "--network", "boreas", "--authority", node["authority"]),
         *("--data-folder", records),
@@ -334,7 +333,15 @@ def test_root_gives_each_part_a_user_of_its_own(
         "cp", machine.data(*certify, "--fingerprint", asked["fingerprint"])["answer"], asked["answer"]
     )
     assert "the site's user cannot read it" in machine.says("hospital", "start", exit_code=2)
-    machine.run("chown", "collegium-hospital", records)
+    files = "umask 077; mkdir $0; cd $0; touch train.jsonl names.csv; ln -s /etc/shadow heldout.jsonl"
+    machine.run("sh", "-c", files, records)
+    assert "may now read" not in machine.says("hospital", "init")
+    assert "may now read" in machine.says("hospital", "init", "--data-folder", records)
+    assert "may now read" not in machine.says("hospital", "init", "--data-folder", records)
+    for name, exit_code in (("train.jsonl", 0), ("names.csv", 1), ("heldout.jsonl", 1)):
+        machine.run(
+            "runuser", "-u", "collegium-hospital", "--", "cat", f"{records}/{name}", exit_code=exit_code
+        )
     home = Path(node["config"]).parent
     server_key = home / "federation" / "server" / "startup" / "server.key"
     old_key = machine.run("cat", server_key).stdout

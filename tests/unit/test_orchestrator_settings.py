@@ -17,8 +17,8 @@ def test_errors_name_the_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Pat
         monkeypatch.delenv(f"COLLEGIUM_{name}", raising=False)
     settings = load_settings()
     for ask, name in (
-        (settings.chain_rpc_url, "COLLEGIUM_RPC_URL"),
-        (settings.relayer_key, "COLLEGIUM_RELAYER_KEY_FILE"),
+        (settings.chain_rpc_url, "rpc_url in hub.toml"),
+        (settings.relayer_key, "relayer_key_file in hub.toml"),
     ):
         with pytest.raises(SettingsError, match=name):
             ask()

@@ -122,6 +122,11 @@ def named(text: str, cache: Path) -> Source:
     return source
 
 
+def take(text: str, cache: Path) -> str:
+    """Take the model that a person means into the cache; its digest. Raises BadInput."""
+    return add(named(text, cache), cache)
+
+
 def source_in(text: str, cache: Path) -> Source:
     """The source that a text names. ``hub:NAME`` is the commit in the cache, or else the hub's newest.
 

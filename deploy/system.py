@@ -1,0 +1,129 @@
+"""What setting up any machine needs of its system: users, a lock on a folder, and systemd's units."""
+
+import fcntl
+import os
+import pwd
+import subprocess
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from contracts.errors import ContractViolation
+
+SYSTEM_UNITS = Path("/etc/systemd/system")
+WITHOUT_GPU = ("PrivateDevices=true", "ProtectClock=true")
+"""Lines of a unit; both would hide a GPU."""
+_HOMES = ("/home", "/root", "/run/user")
+_HARDENING = """\
+Restart=always
+RestartSec=5
+UMask=0077
+ProtectSystem=strict
+PrivateTmp=true
+NoNewPrivileges=true
+RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX
+RestrictNamespaces=true
+RestrictRealtime=true
+RestrictSUIDSGID=true
+ProtectKernelTunables=true
+ProtectKernelModules=true
+ProtectKernelLogs=true
+ProtectControlGroups=true
+ProtectHostname=true
+LockPersonality=true
+SystemCallArchitectures=native
+# The last four are what its processes confine themselves with.
+SystemCallFilter=@system-service landlock_create_ruleset landlock_add_rule landlock_restrict_self seccomp
+SystemCallErrorNumber=EPERM
+# A firewall for it alone:
+#IPAddressDeny=any
+#IPAddressAllow=localhost 192.0.2.10"""
+
+
+class SystemRefuses(ContractViolation):
+    """This machine does not let a step of setting up be done now."""
+
+    code = "system_refuses"
+
+
+def administer(what: str, *command: str) -> None:
+    """Run a program of the system. Raises SystemRefuses, which begins with ``what`` cannot be done."""
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+    except FileNotFoundError:
+        raise SystemRefuses(f"{what}: this machine has no {command[0]}") from None
+    if done.returncode != 0:
+        raise SystemRefuses(f"{what}: {done.stderr.strip()}")
+
+
+def make_user(name: str, home: Path = Path("/nonexistent")) -> bool:
+    """Make a system user without a shell; whether there was none yet. Raises SystemRefuses."""
+    try:
+        pwd.getpwnam(name)
+    except KeyError:
+        options = ("--system", "--user-group", "--shell", "/usr/sbin/nologin", "--home-dir", str(home))
+        administer(
+            f"the user {name} cannot be made, which only root may", "/usr/sbin/useradd", *options, name
+        )
+        return True
+    return False
+
+
+@contextmanager
+def alone_in(folder: Path) -> Iterator[None]:
+    """Keep a second command from changing a machine's folder meanwhile. Raises SystemRefuses."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise SystemRefuses(f"another command is at work in {folder}: wait for its end") from None
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def service_unit(
+    description: str,
+    *,
+    user: str,
+    command: Sequence[object],
+    written: Sequence[Path],
+    read: Iterable[Path] = (),
+    relations: Sequence[str] = (),
+    own: Sequence[str] = (),
+    capabilities: str = "",
+    wanted_by: str | None = "multi-user.target",
+) -> str:
+    """A hardened service, as systemd.exec(5) has it. ``relations`` and ``own`` are more lines."""
+    is_at_home = any(
+        Path(os.path.realpath(path)).is_relative_to(home) for path in (*written, *read) for home in _HOMES
+    )
+    lines = [
+        "# Put changes into a drop-in: systemctl edit.",
+        *("", "[Unit]", f"Description={description}", "StartLimitIntervalSec=0"),
+        *("After=network-online.target", "Wants=network-online.target", *relations),
+        *("", "[Service]", f"User={user}"),
+        "ExecStart=" + " ".join(_quoted(str(word)).replace("$", "$$") for word in command),
+        paths_line("ReadWritePaths", written),
+        f"ProtectHome={'read-only' if is_at_home else 'true'}",
+        *(f"CapabilityBoundingSet={capabilities}", *own, _HARDENING),
+        *(("", "[Install]", f"WantedBy={wanted_by}") if wanted_by else ()),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def paths_line(setting: str, paths: Iterable[Path], prefix: str = "") -> str:
+    """A unit's line that names paths; with the prefix ``-`` they may be missing."""
+    return f"{setting}=" + " ".join(_quoted(f"{prefix}{path}") for path in paths)
+
+
+def _quoted(word: str) -> str:
+    escaped = (
+        word.replace("\\", "\\\\")
+        .replace('"', '\\"')
+        .replace("%", "%%")
+        .replace("\n", "\\n")
+        .replace("\r", "\\r")
+    )
+    return f'"{escaped}"' if " " in word or "'" in word else escaped
