@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
@@ -22,6 +23,14 @@ def digest_text(digest: bytes) -> str:
 def sha256_digest(data: bytes | memoryview) -> str:
     """SHA-256 of ``data`` (FIPS 180-4) as digest text."""
     return "0x" + hashlib.sha256(data).hexdigest()
+
+
+def digest_of_pieces(pieces: Iterable[bytes]) -> str:
+    """The same of bytes that come in pieces."""
+    sha256 = hashlib.sha256()
+    for piece in pieces:
+        sha256.update(piece)
+    return digest_text(sha256.digest())
 
 
 def file_digest(path: Path) -> str:

@@ -234,6 +234,20 @@ class Manifest(Part):
         if not_finite is not None:
             raise NotFinite(f"tensor {not_finite} holds NaN or an infinity")
 
+    def cut_from(self, whole: "Manifest", pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """The canonical file in pieces, out of that of ``whole``, which has these tensors and more.
+
+        Bytes are copied; none is checked.
+        """
+        file, wanted = _Reader(pieces), set(self.tensors)
+        file.read(len(whole.head()))
+        yield self.head()
+        for spec in whole.tensors:
+            for start in range(0, spec.size_bytes, _STEP_BYTES):
+                values = file.read(min(_STEP_BYTES, spec.size_bytes - start))
+                if spec in wanted:
+                    yield values
+
     def _refuse(self, data: Buffer) -> NoReturn:
         """Say what is wrong with a file that does not have the canonical head and length."""
         try:

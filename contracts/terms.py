@@ -20,6 +20,8 @@ MAX_SEATS = 256
 LATEST_START_S = 90 * DAY_S
 IDLE_S = 30 * DAY_S
 """A task that plays no round for so long, and for the longest round beyond it, can be ended by anyone."""
+TIMED_TERMS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s")
+"""None of them may be shorter than a deployment's shortest phase."""
 _YEAR_10000_UNIX_S = 253_402_300_800
 
 _PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
@@ -107,7 +109,7 @@ class Terms(BaseModel):
 
     def require_creatable(self, *, least_phase_s: int, now_unix_s: int) -> None:
         """Check the bounds that depend on the deployment and the time. Raises InvalidTerms."""
-        for name in ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s"):
+        for name in TIMED_TERMS:
             if getattr(self, name) < least_phase_s:
                 raise InvalidTerms(f"terms.{name}: these contracts ask for at least {least_phase_s} seconds")
         if self.not_before_unix_s > now_unix_s + LATEST_START_S:

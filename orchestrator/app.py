@@ -36,6 +36,7 @@ from orchestrator.composition import (
 from orchestrator.council import routes as council
 from orchestrator.council import task_routes as task_orders
 from orchestrator.database import Records
+from orchestrator.drafts import routes as drafts
 from orchestrator.enrolment import routes as enrolment
 from orchestrator.events import routes as events
 from orchestrator.events.feed import EventFeed
@@ -75,6 +76,7 @@ _ROUTERS = (
     nodes.router,
     tasks.router,
     task_orders.router,
+    drafts.router,
     rounds.router,
     messages.router,
     absences.router,

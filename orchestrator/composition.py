@@ -18,6 +18,7 @@ from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
 from orchestrator.council.service import OrderService
 from orchestrator.database import DatabaseRecords, Records, open_records
+from orchestrator.drafts.service import DraftService
 from orchestrator.enrolment.service import EnrolmentService
 from orchestrator.events.feed import EventFeed
 from orchestrator.idempotency.service import IdempotencyService
@@ -73,6 +74,7 @@ def build_services(
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
         ModelService(records, artifacts),
+        DraftService(records, artifacts, orders),
         EventFeed(records),
         ArtifactService(
             records, artifacts, Grants(records, artifacts, tokens), clock, options.artifact_daily_bytes

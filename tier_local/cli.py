@@ -94,6 +94,13 @@ def _parser() -> argparse.ArgumentParser:
     genesis.add_argument("--model-cache", type=Path, required=True)
     genesis.set_defaults(run=_genesis)
 
+    template = commands_.add_parser("template", help="the same for a base model alone, to offer it")
+    template.add_argument("--model", required=True)
+    template.add_argument("--model-cache", type=Path, required=True)
+    template.add_argument("--rank", type=int, required=True)
+    template.add_argument("--max-tokens", type=int)
+    template.set_defaults(run=_template)
+
     train = commands_.add_parser("train", help="train the next adapter at the network's hospitals")
     _add_job_arguments(train)
     train.set_defaults(run=_train)
@@ -117,7 +124,7 @@ def _parser() -> argparse.ArgumentParser:
     server.add_argument("--kit", type=Path, required=True)
     server.set_defaults(run=_serve, out=None)
 
-    for command in (genesis, train, evaluate, policy, check):
+    for command in (genesis, template, train, evaluate, policy, check):
         command.add_argument("--out", type=Path, required=True)
     for command in (train, evaluate, check, server):
         command.add_argument(
@@ -183,6 +190,15 @@ def named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict
 
 def _genesis(options: argparse.Namespace) -> None:
     commands.genesis(options.draft, options.model_cache, options.out)
+
+
+def _template(options: argparse.Namespace) -> None:
+    from tier_local.preparing.templates import template_draft
+
+    make_output_folder(options.out)
+    draft = options.out / "draft.json"
+    write_whole(draft, template_draft(options.model, options.model_cache, options.rank, options.max_tokens))
+    commands.genesis(draft, options.model_cache, options.out)
 
 
 def _train(options: argparse.Namespace) -> None:

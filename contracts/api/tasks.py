@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from contracts.api.base import Amount, Answer
+from contracts.api.base import AddressText, Amount, Answer
 from contracts.digests import Digest
 from contracts.terms import Terms
 
@@ -24,11 +24,14 @@ class TaskAnswer(Answer):
     """A task. ``points`` are the balances by group; ``treasury`` is null without money.
 
     Played rounds are the final and the rejected ones: the task ends when they are ``terms.rounds``.
+    ``asked`` are the nodes that the hub's pages ask, all if it is empty; any admitted node can approve.
     """
 
     final: bool
     task: int
     name: str | None
+    purpose: str | None = None
+    asked: tuple[AddressText, ...] = ()
     status: TaskStatus
     spec_digest: Digest
     terms: Terms

@@ -1,8 +1,8 @@
 """How a hospital's record becomes a question to the model, and what counts as its answer."""
 
-from typing import Annotated, Literal, Self
+from typing import Annotated, Literal
 
-from pydantic import Field, StringConstraints, model_validator
+from pydantic import Field, StringConstraints, ValidationInfo, field_validator
 
 from contracts.part import Part
 
@@ -58,17 +58,30 @@ class ChoicesData(_Data):
         shown = self.shown or {}
         return tuple(shown.get(label, label) for label in self.labels)
 
-    @model_validator(mode="after")
-    def _fits_together(self) -> Self:
-        if self.prompt.count("{text}") != 1:
+    @field_validator("prompt")
+    @classmethod
+    def _has_one_place(cls, prompt: str) -> str:
+        if prompt.count("{text}") != 1:
             raise ValueError("the prompt holds {text} exactly once")
-        if len(set(self.labels)) != len(self.labels):
+        return prompt
+
+    @field_validator("labels")
+    @classmethod
+    def _are_unique(cls, labels: tuple[str, ...]) -> tuple[str, ...]:
+        if len(set(labels)) != len(labels):
             raise ValueError("each label appears once")
-        if unknown := sorted((self.shown or {}).keys() - set(self.labels)):
+        return labels
+
+    @field_validator("shown")
+    @classmethod
+    def _fits_the_labels(cls, shown: dict[str, str] | None, info: ValidationInfo) -> dict[str, str] | None:
+        if shown is None or (labels := info.data.get("labels")) is None:
+            return shown
+        if unknown := sorted(shown.keys() - set(labels)):
             raise ValueError(f"shown has {unknown[0]!r}, which is no label")
-        if len(set(self.answers)) != len(self.answers):
+        if len({shown.get(label, label) for label in labels}) != len(labels):
             raise ValueError("two labels are shown by the same words")
-        return self
+        return shown
 
 
 Data = Annotated[ChatData | ChoicesData, Field(discriminator="kind")]

@@ -10,7 +10,7 @@ from pathlib import PurePosixPath
 from typing import Annotated, Literal, Self
 
 import rfc8785
-from pydantic import Field, ValidationError, model_validator
+from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
 
 from contracts.aggregation.factors import require_foldable
 from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterOptimiser
@@ -21,7 +21,8 @@ from contracts.manifest import MOMENTUM_PREFIX, Manifest
 from contracts.part import Part
 from contracts.task.adapter import Adapter, FullFineTuning, PrefixTuning
 from contracts.task.base_model import BaseModelSpec
-from contracts.task.data import Data
+from contracts.task.data import ChoicesData, Data
+from contracts.task.example import ExampleRecord
 from contracts.task.training import Training
 
 MAX_SPEC_BYTES = 1 << 20
@@ -32,14 +33,27 @@ class TaskSpec(Part):
 
     schema_version: Literal["collegium.task/2"] = Field(alias="schema")
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
+    purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
+    """What the model is good for, in one sentence on one line."""
     base_model: BaseModelSpec
     adapter: Adapter
     manifest: Manifest
     genesis_digest: Digest
     data: Data
+    example: ExampleRecord | None = None
     training: Training
     aggregation: AggregationRule
     outer_optimiser: OuterOptimiser = NoOuterOptimiser()
+
+    @field_validator("example")
+    @classmethod
+    def _answers_with_a_label(
+        cls, example: ExampleRecord | None, info: ValidationInfo
+    ) -> ExampleRecord | None:
+        data = info.data.get("data")
+        if example is not None and isinstance(data, ChoicesData) and example.answer not in data.labels:
+            raise ValueError("the answer is none of the labels")
+        return example
 
     @model_validator(mode="after")
     def _a_parent_has_a_manifest(self) -> Self:

@@ -67,6 +67,13 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "unpause_task": _ADMIN,
     "cancel_task": _ADMIN,
     "record_evaluation": _ADMIN,
+    # Drafting a task in a form.
+    "list_offers": _ADMIN,
+    "put_offer": _ADMIN,
+    "withdraw_offer": _ADMIN,
+    "preview_draft": _ADMIN,
+    "draft_task": _ADMIN,
+    "get_task_draft": _ADMIN,
     # Orders. A member's signature is its own proof, so a member needs no more than an auditor's token.
     "get_council": _ALL,
     "list_orders": _ALL,

@@ -1,17 +1,15 @@
 """``collegium task …``: list tasks, and draft the orders that create, pause, unpause and cancel them."""
 
-import subprocess
-import sys
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from orchestrator.commands.client import Hub
-from orchestrator.commands.inputs import TaskOption, file_errors, object_in, read_file
-from orchestrator.commands.output import Answer, Commands, answering, bad_input, listed
+from orchestrator.commands.inputs import TaskOption, object_in
+from orchestrator.commands.output import Answer, Commands, answering, listed
 from orchestrator.commands.plugins import SharedGroup
+from orchestrator.commands.task_folder import make_task, spec_in, upload_task
 from orchestrator.commands.waiting import Wait, answer_of_order
 
 task = Commands(
@@ -31,28 +29,15 @@ def create(
     wait_s: Wait = None,
 ) -> Answer:
     """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
-    from contracts.digests import sha256_digest
-    from contracts.task import MAX_SPEC_BYTES, TaskSpec
     from contracts.terms import USUAL_TERMS, Terms, terms_in_words
 
     chosen = USUAL_TERMS | (object_in(terms) if terms else {}) | terms_in_words(term or ())
-    spec, genesis = folder / "task.json", folder / "adapter.safetensors"
     if draft is not None:
-        if find_spec("peft") is None:
-            raise bad_input("--draft needs the base model: install collegium[hospital] here", "bad_usage")
-        options = ("--draft", draft, "--model-cache", model_cache, "--out", folder)
-        if subprocess.call([sys.executable, "-P", "-m", "tier_local", "genesis", *options]) != 0:
-            raise bad_input(f"{draft} gives no task, for the reason above", "bad_draft")
-    parsed = TaskSpec.parse(read_file(spec, MAX_SPEC_BYTES))
-    with file_errors(genesis):
-        if sha256_digest(genesis.read_bytes()) != parsed.genesis_digest:
-            message = f"{genesis} does not have the digest that the spec names, {parsed.genesis_digest}"
-            raise bad_input(message, "digest_mismatch")
-    digests = {"spec_digest": parsed.digest, "genesis_digest": parsed.genesis_digest}
-    whole = Terms.parse(chosen | digests)
-    api.upload_bytes(parsed.digest, parsed.canonical_bytes())
-    api.upload(parsed.genesis_digest, genesis)
-    return answer_of_order(api, api.create_task(name=name or parsed.name, terms=whole), wait_s)
+        make_task("genesis", "--draft", draft, "--model-cache", model_cache, "--out", folder)
+    spec = spec_in(folder)
+    whole = Terms.parse(chosen | {"spec_digest": spec.digest, "genesis_digest": spec.genesis_digest})
+    upload_task(api, spec, folder)
+    return answer_of_order(api, api.create_task(name=name or spec.name, terms=whole), wait_s)
 
 
 @task.answering("list")

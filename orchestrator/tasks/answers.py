@@ -1,23 +1,34 @@
 """Tasks as the API and the pages show them."""
 
+from collections.abc import Sequence
+
 from contracts.api.tasks import TaskAnswer, TaskStatus
 from orchestrator.database import Unit
-from orchestrator.projection.names import NameRepository
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.projection.state import TaskState
+from orchestrator.tasks.queries import SpecRepository
+
+
+def task_views(unit: Unit, tasks: Sequence[TaskState]) -> list[TaskAnswer]:
+    """What may be shown of tasks, in as many statements as of one."""
+    headings = unit[SpecRepository].headings({task.terms.spec_digest for task in tasks})
+    return [
+        TaskAnswer.of(
+            task,
+            **vars(headings[task.terms.spec_digest]),
+            final=unit[ProjectionRepository].is_final(task),
+            status=task_status(task),
+            spec_digest=task.terms.spec_digest,
+            open_round=task.rounds_requested if task.has_open_round else None,
+            treasury=task.treasury if task.terms.has_money else None,
+        )
+        for task in tasks
+    ]
 
 
 def task_view(unit: Unit, task: TaskState) -> TaskAnswer:
     """What may be shown of a task."""
-    return TaskAnswer.of(
-        task,
-        final=unit[ProjectionRepository].is_final(task),
-        name=unit[NameRepository].of_task(task.terms.spec_digest),
-        status=task_status(task),
-        spec_digest=task.terms.spec_digest,
-        open_round=task.rounds_requested if task.has_open_round else None,
-        treasury=task.treasury if task.terms.has_money else None,
-    )
+    return task_views(unit, [task])[0]
 
 
 def task_status(task: TaskState) -> TaskStatus:

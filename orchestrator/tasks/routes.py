@@ -16,7 +16,7 @@ from orchestrator.outbox.rules import intent_view
 from orchestrator.projection.lookups import task_of_unit
 from orchestrator.projection.names import NameRepository
 from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.tasks.answers import task_view
+from orchestrator.tasks.answers import task_view, task_views
 from orchestrator.web.access import Caller, TokenFirst
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInPath
@@ -33,7 +33,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
     """All tasks on chain, by number."""
     with services.records.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
-        views = [task_view(unit, state) for state in found]
+        views = task_views(unit, found)
     return _TASKS.answer(Page.of(views, paging.limit, lambda view: (view.task,)))
 
 

@@ -14,14 +14,16 @@ from dataclasses import dataclass, replace
 from queue import SimpleQueue
 
 from contracts.rpc.client import Endpoints
+from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import ChainError
 from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.composition import build_deliveries, open_database, open_outlet
+from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
 from orchestrator.council.service import release_orders
 from orchestrator.database import Records
+from orchestrator.drafts.service import note_new_specs
 from orchestrator.flower.command import APP_FOLDER, CONNECTION
 from orchestrator.flower.conductors import Conductors
 from orchestrator.flower.runs import FlowerCommandRuns
@@ -56,7 +58,8 @@ class Worker:
 
     ``conductors`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
     ``witnesses`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
-    ``wake_up`` where every pause has its whole length, ``upkeep`` where nothing is renewed or announced.
+    ``wake_up`` where every pause has its whole length, ``upkeep`` where nothing is renewed or announced,
+    ``artifacts`` where no spec is read.
     """
 
     indexer: Indexer
@@ -72,6 +75,7 @@ class Worker:
     retention: RetentionService | None = None
     wake_up: WakeUp | None = None
     upkeep: Callable[[], None] | None = None
+    artifacts: ArtifactStore | None = None
     _stands_by: bool = False
     _decide_again_s: float = 0.0
     _sweep_again_s: float = 0.0
@@ -158,6 +162,8 @@ class Worker:
         for run in decided.runs:
             if self.conductors is not None:
                 self.conductors.start(run)
+        if self.artifacts is not None:
+            note_new_specs(self.outbox.records, self.artifacts)
         self._decide_again_s = time.monotonic() + _DECIDE_EVERY_S
         return decided.has_queued
 
@@ -198,6 +204,7 @@ def build_worker(settings: Settings) -> Worker:
         ),
         retention=open_retention(settings, records, clock),
         wake_up=WakeUp(plain_records),
+        artifacts=open_artifacts(settings),
     )
 
 

@@ -1,8 +1,8 @@
 """Retention: artifacts that nothing names are removed after a while.
 
-What the chain, an order, an intent or an evaluation names is never removed. An artifact that nothing names
-was uploaded for a proposal that was never made, or for a task that was never ordered. Each that is removed
-leaves a row in the audit log.
+What the chain, an order, an intent, an evaluation or an offer names is never removed. An artifact that
+nothing names was uploaded for a proposal that was never made, or for a task that was never ordered. Each that
+is removed leaves a row in the audit log.
 """
 
 import logging
@@ -21,6 +21,7 @@ from orchestrator.models.queries import EvaluationRepository
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.settings import Settings
+from orchestrator.tasks.queries import SpecRepository
 
 logger = logging.getLogger(__name__)
 
@@ -81,6 +82,7 @@ def is_named(unit: Unit, digest: str) -> bool:
         # Also the adapter and the report behind a seal.
         or unit[OutboxRepository].names_digest(digest)
         or unit[EvaluationRepository].names_digest(digest)
+        or unit[SpecRepository].names_digest(digest)
     )
 
 

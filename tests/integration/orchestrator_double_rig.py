@@ -204,6 +204,7 @@ class Rig:
             poll_s=0.01,
             metrics=WorkerMetrics(self.records, self.chain),
             webhooks=build_deliveries(records, outlet, self.clock),
+            artifacts=self.artifacts,
         )
 
     def close(self) -> None:

@@ -110,7 +110,9 @@ def test_no_default_changes() -> None:
         "Schedule.rounds": None,
         "Schedule.shape": "constant",
         "Schedule.warmup_steps": 0,
+        "TaskSpec.example": None,
         "TaskSpec.outer_optimiser": NoOuterOptimiser(),
+        "TaskSpec.purpose": None,
         "Training.checkpointing": False,
         "Training.gradient_clip_norm": 1.0,
         "Training.micro_batch_records": None,
@@ -127,6 +129,8 @@ def test_every_change_changes_the_digest() -> None:
         for data in (
             json.dumps(SPEC).encode(),
             changed("name", "icd-11"),
+            changed("purpose", "Sorts letters."),
+            changed("example", {"text": "x", "answer": "a"}),
             changed("training.seed", 2),
             changed("training.learning_rate", 0.10000000000000002),
             changed("adapter.modules", ["v_proj", "q_proj"]),
@@ -136,7 +140,7 @@ def test_every_change_changes_the_digest() -> None:
             changed("aggregation", {"rule": "trimmed_mean", "trim": 2}),
         )
     }
-    assert len(digests) == 9
+    assert len(digests) == 11
 
 
 @pytest.mark.parametrize(
@@ -155,12 +159,15 @@ def test_every_change_changes_the_digest() -> None:
             "base_model/source/hub/revision",
         ),
         ("manifest.tensors", [], "manifest/tensors"),
-        ("data.prompt", "no place for it", "data/choices"),
-        ("data.prompt", "{text} {text}", "data/choices"),
+        ("data.prompt", "no place for it", "data/choices/prompt"),
+        ("data.prompt", "{text} {text}", "data/choices/prompt"),
         ("data.labels", ["A"], "data/choices/labels"),
-        ("data.labels", ["A", "A"], "data/choices"),
-        ("data.shown", {"a": "b"}, "data/choices"),
-        ("data.shown", {"c": "d"}, "data/choices"),
+        ("data.labels", ["A", "A"], "data/choices/labels"),
+        ("data.shown", {"a": "b"}, "data/choices/shown"),
+        ("data.shown", {"c": "d"}, "data/choices/shown"),
+        ("purpose", "two\nlines", "purpose"),
+        ("example", {"text": " ", "answer": "a"}, "example/text"),
+        ("example", {"text": "x", "answer": "no label"}, "example"),
         ("training.schedule", {"shape": "cosine"}, "training/schedule"),
         ("training.schedule", {"rounds": 3}, "training/schedule"),
         ("training.learning_rate", float("nan"), "training/learning_rate"),

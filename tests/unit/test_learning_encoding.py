@@ -1,6 +1,7 @@
 """From records to token rows: templates, learnt tokens, and text that looks like a control token."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -10,8 +11,10 @@ from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 from transformers import PreTrainedTokenizerFast
 
 from contracts.task.data import ChatData, ChoicesData
+from contracts.task.example import ExampleRecord, example_parts
 from tier_local.errors import BadInput, Refused
 from tier_local.learning.encoding import PAD, Batch, Encoder, Example, batches_by_length, load_tokenizer
+from tier_local.learning.objectives import objective_of
 from tier_local.learning.records import Message, Record
 from tier_local.rules import Rule
 
@@ -283,3 +286,29 @@ def test_a_processors_template(tmp_path: Path, own: str | None, processors: str,
     tokenizer_of(own).save_pretrained(tmp_path)
     (tmp_path / "chat_template.json").write_text(json.dumps({"chat_template": processors}))
     assert load_tokenizer(tmp_path).chat_template == taken
+
+
+@pytest.mark.parametrize("template", ["model", "plain"])
+@pytest.mark.parametrize("system", [None, "Be brief."])
+@pytest.mark.parametrize("kind", ["chat", "choices"])
+def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
+    kind: str, system: str | None, template: str
+) -> None:
+    both: dict[str, Any] = {"max_tokens": 200, "system": system, "template": template}
+    data: ChatData | ChoicesData = ChatData(kind="chat", **both)
+    record = talk("A {rash}.", "L")
+    if kind == "choices":
+        data = ChoicesData(
+            kind="choices", prompt="See {text} Where?", labels=("J", "L"), shown={"L": "skin"}, **both
+        )
+        record = question("A {rash}.", 1)
+    tokenizer = tokenizer_of()
+    encoder = Encoder(tokenizer, data)
+    example = objective_of(encoder).to_learn(encoder.encode([record]).examples[0])
+
+    def without_template(tokens: Any) -> str:
+        return re.sub(r"<\|im_start\|>\w+|<\|im_end\|>|\n", "", tokenizer.decode(tokens))
+
+    parts = example_parts(data, ExampleRecord(text="A {rash}.", answer="L"))
+    assert without_template(example.tokens) == "".join(text for text, _ in parts)
+    assert [without_template(example.tokens[example.learnt])] == [text for text, learnt in parts if learnt]

@@ -58,10 +58,12 @@ class Offer:
     spec: TaskSpec
 
     def text(self) -> str:
-        """The terms in ten sentences, and the amounts."""
+        """The purpose, the terms in ten sentences, and the amounts."""
         money = self.money
         sentences = self.terms.sentences(f"{money.collateral:,} base units" if money else None)
         lines = [f"Task {self.task} ({self.name}), terms {self.terms.digest}:"]
+        if self.spec.purpose is not None:
+            lines.append(f"Its purpose, in its author's words: {printable(self.spec.purpose)}")
         lines += [f"{number:2}. {sentence}" for number, sentence in enumerate(sentences, start=1)]
         if money:
             lines += [

@@ -102,7 +102,7 @@ def draft(
     tokens, asked = np.array(lengths).T
     needed = np.minimum(tokens, asked + _MOST_ANSWER_TOKENS)
     most = min(_up(np.percentile(needed, 99)), positions_of(model) or ANY_LENGTH_TOKENS)
-    return _text(source, data, parameters_of(model), most, fitting=float(np.mean(tokens <= most)))
+    return draft_text(source, data, parameters_of(model), most, fitting=float(np.mean(tokens <= most)))
 
 
 def _measured(
@@ -200,8 +200,12 @@ def _data(seen: _Seen, template: Literal["model", "plain"]) -> ChatData | Choice
     )
 
 
-def _text(source: Source, data: ChatData | ChoicesData, parameters: int, most: int, fitting: float) -> str:
+def draft_text(
+    source: Source, data: ChatData | ChoicesData, parameters: int, most: int, fitting: float
+) -> str:
+    """A draft whose records have at most ``most`` tokens, as the share ``fitting`` of them has."""
     habit = habit_of(parameters)
+    answer = data.labels[0] if isinstance(data, ChoicesData) else "Its answer."
     fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
     return f"""\
 # A draft of a task. Change what you like; docs/train.md says what there is to choose.
@@ -209,6 +213,9 @@ def _text(source: Source, data: ChatData | ChoicesData, parameters: int, most: i
 schema = "collegium.task/2"
 # Small letters, digits and "-".
 name = "my-task"
+# One sentence, which each network sees before it approves; and a made-up record, never a patient's.
+# purpose = "Suggests the ward for a new patient."
+# example = {{ text = "A made-up text.", answer = {_toml(answer)} }}
 
 [base_model]
 source = {{ {fields} }}

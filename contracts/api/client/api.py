@@ -11,6 +11,7 @@ from contracts.api.client.errors import HubRefused
 from contracts.api.client.events import Event, Follower
 from contracts.api.client.session import Session, parsed
 from contracts.api.council import CouncilAnswer, OrderAnswer
+from contracts.api.drafts import OfferAnswer
 from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
 from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
 from contracts.api.identity import SessionAnswer, TicketAnswer, TokenAnswer, TokenSecretAnswer
@@ -118,8 +119,20 @@ class Client(Session):
         """The models of all final rounds."""
         return self._list(ModelAnswer, "/v1/models")
 
+    def offers(self) -> Iterator[OfferAnswer]:
+        """The base models that a draft can choose from."""
+        return self._list(OfferAnswer, "/v1/offers")
+
+    def offer(self, spec_digest: str) -> OfferAnswer:
+        """Offer a spec as a template; it and its genesis adapter are stored already."""
+        return parsed(OfferAnswer, self.put(f"/v1/offers/{spec_digest}"))
+
+    def withdraw_offer(self, spec_digest: str) -> None:
+        """Take an offer off the list."""
+        self.delete(f"/v1/offers/{spec_digest}")
+
     def model_card(self, digest: str) -> str:
-        """The same as a document for people."""
+        """What is known of a model, as a document for people."""
         return self.send("GET", f"/v1/models/{digest}/card").text
 
     def upload(self, digest: str, file: Path) -> None:

@@ -76,6 +76,10 @@ class Session:
             self.send("POST", path, json=body, headers=key | _condition(if_match), tries=self._tries)
         )
 
+    def put(self, path: str) -> Any:
+        """The answer to a put without a body. Raises HubError."""
+        return _json(self.send("PUT", path, tries=self._tries))
+
     def delete(self, path: str, *, if_match: str | None = None) -> Any:
         """The answer to a removal; None where there is none. Raises HubError."""
         answer = self.send("DELETE", path, headers=_condition(if_match))

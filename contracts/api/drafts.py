@@ -1,0 +1,130 @@
+"""A task as an admin drafts it in a form, and the base models that there are to choose from."""
+
+from typing import Annotated, Any, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from contracts.api.base import AddressText, Answer, Integer
+from contracts.digests import Digest
+from contracts.terms import USUAL_TERMS, Terms
+
+PlainRule = Literal["mean", "coordinate_median", "trimmed_mean"]
+"""The rules that a form can name without parameters; the trimmed mean drops one value at each end."""
+
+FaultCode = Literal[
+    "missing",
+    "invalid",
+    "too_small",
+    "too_large",
+    "unused",
+    "alike",
+    "unknown",
+    "taken",
+    "other_layout",
+    "too_few_groups",
+    "no_treasury",
+]
+
+
+class OfferAnswer(Answer):
+    """A base model with an adapter's layout and a first adapter; ``offer`` is its template's spec digest.
+
+    From ``max_tokens`` on, the fields are what a draft takes where it says nothing.
+    """
+
+    offer: Digest
+    base_model: str
+    base_model_digest: Digest
+    precision: str
+    template: Literal["model", "plain"]
+    method: str
+    rank: int | None
+    adapter_bytes: int
+    genesis_digest: Digest
+    trainer: str
+    max_tokens: int
+    steps: int
+    batch_records: int
+    learning_rate: float
+    rule: str
+
+
+def _usual(term: str) -> Any:
+    return USUAL_TERMS[term]
+
+
+class TaskDraft(BaseModel):
+    """A task in the order of a form's steps. Its bounds are those of the spec and of the terms.
+
+    ``offer`` is one of the offers, or the spec digest of a task on chain. With ``start_from``, a model of
+    the same layout is the first adapter. ``prompt``, ``labels`` and ``shown`` are for choices, ``strata``
+    for chat. Where ``max_tokens``, ``steps``, ``batch_records``, ``learning_rate`` or ``rule`` is null, it
+    is the offer's. ``asked`` are the nodes that the pages ask, all if it is empty; it is not on chain.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    name: str
+    purpose: str | None = None
+    offer: Digest
+    start_from: Digest | None = None
+
+    kind: Literal["chat", "choices"] = "chat"
+    system: str | None = None
+    prompt: str | None = None
+    labels: tuple[str, ...] | None = None
+    shown: dict[str, str] | None = None
+    strata: tuple[str, ...] | None = None
+    example_text: str | None = None
+    example_answer: str | None = None
+    max_tokens: Integer | None = None
+    too_long: Literal["cut", "skip"] = "cut"
+
+    steps: Integer | None = None
+    batch_records: Integer | None = None
+    learning_rate: Annotated[float, Field(strict=True, allow_inf_nan=False)] | None = None
+    rule: PlainRule | None = None
+
+    rounds: Integer = _usual("rounds")
+    proposers: Integer = _usual("proposers")
+    voters: Integer = _usual("voters")
+    min_seats: Integer = _usual("min_seats")
+    tolerance_micronats: Integer = _usual("tolerance_micronats")
+    training_s: Integer = _usual("training_s")
+    committing_s: Integer = _usual("committing_s")
+    revealing_s: Integer = _usual("revealing_s")
+    attesting_s: Integer = _usual("attesting_s")
+    appeal_s: Integer = _usual("appeal_s")
+    notice_s: Integer = _usual("notice_s")
+    not_before_unix_s: Integer = _usual("not_before_unix_s")
+    with_money: Annotated[bool, Field(strict=True)] = False
+
+    asked: Annotated[tuple[AddressText, ...], Field(max_length=1000)] = ()
+
+
+class DraftFault(Answer):
+    """What is wrong with a field of a draft; ``detail`` says it in English.
+
+    ``limit`` is the bound that was broken, where there is one: of a text or a list, its length.
+    """
+
+    field: str
+    code: FaultCode
+    limit: int | float | None = None
+    detail: str
+
+
+class ExamplePart(Answer):
+    """A text of the made-up record, and whether the model learns it or only reads it."""
+
+    text: str
+    is_learnt: bool
+
+
+class DraftPreview(Answer):
+    """What a draft gives, as far as it can be made, and its first fault in the order of its fields."""
+
+    fault: DraftFault | None = None
+    spec: dict[str, Any] | None = None
+    example: tuple[ExamplePart, ...] = ()
+    terms: Terms | None = None

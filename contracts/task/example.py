@@ -1,0 +1,29 @@
+"""A made-up record that shows people what a task is about; no model is trained on it."""
+
+from typing import Annotated
+
+from pydantic import StringConstraints
+
+from contracts.part import Part
+from contracts.task.data import ChatData, ChoicesData
+
+_Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
+
+
+class ExampleRecord(Part):
+    """A record's text or question, and its answer: for choices a label. All networks read it."""
+
+    text: _Text
+    answer: _Text
+
+
+def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[tuple[str, bool]]:
+    """The record's texts in the trainer's order, each with whether it is learnt.
+
+    What the base model's chat template puts around them is left out: only its tokenizer knows that.
+    """
+    question, answer = example.text, example.answer
+    if isinstance(data, ChoicesData):
+        question, answer = data.prompt.replace("{text}", question), data.answers[data.labels.index(answer)]
+    system = [] if data.system is None else [(data.system, False)]
+    return [*system, (question, False), (answer, True)]

@@ -1,0 +1,19 @@
+"""The table of what lists say of task specs."""
+
+from typing import Any
+
+from sqlalchemy import JSON, Text
+from sqlalchemy.orm import Mapped, mapped_column
+
+from orchestrator.database.base import DigestText, Record
+
+
+class SpecNote(Record):
+    """A spec's purpose, and whom the pages ask; ``offer`` is its ``OfferAnswer`` while it is offered."""
+
+    __tablename__ = "spec_notes"
+
+    spec_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
+    purpose: Mapped[str | None] = mapped_column(Text, default=None)
+    asked: Mapped[list[str]] = mapped_column(JSON, default_factory=list)
+    offer: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
