@@ -44,6 +44,7 @@ from orchestrator.identity import sign_in_routes as sign_in
 from orchestrator.identity import token_routes as tokens
 from orchestrator.members import declaration_routes as declarations
 from orchestrator.members import routes as nodes
+from orchestrator.members import withdrawal_routes as withdrawals
 from orchestrator.messages import routes as messages
 from orchestrator.models import evaluation_routes as evaluations
 from orchestrator.models import routes as models
@@ -88,6 +89,7 @@ _ROUTERS = (
     enrolment.open_router,
     enrolment.router,
     declarations.router,
+    withdrawals.router,
     events.router,
     metrics.router,
     webhooks.router,

@@ -25,6 +25,8 @@ from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.members.declarations import DeclarationService
+from orchestrator.members.status import StatusService
+from orchestrator.members.withdrawals import WithdrawalService
 from orchestrator.messages.service import MessageService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
@@ -79,6 +81,8 @@ def build_services(
         ),
         MessageService(records, artifacts, deployment, clock, signatures, allowance),
         DeclarationService(records, clock),
+        StatusService(records, clock),
+        WithdrawalService(records, clock),
         SessionService(records, clock),
         EnrolmentService(records, deployment, clock, signatures, orders),
         EvaluationService(records, clock),

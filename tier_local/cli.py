@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 
+from contracts.api.status import STATUS_FILE
 from contracts.files import write_whole
 from contracts.owner import NotForThisUser, become_owner_of
 from tier_local import commands
@@ -113,13 +114,17 @@ def _parser() -> argparse.ArgumentParser:
     check.add_argument("--must-run", action="store_true", help="a server that does not answer is a fault")
     check.set_defaults(run=_check)
 
+    status = commands_.add_parser("status", help="write who is connected, and when certificates end")
+    status.add_argument("--network", type=Path, required=True)
+    status.set_defaults(run=_status)
+
     server = commands_.add_parser("serve", help="be the network's server, as `collegium node start` does")
     server.add_argument("--kit", type=Path, required=True)
     server.set_defaults(run=_serve, out=None)
 
-    for command in (genesis, train, evaluate, policy, check):
+    for command in (genesis, train, evaluate, policy, check, status):
         command.add_argument("--out", type=Path, required=True)
-    for command in (train, evaluate, check, server):
+    for command in (train, evaluate, check, status, server):
         command.add_argument(
             "--exit-with-parent", type=int, metavar="PID", help="end when the process PID, the caller, dies"
         )
@@ -235,6 +240,14 @@ def _check(options: argparse.Namespace) -> None:
     make_output_folder(out)
     found = network_checks(network, spec, out, options.exit_with_parent, must_run=options.must_run)
     write_whole(out / "checks.json", json.dumps([check.model_dump() for check in found]).encode())
+
+
+def _status(options: argparse.Namespace) -> None:
+    from tier_local.network_status import status_of
+
+    status = status_of(Network.read(options.network))
+    make_output_folder(options.out)
+    write_whole(options.out / STATUS_FILE, status.model_dump_json().encode())
 
 
 def _serve(options: argparse.Namespace) -> None:

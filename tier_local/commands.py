@@ -2,10 +2,12 @@
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from importlib.machinery import PathFinder
 from pathlib import Path
 
+from contracts.api.status import NEWS, NEWS_FILE
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation
 from contracts.files import write_whole
@@ -234,9 +236,15 @@ def run_job(request: JobRequest) -> JobResult:
         )
     started = time.monotonic()
     request.check_deadline()
-    request.out_folder.joinpath(LOG_FILE).unlink(missing_ok=True)
+    for name in (LOG_FILE, NEWS_FILE):
+        request.out_folder.joinpath(name).unlink(missing_ok=True)
     run_by = {"simulator": run_simulated, "poc": run_poc, "production": run_deployed}
     outcome, adapter = run_by[request.network.environment](request)
+    names = {site.name for site in request.network.sites}
+    if news := tuple(each for each in outcome.news if each.name in names):
+        # For the node's status only: no job fails of it.
+        with suppress(OSError):
+            write_whole(request.out_folder / NEWS_FILE, NEWS.dump_json(news))
     if outcome.exit_code is ExitCode.BAD_INPUT:
         raise BadInput(str(outcome.failure))
     if outcome.refused_by is not None and outcome.rule is not None:

@@ -22,6 +22,7 @@ from nvflare.apis.signal import Signal
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.workflows.model_controller import ModelController
 
+from contracts.api.status import SiteNews
 from contracts.errors import ContractViolation
 from contracts.hostile_text import shown
 from contracts.manifest import Tensors
@@ -42,6 +43,7 @@ from tier_local.exchange import (
     assignment_meta,
     failure_in,
     is_failure,
+    news_in,
     refused_rule_in,
 )
 from tier_local.files import mapped
@@ -68,6 +70,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def __init__(self) -> None:
         # The answers of sites that fail are looked at here, and are no reason for NVFlare to panic.
         super().__init__(persistor_id="", ignore_result_error=True, task_check_period=_TASK_CHECK_SECONDS)
+        self._news: dict[str, SiteNews] = {}
 
     def run(self) -> None:
         """Ask, fold, write; a failure becomes an outcome too, so that nobody waits for nothing."""
@@ -88,7 +91,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             failure = f"the network's server: {error.strerror or type(error).__name__}"
             outcome = Outcome(failure=failure, exit_code=JobFailed.exit_code)
         beside = results / f"{OUTCOME_FILE}.part"
-        outcome.write(beside)
+        outcome.model_copy(update={"news": tuple(self._news.values())}).write(beside)
         beside.replace(results / OUTCOME_FILE)
 
     def _ask_and_fold(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
@@ -193,12 +196,21 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             # Looked at before the queue: what came just before the end still counts.
             nobody_left = not self.get_num_standing_tasks()
             try:
-                yield announced.get(timeout=_LOOK_SECONDS)
+                answer = announced.get(timeout=_LOOK_SECONDS)
             except queue.Empty:
                 if nobody_left:
                     return
             else:
                 came += 1
+                self._hear(answer)
+                yield answer
+
+    def _hear(self, answer: FLModel) -> None:
+        site = _site_of(answer)
+        earlier = self._news.get(site)
+        news = news_in(site, answer.meta).after(earlier)
+        # In a rehearsal, a yes to voting does not take back a no to training.
+        self._news[site] = news.model_copy(update={"ailment": news.ailment or (earlier and earlier.ailment)})
 
 
 def _offered(job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: Wire) -> dict[str, OfferedFile]:

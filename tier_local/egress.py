@@ -59,7 +59,7 @@ class Part(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    what: Literal["adapter", "figures", "sums", "refusal", "failure"]
+    what: Literal["adapter", "figures", "sums", "refusal", "failure", "summary"]
     size_bytes: _Count
     digest: Digest
 

@@ -15,9 +15,10 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
+from contracts.api.status import Ailment, SiteNews
 from contracts.digests import Digest
 from contracts.hostile_text import first_fault
-from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, Refused
+from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, ModelMissing, Refused
 from tier_local.learning.scoring import StratumSums
 from tier_local.network import SiteName
 from tier_local.report import LeftOut
@@ -31,6 +32,7 @@ PARENT = "parent"
 _FAILURE = "failure"
 _ASSIGNMENT = "assignment"
 _REPLY = "reply"
+_NEWS = "news"
 
 Meta = dict[str, Any]
 Count = Annotated[int, Field(ge=0, le=2**53)]
@@ -161,6 +163,8 @@ class SiteFile(_File):
     """The hospital's own policy."""
     state_folder: Path | None = None
     """Where the hospital keeps its egress log; there is one wherever there is a policy."""
+    certificate_ends_unix_s: int | None = None
+    """Of a site with a kit. The server sees that certificate at every connection."""
 
     @classmethod
     def at(cls, folder: Path, site: str) -> Self:
@@ -219,6 +223,8 @@ class Outcome(_File):
     sites_left_out: dict[SiteName, LeftOut] = {}
     objections: tuple[Objection, ...] = ()
     """In a rehearsal."""
+    news: tuple[SiteNews, ...] = ()
+    """Of those that said anything, also where the job failed."""
 
 
 def site_file_of(site: str) -> SiteFile:
@@ -272,6 +278,8 @@ def failure_meta(error: InnerRoundError) -> Meta:
     failure: Meta = {"exit_code": int(error.exit_code), "message": str(error)}
     if isinstance(error, Refused):
         failure["rule"] = error.rule.value
+    elif isinstance(error, ModelMissing):
+        failure["is_model_missing"] = True
     return {_FAILURE: failure}
 
 
@@ -304,3 +312,29 @@ def refused_rule_in(meta: Mapping[str, Any]) -> Rule | None:
         return None if name is None else Rule(name)
     except ValueError as error:
         raise JobFailed("the rule of a refusal is none of this version") from error
+
+
+def news_meta(news: SiteNews) -> Meta:
+    """What a site says of itself, to go with the metadata of an answer."""
+    return {_NEWS: news.model_dump_json(exclude_defaults=True)}
+
+
+def news_in(site: str, meta: Mapping[str, Any]) -> SiteNews:
+    """What an answer tells of its site. News that make no sense are not heard: no job fails of them."""
+    try:
+        said = SiteNews.model_validate_json(meta[_NEWS])
+    except (KeyError, ValidationError):
+        said = SiteNews(name=site)
+    return said.model_copy(update={"name": site, "ailment": _ailment_in(meta)})
+
+
+def _ailment_in(meta: Mapping[str, Any]) -> Ailment | None:
+    match meta.get(_FAILURE):
+        case None:
+            return None
+        case {"rule": rule}:
+            return "stopped" if rule == Rule.KILL_SWITCH.value else "policy_refused"
+        case {"is_model_missing": True}:
+            return "model_missing"
+        case _:
+            return "failed"

@@ -17,16 +17,19 @@ from typing import Any, Protocol
 
 import rfc8785
 
+from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST, digest_text, sha256_digest
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
-from tier_local import budgets, privacy, resources
+from tier_local import budgets, consent, privacy, resources
 from tier_local.egress import Departure, EgressLog, Part, Release, Work, locked
 from tier_local.errors import BadInput, InnerRoundError, JobFailed, ModelMissing, Refused
+from tier_local.learning.records import Record
 from tier_local.learning.scoring import StratumSums
 from tier_local.network import SiteName
 from tier_local.policy import Policy, PrivacyFloor, Use, Wish, read_policy, refusals, require_not_stopped
 from tier_local.rules import Rule
+from tier_local.summary import summary_of
 
 CLOCK_TOLERANCE_S = 300
 """So far the clock may go back: time servers correct it by seconds."""
@@ -63,6 +66,9 @@ class Guard(Protocol):
     def admit(self, spec: TaskSpec) -> None:
         """Before anything of the hospital's is opened."""
 
+    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+        """The records that were not withdrawn."""
+
     def count(self, records: int) -> None:
         """With the records counted, when nothing is to be done with them yet."""
 
@@ -77,6 +83,12 @@ class Guard(Protocol):
 
     def keep_going(self) -> None:
         """Between steps."""
+
+    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+        """With the records that an answer was made of, before it is let out."""
+
+    def summary(self) -> EgressSummary | None:
+        """The egress log in short, if the policy shares it; it is in that log when this returns."""
 
     def let_out(self, parent: Tensors, answer: Answer) -> Answer:
         """What may leave in place of the answer; it is in the egress log when this returns."""
@@ -94,6 +106,9 @@ class OpenGuard:
     def admit(self, spec: TaskSpec) -> None:
         pass
 
+    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+        return records
+
     def count(self, records: int) -> None:
         pass
 
@@ -108,6 +123,12 @@ class OpenGuard:
 
     def keep_going(self) -> None:
         pass
+
+    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+        pass
+
+    def summary(self) -> EgressSummary | None:
+        return None
 
     def let_out(self, parent: Tensors, answer: Answer) -> Answer:
         return answer
@@ -162,6 +183,13 @@ class PolicyGuard:
                     self._release(policy.privacy, log, now_unix_s, part=None)
         resources.limit_memory(policy.resources)
 
+    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+        with consent.opened(self._state_folder) as book:
+            left = book.without_withdrawn(records)
+        if not left:
+            raise Refused(Rule.LEAST_RECORDS, f"all {len(records)} records were withdrawn")
+        return left
+
     def count(self, records: int) -> None:
         spec = self._admitted()
         _require_records(self._permitting_policy(spec), spec, self._errand.use == "train", records)
@@ -205,6 +233,24 @@ class PolicyGuard:
             return
         self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
         self._permitting_policy(self._admitted())
+
+    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+        spec, errand = self._admitted(), self._errand
+        occasion = consent.Occasion(spec.name, spec.digest, round_number, errand.parent_digest, errand.use)
+        with consent.opened(self._state_folder) as book:
+            book.note(occasion, records, int(self._now_unix_s()))
+
+    def summary(self) -> EgressSummary | None:
+        policy = read_policy(self._policy_file)
+        if not policy.summary_may_leave:
+            return None
+        self._require_in_force(policy)
+        with locked(self._state_folder) as log:
+            now_unix_s = self._time_after(log)
+            summary = summary_of(log.rows, policy.privacy, now_unix_s)
+            part = _json_part("summary", summary.model_dump(mode="json"))
+            log.append(self._departure(policy.digest, now_unix_s, (part,), None))
+        return summary
 
     def let_out(self, parent: Tensors, answer: Answer) -> Answer:
         spec = self._admitted()
@@ -254,9 +300,7 @@ class PolicyGuard:
     def _permitting_policy(self, spec: TaskSpec) -> Policy:
         """The policy as it is now, once nothing in its text forbids the work."""
         policy = read_policy(self._policy_file)
-        require_not_stopped(self._policy_file, policy)
-        if policy.site != self._errand.site:
-            raise Refused(Rule.SITE, f"the policy is for {policy.site}, this is {self._errand.site}")
+        self._require_in_force(policy)
         approved = self._errand.approved_policy_digest
         if approved is not None and approved != policy.digest:
             raise Refused(Rule.APPROVED, f"the policy is {policy.digest}, the network approved {approved}")
@@ -265,6 +309,11 @@ class PolicyGuard:
             if not (self._any_hour and refusal.rule is Rule.HOURS):
                 raise Refused(refusal.rule, refusal.detail)
         return policy
+
+    def _require_in_force(self, policy: Policy) -> None:
+        require_not_stopped(self._policy_file, policy)
+        if policy.site != self._errand.site:
+            raise Refused(Rule.SITE, f"the policy is for {policy.site}, this is {self._errand.site}")
 
     def _time_after(self, log: EgressLog) -> int:
         now_unix_s = int(self._now_unix_s())
@@ -391,7 +440,7 @@ def _json_part(what: Any, body: dict[str, Any]) -> Part:
 def without_words(error: InnerRoundError) -> InnerRoundError:
     """What of an error may be said where nothing permits its words."""
     if isinstance(error, ModelMissing):
-        return BadInput("the base model is missing; at the hospital run `collegium hospital fetch-model`")
+        return ModelMissing("the base model is missing; at the hospital run `collegium hospital fetch-model`")
     if isinstance(error, BadInput):
         return BadInput("the hospital's input is wrong; its own log says how")
     return JobFailed("the work failed at the hospital; its own log says how")

@@ -114,6 +114,7 @@ def first_policy(site: str, data_folder: Path) -> dict[str, object]:
         "least_records": 1,
         "privacy": None,
         "logs_may_leave": False,
+        "summary_may_leave": False,
         "kill_switch_file": "STOP",
     }
 
@@ -182,7 +183,8 @@ def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
                 f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
                 "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
             )
-    kit.set_up_site(hospital.site_file())
+    ends_unix_s = int(kit.certificate().valid_until.timestamp())
+    kit.set_up_site(hospital.site_file().model_copy(update={"certificate_ends_unix_s": ends_unix_s}))
     return kit
 
 

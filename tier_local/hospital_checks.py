@@ -10,6 +10,7 @@ from pathlib import Path
 
 from contracts.checks import Check, all_pass, confinement_check, disk_check, failed, note, ok
 from contracts.task import TaskSpec
+from tier_local import consent
 from tier_local.egress import locked
 from tier_local.environment import OF_A_SITE, federation_environment
 from tier_local.errors import KILLED, InnerRoundError, Refused
@@ -32,6 +33,7 @@ def hospital_checks(
         confinement_check(),
         _guarded("policy", lambda: _policy(hospital)),
         _guarded("egress log", lambda: _egress_log(hospital, now)),
+        _guarded("withdrawals", lambda: _withdrawals(hospital)),
         _guarded("records for training", lambda: _records(hospital, TRAINING_FILE)),
         _guarded("records for voting", lambda: _records(hospital, HELDOUT_FILE)),
     ]
@@ -73,6 +75,11 @@ def _egress_log(hospital: Hospital, now: datetime) -> str:
         if (behind_s := log.newest_unix_s - now.timestamp()) > CLOCK_TOLERANCE_S:
             raise InnerRoundError(f"this machine's clock is {behind_s:.0f} s behind its newest row: set it")
         return f"{len(log.rows)} rows, as they were written"
+
+
+def _withdrawals(hospital: Hospital) -> str:
+    with consent.opened(hospital.state_folder) as book:
+        return f"{len(book.withdrawn())} records are left out"
 
 
 def _records(hospital: Hospital, name: str) -> str:

@@ -30,18 +30,32 @@ def certificate_check(kit: Kit, now: datetime) -> Check:
     return of_authority if found.state == "ok" and of_authority.state != "ok" else found
 
 
-def server_checks(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
-    """Connect as NVFlare does: TLS with both certificates, each signed by the network's authority."""
+def server_validity(kit: Kit) -> tuple[datetime, datetime]:
+    """From when until when the certificate is valid that the server shows. Raises OSError.
+
+    Connects as NVFlare does: TLS with both certificates, each signed by the network's authority.
+    """
     host, port = kit.server_address()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(kit.root_certificate_file)
+    context.load_cert_chain(kit.certificate_file, kit.key_file)
+    with (
+        socket.create_connection((host, port), _CONNECT_SECONDS) as plain,
+        context.wrap_socket(plain, server_hostname=host) as connection,
+    ):
+        shown = connection.getpeercert() or {}
+    begins, ends = (
+        datetime.fromtimestamp(ssl.cert_time_to_seconds(str(shown[end])), UTC)
+        for end in ("notBefore", "notAfter")
+    )
+    return begins, ends
+
+
+def server_checks(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
+    """Whether the server answers, and with a certificate of the network's that is valid."""
+    host, port = kit.server_address()
     try:
-        context.load_verify_locations(kit.root_certificate_file)
-        context.load_cert_chain(kit.certificate_file, kit.key_file)
-        with (
-            socket.create_connection((host, port), _CONNECT_SECONDS) as plain,
-            context.wrap_socket(plain, server_hostname=host) as connection,
-        ):
-            shown = connection.getpeercert() or {}
+        begins, ends = server_validity(kit)
     except socket.gaierror as error:
         yield failed(
             "server", f"the name {host} is not known here ({error.strerror}): add it to DNS or /etc/hosts"
@@ -61,8 +75,4 @@ def server_checks(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]
         )
     else:
         yield ok("server", f"it answers at {host}:{port}, and its certificate is the network's")
-        begins, ends = (
-            datetime.fromtimestamp(ssl.cert_time_to_seconds(str(shown[end])), UTC)
-            for end in ("notBefore", "notAfter")
-        )
         yield validity_check("certificate of the server", begins, ends, now, RENEWAL[Role.SERVER])

@@ -160,6 +160,8 @@ class Policy(_Part):
     privacy: PrivacyFloor | None
     logs_may_leave: bool
     """Whether the words of an error may leave; they may name files and lines, never a record."""
+    summary_may_leave: bool
+    """Whether a summary of the egress log goes with the answers, for the network to declare at the hub."""
     kill_switch_file: Annotated[
         str, StringConstraints(min_length=1, max_length=255), AfterValidator(_plain_name)
     ]

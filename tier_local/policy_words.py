@@ -35,6 +35,7 @@ def _lines(policy: Policy) -> Iterator[str]:
     yield f"records: at least {policy.least_records}"
     yield from _privacy(policy.privacy)
     yield f"words of errors: {'may leave' if policy.logs_may_leave else 'stay'}"
+    yield f"summary of the egress log: {'may go to the hub' if policy.summary_may_leave else 'stays'}"
     yield f"kill switch: a file {policy.kill_switch_file} beside the policy stops everything"
 
 

@@ -36,6 +36,7 @@ class Rule(Enum):
     FIGURES = "figures"
     PRIVACY_BUDGET = "privacy_budget"
     EGRESS_LOG = "egress_log"
+    CONSENT = "consent"
 
     @property
     def sentence(self) -> str:
@@ -66,4 +67,5 @@ _SENTENCES = {
     Rule.FIGURES: "the policy lets no figures about records out, and this work is nothing else",
     Rule.PRIVACY_BUDGET: "the privacy budget of the year is used up",
     Rule.EGRESS_LOG: "the hospital cannot keep its egress log",
+    Rule.CONSENT: "records of this work were withdrawn, or the hospital cannot tell which ones were",
 }

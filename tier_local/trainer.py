@@ -9,16 +9,18 @@ import logging
 import shutil
 import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
+from contracts.api.status import SiteNews
 from contracts.errors import ContractViolation
 from contracts.files import write_whole
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.errors import BadInput, InnerRoundError, JobFailed
+from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused
 from tier_local.exchange import (
     ASKED_TASK_FILE,
     PARENT,
@@ -29,6 +31,8 @@ from tier_local.exchange import (
     Sums,
     assignment_in,
     failure_meta,
+    is_failure,
+    news_meta,
     reply_meta,
 )
 from tier_local.guard import Answer, Errand, Guard, guard_of
@@ -91,6 +95,7 @@ class _Hospital:
         """The answer to the server's task."""
         parent = self._adapters[PARENT]
         answer = self._train(parent) if self._assignment.kind == "train" else self._measure()
+        self._guard.note_use(self._encoded.records, self._assignment.round_number)
         return self._reply(self._guard.let_out(parent, answer))
 
     def _train(self, parent: Mapping[str, FloatArray]) -> Answer:
@@ -191,16 +196,16 @@ def _digest_of_parent(assignment: Assignment, spec: TaskSpec) -> str | None:
     return assignment.parent_digest if is_alone else None
 
 
-def _records(site: SiteFile, assignment: Assignment, spec: TaskSpec) -> tuple[Record, ...]:
+def _records(site: SiteFile, assignment: Assignment, spec: TaskSpec, guard: Guard) -> Sequence[Record]:
     file_name = TRAINING_FILE if assignment.kind == "train" else HELDOUT_FILE
-    return read_records(site.data_folder / file_name, spec.data)
+    return guard.consented(read_records(site.data_folder / file_name, spec.data))
 
 
 def _encoded(
     site: SiteFile, assignment: Assignment, spec: TaskSpec, model_folder: Path, guard: Guard
 ) -> "tuple[Encoder, Encoded]":
     """The records as the model gets them; for training, those that the policy lets it learn."""
-    records = _records(site, assignment, spec)
+    records = _records(site, assignment, spec, guard)
     # Late, so that bad records are reported without the seconds that these imports take.
     # First, because a thread may be at it (job_process): whoever comes into transformers by another
     # door meanwhile, finds it half made.
@@ -232,7 +237,7 @@ def _keep_for_the_doctor(site: SiteFile, assignment: Assignment) -> None:
 def _would_work(site: SiteFile, assignment: Assignment, guard: Guard) -> None:
     """Raise what would keep the site from the work, as far as that shows before it."""
     spec = _admitted_spec(assignment, guard)
-    guard.count(len(_records(site, assignment, spec)))
+    guard.count(len(_records(site, assignment, spec, guard)))
 
 
 def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
@@ -248,6 +253,17 @@ def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
     guard = guard_of(
         errand_of(site, assignment), site.policy_file, site.state_folder, is_embedded=site.is_embedded
     )
+    said = _answer(site, assignment, guard, wire)
+    news = SiteNews(name=site.site, certificate_ends_unix_s=site.certificate_ends_unix_s)
+    # A mere yes has no row in the egress log, so it brings no new summary.
+    if is_failure(said) or not (assignment.only_asks or assignment.rehearses):
+        # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
+        with suppress(Refused, ValueError):
+            news = news.model_copy(update={"summary": guard.summary(), "keeps_summary": False})
+    return said | news_meta(news)
+
+
+def _answer(site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) -> Meta:
     try:
         if assignment.rehearses:
             _keep_for_the_doctor(site, assignment)

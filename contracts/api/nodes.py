@@ -1,8 +1,10 @@
 """Nodes, and what their networks declare."""
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, Literal, Self
 
 from contracts.api.base import AddressText, Answer
+from contracts.api.status import Ailment, PrivacyBudget, SiteState, TaskEgress
 from contracts.digests import Digest
 
 
@@ -32,3 +34,67 @@ class PolicyAnswer(Answer):
     digest: Digest
     document: dict[str, Any]
     declared_unix_s: int
+
+
+class SiteAnswer(Answer):
+    """A hospital as its network declares it; ``since_unix_s``: since when the hub knows it to be so."""
+
+    name: str
+    state: SiteState
+    ailment: Ailment | None
+    since_unix_s: int
+    certificate_ends_unix_s: int | None
+    summary_unix_s: int | None
+
+
+class NetworkStatusAnswer(Answer):
+    """A network's sites, when its server's certificate ends, and when it last said so; null: never."""
+
+    last_contact_unix_s: int | None
+    certificate_ends_unix_s: int | None
+    sites: tuple[SiteAnswer, ...]
+
+
+class SiteEgressAnswer(Answer):
+    """What left a hospital, by its own word."""
+
+    site: str
+    declared_unix_s: int
+    tasks: tuple[TaskEgress, ...]
+    budget: PrivacyBudget | None
+
+
+class PrivacySpentAnswer(Answer):
+    """What a network's hospitals say of their updates for a task, without their names.
+
+    It speaks of ``sites_declaring`` of the network's ``sites``. ``epsilon`` and ``delta`` are the largest of
+    any of them, and null unless ``noise`` is ``always``. They do not cover exact figures and scores.
+    """
+
+    node: AddressText
+    sites: int
+    sites_declaring: int
+    noise: Literal["not_declared", "no_updates", "never", "sometimes", "always"]
+    epsilon: float | None
+    delta: float | None
+    has_exact_figures: bool
+
+    @classmethod
+    def of_sites(cls, node: str, sites: int, said: Sequence[TaskEgress]) -> Self:
+        """From what each site says of the task."""
+        trained = [each for each in said if each.count("update")]
+        spent = [each.privacy for each in trained if each.privacy is not None]
+        is_bounded = bool(spent) and len(spent) == len(trained)
+        has_noise = any(left.with_noise for each in trained for left in each.departures)
+        of_updates: Literal["always", "sometimes", "never"] = (
+            "always" if is_bounded else "sometimes" if has_noise else "never"
+        )
+        return cls(
+            node=node,
+            sites=sites,
+            sites_declaring=len(said),
+            noise=of_updates if trained else "no_updates" if said else "not_declared",
+            epsilon=max(each.epsilon for each in spent) if is_bounded else None,
+            delta=max(each.delta for each in spent) if is_bounded else None,
+            has_exact_figures=any(each.count("figures", "scores") for each in said),
+        )

@@ -20,5 +20,6 @@ def policy_file(layout: Layout, network: str, hospital: str) -> Path:
 def write_policies(layout: Layout, network: str) -> None:
     """Write the policies of a network's hospitals."""
     for hospital in HOSPITALS:
-        policy = first_policy(hospital, layout.data / network / hospital) | {"logs_may_leave": True}
-        write_policy(policy_file(layout, network, hospital), policy)
+        policy = first_policy(hospital, layout.data / network / hospital)
+        told = {"logs_may_leave": True, "summary_may_leave": True}
+        write_policy(policy_file(layout, network, hospital), policy | told)

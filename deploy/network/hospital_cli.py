@@ -3,6 +3,9 @@
 import json
 import os
 import shlex
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,6 +16,7 @@ from tier_local.output import JsonOption, finish
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
+    from tier_local.consent import Finding
     from tier_local.hospital import Hospital
 
 app = typer.Typer(
@@ -178,6 +182,82 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
         key = read_request(hospital.request_file).public_key_sha256
     lines = ["Next:", *_way_of_request(hospital, file, key), "  Start the site again."]
     finish(_facts_of_request(hospital, file, key), "\n".join(lines), as_json)
+
+
+@app.command()
+def withdraw(
+    records: Annotated[
+        Path | None, typer.Option(help="A file with the records, a line each, as in train.jsonl.")
+    ] = None,
+    line: Annotated[
+        list[int] | None, typer.Option(min=1, help="A line of train.jsonl; once for each.")
+    ] = None,
+    heldout_line: Annotated[list[int] | None, typer.Option(min=1, help="A line of heldout.jsonl.")] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say where they went.")] = False,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Never train or vote on some records again, and say which rounds they went into. It cannot be undone."""
+    from deploy.network.machine import Failure, telling
+    from tier_local import consent
+    from tier_local.errors import Refused
+    from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE, messages_by_line
+
+    with telling(as_json):
+        if not (records or line or heldout_line):
+            raise Failure("name the records, with --records, --line or --heldout-line")
+        # First: it is the caller's file, and root becomes the site's user.
+        named = [] if records is None else list(messages_by_line(records).values())
+        hospital, _ = _settings(config)
+        for name, numbers in ((TRAINING_FILE, line or []), (HELDOUT_FILE, heldout_line or [])):
+            there = messages_by_line(hospital.data_folder / name) if numbers else {}
+            if missing := set(numbers) - there.keys():
+                raise Failure(f"{hospital.data_folder / name} has no record in line {min(missing)}")
+            named += [there[number] for number in numbers]
+        try:
+            with consent.opened(hospital.state_folder) as book:
+                hashes = book.hashes(named)
+                if not dry_run:
+                    book.withdraw(hashes, int(time.time()))
+                found = book.findings(hashes)
+        except Refused as error:
+            raise Failure(error.detail, ExitCode.FAILED) from error
+    unused = len(hashes.difference(*(each.hashes for each in found)))
+    commands = [
+        f"collegium node withdraw --task {each.occasion.task_digest} "
+        f"--round {each.occasion.parent_digest} --records {len(each.hashes)}"
+        for each in consent.first_trainings(found)
+    ]
+    facts = {
+        "records": len(hashes),
+        "records_never_used": unused,
+        "is_withdrawn": not dry_run,
+        "rounds": [
+            asdict(each.occasion) | {"records": len(each.hashes), "time_unix_s": each.time_unix_s}
+            for each in found
+        ],
+        "tell_the_network": commands,
+    }
+    done = "nothing was changed" if dry_run else "this site trains and votes on them no more"
+    lines = [f"{len(hashes)} records; {done}.", *_rounds_in_words(found, unused, commands)]
+    finish(facts, "\n".join(lines), as_json)
+
+
+def _rounds_in_words(found: "Sequence[Finding]", unused: int, commands: Sequence[str]) -> Iterator[str]:
+    from tier_local.exchange import WORK_OF
+
+    for each in found:
+        at, day = each.occasion, time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
+        yield f"  {day}  {at.task_name}, round {at.round}: {len(each.hashes)} for {WORK_OF[at.use]}"
+    if found:
+        yield "A round counts all records that it could draw from. Aborted rounds have no number here."
+    if unused:
+        yield f"{unused} went into no round. If you expected one: a record is known by its exact words."
+    if commands:
+        yield "Ask your network to run this; it names no person:"
+        yield from (f"  {command}" for command in commands)
+    else:
+        yield "None was trained on, so there is nothing to tell your network."
 
 
 def _settings(config: Path | None) -> "tuple[Hospital, Path]":

@@ -87,6 +87,12 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_policy": _PEOPLE,
     "list_policies": _PEOPLE,
     "list_sites": _PEOPLE,
+    "declare_egress": ("operator",),
+    "list_egress": _PEOPLE,
+    "declare_withdrawal": ("operator",),
+    "get_withdrawal": _PEOPLE,
+    "list_withdrawals": _PEOPLE,
+    "record_remedy": _ADMIN,
     # The audit log.
     "list_audit_rows": ("admin", "auditor"),
     # People's sessions.

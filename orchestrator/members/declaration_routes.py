@@ -1,14 +1,17 @@
-"""What a network declares of itself: its sites, and its policy in every version."""
+"""What a network declares of itself: its sites, what left them, and its policy in every version."""
 
 from typing import Annotated, Any
 
-from fastapi import APIRouter, Response
-from pydantic import Field
+from fastapi import APIRouter, Path, Response
 
 from contracts.api.base import ListPage, Name
-from contracts.api.nodes import PolicyAnswer
-from orchestrator.members.declarations import DeclarationService, version_of_sites
-from orchestrator.members.tables import Site, SiteState
+from contracts.api.nodes import NetworkStatusAnswer, PolicyAnswer, SiteEgressAnswer
+from contracts.api.status import EgressSummary, NetworkStatus
+from orchestrator.access import permissions
+from orchestrator.common.pages import Page
+from orchestrator.members.declarations import DeclarationService
+from orchestrator.members.status import NEVER_HEARD, StatusService, egress_of, statuses
+from orchestrator.projection.lookups import node_of_unit
 from orchestrator.web.access import Caller, TokenFirst
 from orchestrator.web.bodies import Body
 from orchestrator.web.paging import Listing, PagingOfRequest
@@ -18,21 +21,6 @@ from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route_class=TokenFirst)
 
-_MOST_SITES = 1000
-
-
-class SiteBody(Body):
-    """A hospital of a network."""
-
-    name: Name
-    state: SiteState
-
-
-class SiteList(Body):
-    """All sites of a network."""
-
-    items: Annotated[tuple[SiteBody, ...], Field(max_length=_MOST_SITES)]
-
 
 class PolicyRequest(Body):
     """A policy: any JSON object that the network's hospitals obey; the hub reads nothing into it."""
@@ -41,23 +29,45 @@ class PolicyRequest(Body):
 
 
 @router.get("/sites")
-def list_sites(node: NodeInPath, response: Response, services: ServicesOfApp, caller: Caller) -> SiteList:
-    """A network's sites, by name; an operator sees those of its own network."""
-    return _site_list(services[DeclarationService].sites(caller, node), response)
+def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> NetworkStatusAnswer:
+    """A network's sites, by name, and what ails them; an operator sees those of its own network."""
+    permissions.require_node(caller, node)
+    with services.records.read() as unit:
+        node_of_unit(unit, node)
+        return statuses(unit, node).get(node, NEVER_HEARD)
 
 
 @router.put("/sites")
 def declare_sites(
+    node: NodeInPath, request: NetworkStatus, services: ServicesOfApp, caller: Caller
+) -> NetworkStatusAnswer:
+    """Replace the status of the operator's own network; a running node does it by itself."""
+    return services[StatusService].declare(caller, node, request)
+
+
+@router.get("/egress")
+def list_egress(
+    node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
+) -> ListPage[SiteEgressAnswer]:
+    """What left those sites of a network that say it, by name; an operator sees its own network's."""
+    permissions.require_node(caller, node)
+    listing = Listing(f"egress of {node}", (str,))
+    with services.records.read() as unit:
+        node_of_unit(unit, node)
+        found = egress_of(unit, node)
+    return listing.answer(Page.within(found, paging.after(listing), paging.limit, lambda each: (each.site,)))
+
+
+@router.put("/sites/{site}/egress")
+def declare_egress(
     node: NodeInPath,
-    request: SiteList,
-    response: Response,
+    site: Annotated[Name, Path(description="a site that the network has declared")],
+    request: EgressSummary,
     services: ServicesOfApp,
     caller: Caller,
-    expected: ExpectedVersions,
-) -> SiteList:
-    """Replace the sites of the operator's own network."""
-    sites = [Site(node, site.name, site.state) for site in request.items]
-    return _site_list(services[DeclarationService].declare_sites(caller, node, sites, expected), response)
+) -> SiteEgressAnswer:
+    """Replace the summary of what left a site of the operator's own network."""
+    return services[StatusService].declare_egress(caller, node, site, request)
 
 
 @router.get("/policy")
@@ -91,8 +101,3 @@ def list_policies(
     listing = Listing(f"policies of {node}", (int,))
     page = services[DeclarationService].policies(caller, node, paging.after(listing), paging.limit)
     return listing.answer(page.shown_as(PolicyAnswer.model_validate))
-
-
-def _site_list(sites: tuple[Site, ...], response: Response) -> SiteList:
-    response.headers["ETag"] = entity_tag(version_of_sites(sites))
-    return SiteList(items=tuple(SiteBody(name=site.name, state=site.state) for site in sites))

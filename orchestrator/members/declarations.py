@@ -1,12 +1,11 @@
-"""What a network declares of itself at the hub: its sites, and the policy that its approvals name by digest.
+"""What a network declares of itself at the hub: the policy that its approvals name by digest.
 
 Nobody else may declare it, the consortium's admin neither. A policy is kept in every version that there was,
 so that an approval on chain can be read with the document that its digest stands for.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import Any
 
 import rfc8785
@@ -22,7 +21,7 @@ from orchestrator.common.versions import check_version
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.members.tables import PolicyVersion, Site
+from orchestrator.members.tables import PolicyVersion
 from orchestrator.projection.lookups import node_of_unit
 from orchestrator.projection.queries import ProjectionRepository
 
@@ -35,8 +34,6 @@ MOST_POLICY_VERSIONS = 100
 NO_POLICY = "none"
 """The version of a policy that was never declared."""
 
-_VERSION_CHARACTERS = 32
-
 
 @dataclass(frozen=True)
 class DeclarationService:
@@ -44,36 +41,6 @@ class DeclarationService:
 
     records: Records
     clock: Clock
-
-    def sites(self, caller: Principal, node: str) -> tuple[Site, ...]:
-        """A network's sites, by name. Raises NotAllowed, NotFound."""
-        permissions.require_node(caller, node)
-        with self.records.read() as unit:
-            node_of_unit(unit, node)
-            return _sites(unit, node)
-
-    def declare_sites(
-        self, caller: Principal, node: str, sites: Sequence[Site], expected: frozenset[str] | None
-    ) -> tuple[Site, ...]:
-        """Replace a network's sites.
-
-        Raises:
-            NotAllowed: somebody else asks. NotFound: it was never admitted.
-            Unacceptable: two sites have one name. PreconditionFailed: they were changed meanwhile.
-        """
-        require_operator(caller, node)
-        if len({site.name for site in sites}) < len(sites):
-            raise Unacceptable("two sites have the same name")
-        with self.records.write() as unit:
-            node_of_unit(unit, node)
-            known = _sites(unit, node)
-            check_version(version_of_sites(known), expected)
-            declared = tuple(sorted(sites, key=lambda site: site.name))
-            if declared != known:
-                unit.execute(delete(Site).filter_by(node=node))
-                unit.add_all(declared)
-                self._announce(unit, "sites.declared", node, sites=len(declared))
-            return declared
 
     def policy(self, caller: Principal, node: str) -> PolicyVersion:
         """A network's policy as it is now. Raises NotAllowed, NotFound."""
@@ -119,17 +86,9 @@ class DeclarationService:
                 is_old = PolicyVersion.version <= version - MOST_POLICY_VERSIONS
                 old = delete(PolicyVersion).filter_by(node=node).where(is_old)
                 unit.execute(old.where(PolicyVersion.digest.not_in(approved)))
-            self._announce(unit, "policy.declared", node, version=policy.version, digest=digest)
+            told = Announcement("policy.declared", node=node, facts={"version": version, "digest": digest})
+            unit[StreamRepository].append(told, self.clock.now_unix_s())
             return policy
-
-    def _announce(self, unit: Unit, kind: str, node: str, **facts: str | int) -> None:
-        unit[StreamRepository].append(Announcement(kind, node=node, facts=facts), self.clock.now_unix_s())
-
-
-def version_of_sites(sites: Sequence[Site]) -> str:
-    """A text that is another one when anything about the sites is."""
-    text = "\n".join(f"{site.name}\t{site.state}" for site in sites)
-    return sha256(text.encode()).hexdigest()[:_VERSION_CHARACTERS]
 
 
 def require_operator(principal: Principal, node: str) -> None:
@@ -143,10 +102,6 @@ def require_operator(principal: Principal, node: str) -> None:
 def _newest_policy(unit: Unit, node: str) -> PolicyVersion | None:
     query = select(PolicyVersion).filter_by(node=node).order_by(PolicyVersion.version.desc())
     return unit.scalar(query.limit(1))
-
-
-def _sites(unit: Unit, node: str) -> tuple[Site, ...]:
-    return tuple(sorted(unit.scalars(select(Site).filter_by(node=node)), key=lambda site: site.name))
 
 
 def _canonical(document: dict[str, Any]) -> bytes:

@@ -6,7 +6,7 @@ A document's body is its whole dataclass. A field is named here only if somethin
 from collections.abc import Iterator
 from enum import StrEnum
 
-from contracts.settlement import Fault
+from contracts.settlement import Fault, Standing
 from orchestrator.projection import state
 
 KINDS: dict[type, str] = {
@@ -28,6 +28,8 @@ class Label(StrEnum):
     NODE = "node"
     HAS = "has"
     """Of a result: "points" or "fault"."""
+    ACCEPTED = "accepted"
+    """Of a final round: the nodes whose updates are in its aggregate."""
     CLOSED = "closed"
     """The phase that a round ended in. The values of all labels below are digests."""
     POLICY = "policy"
@@ -62,5 +64,8 @@ def labels_of(value: state.Projected) -> Iterator[tuple[Label, str]]:
                 yield Label.ARTIFACT, attestation.aggregate_digest
             if value.aggregate_digest is not None:
                 yield Label.MODEL, value.aggregate_digest
+                for proposal in value.proposals:
+                    if proposal.standing is Standing.ACCEPTED:
+                        yield Label.ACCEPTED, proposal.node
             if value.phase.closed:
                 yield Label.CLOSED, value.phase.label

@@ -6,7 +6,7 @@ What is preserved:
 * The rows depend on the chain alone, not on how many blocks were saved at a time.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from typing import Any, TypeVar
 
@@ -91,6 +91,12 @@ class DocumentStore:
         """A label's values at the keys that begin with a part."""
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
+
+    def labelled(self, label: Label, values: Collection[str] | None = None) -> list[tuple[str, str]]:
+        """Key and value of a label wherever it is, or only with some values; no document is read."""
+        query = select(LABELS.c.key, LABELS.c.value).filter_by(label=label)
+        query = query if values is None else query.where(LABELS.c.value.in_(values))
+        return [(key, value) for key, value in self._session.execute(query)]
 
     def count(self, label: Label) -> dict[str, int]:
         """How many documents have a label, by its value."""

@@ -184,6 +184,18 @@ class ProjectionRepository(Repository):
         """The aggregates that a task's final rounds ended with."""
         return self._documents.values_of(Label.MODEL, under=key_of(task))
 
+    def final_digests(self) -> dict[tuple[int, int], str]:
+        """The aggregates of all final rounds, by task and round."""
+        return {_task_and_round(key): digest for key, digest in self._documents.labelled(Label.MODEL)}
+
+    def accepted_rounds(self, nodes: Collection[str]) -> dict[tuple[str, int], list[int]]:
+        """The final rounds whose aggregates hold an update of some nodes, by node and task."""
+        found: dict[tuple[str, int], list[int]] = {}
+        for key, node in self._documents.labelled(Label.ACCEPTED, nodes):
+            task, number = _task_and_round(key)
+            found.setdefault((node, task), []).append(number)
+        return found
+
     def count_rounds(self) -> dict[str, int]:
         """How many rounds are in which phase, by the phase's label."""
         keys = [key_of(task.task, task.rounds_requested) for task in self.tasks() if task.has_open_round]
@@ -205,3 +217,8 @@ class ProjectionRepository(Repository):
     def digest_is_named(self, digest: str) -> bool:
         """Whether the chain names an artifact, which makes it public; a seal names none."""
         return self._documents.has(Label.ARTIFACT, digest)
+
+
+def _task_and_round(key: str) -> tuple[int, int]:
+    task, number = key.split("/")
+    return int(task), int(number)

@@ -23,7 +23,7 @@ def attack(copy: RunningCopy, tally: Tally, times: int) -> None:
     """Acts for another network, reads what only that may read, and has the hub pay without end."""
     victim = copy.node(VICTIM).address
     with copy.operator(VICTIM) as operator:
-        sites = {"items": [{"name": SECRET_SITE, "state": "ready"}]}
+        sites = {"sites": [{"name": SECRET_SITE}]}
         operator.put(f"/v1/nodes/{victim}/sites", json=sites).raise_for_status()
     with copy.operator(HOSTILE, ADDRESS) as client:
         for _ in range(times):

@@ -6,9 +6,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+import httpx
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 
+from contracts.api.client.api import Client
 from contracts.digests import sha256_digest
 from contracts.orders import Action, Admit, OrderFile
 from orchestrator.access.throttle import Limits
@@ -172,6 +174,20 @@ class Rig:
             token = TokenService(self.records, self.clock).issue("operator", "operator", node=node)
             self.clients[node] = self._client(token)
         return self.clients[node]
+
+    def client_of(self, node: str) -> Client:
+        """The same, as the client that nodes have."""
+
+        def answer(request: httpx.Request) -> httpx.Response:
+            found = self.operator(node).request(
+                request.method,
+                str(request.url),
+                content=request.read(),
+                headers={"Content-Type": "application/json"},
+            )
+            return httpx.Response(found.status_code, content=found.content)
+
+        return Client("http://testserver", None, transport=httpx.MockTransport(answer))
 
     def new_worker(self, lane: TransactionLane | None = None) -> Worker:
         """A worker that has just been started, alone as far as it knows."""

@@ -186,6 +186,7 @@ def write_node(consortium: Consortium, node: str, name: str = "", **settings: ob
         "deployment_file": str(consortium.folder / "deployment.json"),
         "state_folder": "state",
         "inner_command": [sys.executable, str(Path(__file__).with_name("inner_double.py"))],
+        "declares_status": False,
         "allowed_bundles": [installed_bundle()],
         **settings,
     }

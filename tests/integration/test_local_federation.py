@@ -38,6 +38,8 @@ from tier_local.job_folder import write_job_folder
 from tier_local.kit import Kit
 from tier_local.kit_checks import server_checks
 from tier_local.messages import is_judged
+from tier_local.network import Network
+from tier_local.network_status import status_of
 from tier_local.participant import LOG_FILE, AlreadyRunning, running_process, serve
 from tier_local.policy import read_policy
 from tier_local.provision import approve, authority_fingerprint, install, make_all, read_request, request
@@ -330,6 +332,14 @@ def test_the_doctors_find_the_server_and_its_certificate(federation: Federation)
             ("server", "ok"),
             ("certificate of the server", "ok"),
         ]
+
+
+def test_the_status_says_who_is_connected(federation: Federation) -> None:
+    sites = [{"name": "hospital-1"}, {"name": "away"}]
+    status = status_of(Network.read(federation.network_file("status.json", sites=sites)))
+    assert [site.ailment for site in status.sites] == [None, "not_connected"]
+    ends = federation.kits["server"].certificate().valid_until
+    assert time.time() < (status.certificate_ends_unix_s or 0) <= ends.timestamp()
 
 
 def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path: Path) -> None:

@@ -89,7 +89,7 @@ class RunningJob:
     def wait_until_gone(self) -> None:
         wait_until(lambda: not self.members(), "no process of the job is left")
         left = sorted(path.name for path in self.out.iterdir())
-        assert set(left) <= {"failure.json", "job.log", "progress.json"}
+        assert set(left) <= {"failure.json", "job.log", "progress.json", "sites.json"}
 
     def _is_member(self, pid: int) -> bool:
         return self._mark.encode() in _read(pid, "environ").split(b"\0")

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from contracts.api.status import NEWS, NEWS_FILE
 from contracts.digests import sha256_digest
 from contracts.network_policy import NetworkPolicy
 from tests.integration.local_world import LocalWorld, make_world, run
@@ -47,7 +48,7 @@ def approved_digest(folders: list[Path]) -> str:
 
 
 def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_path: Path) -> None:
-    folders = [give_policy(world, 1), give_policy(world, 2, least_records=25)]
+    folders = [give_policy(world, 1), give_policy(world, 2, least_records=25, summary_may_leave=True)]
     out = tmp_path / "out"
     done = run(*world.job("train", out, "--policy-digest", approved_digest(folders)))
     assert done.returncode == 3, done.stderr
@@ -57,9 +58,12 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     assert failure == {"message": said, "rule": "least_records", "site": "hospital-2"}
     assert not (out / "adapter.safetensors").exists()
     assert "24 records" in (folders[1] / "state" / "site.log").read_text()
-    (refusal,) = (row.entry for row in read_rows(folders[1] / "state"))
-    assert isinstance(refusal, Departure)
-    assert [part.what for part in refusal.parts] == ["refusal"]
+    entries = [row.entry for row in read_rows(folders[1] / "state")]
+    left = [part.what for entry in entries if isinstance(entry, Departure) for part in entry.parts]
+    assert (len(entries), left) == (2, ["refusal", "summary"])
+    news = {each.name: each for each in NEWS.validate_json((out / NEWS_FILE).read_bytes())}["hospital-2"]
+    assert news.summary is not None
+    assert (news.ailment, news.summary.tasks[0].count("refusal")) == ("policy_refused", 1)
 
 
 def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(

@@ -114,7 +114,7 @@ def test_rows_that_must_never_change() -> None:
         "revoke_token",
         "revoke_current_token",
     }
-    of_networks_alone = {"declare_policy", "declare_sites"}
+    of_networks_alone = {"declare_policy", "declare_sites", "declare_egress", "declare_withdrawal"}
     for role in ROLES:
         assert permissions.operations_of(role) - permissions.operations_of("admin") == (
             of_networks_alone if role == "operator" else set()

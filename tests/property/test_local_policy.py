@@ -62,6 +62,7 @@ policies = st.builds(
         "least_records": 1,
         "privacy": None,
         "logs_may_leave": False,
+        "summary_may_leave": False,
         "kill_switch_file": "STOP",
     },
     any_or_some(DIGESTS),

@@ -59,6 +59,7 @@ def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
         "least_records": 1,
         "privacy": None,
         "logs_may_leave": True,
+        "summary_may_leave": False,
         "kill_switch_file": "STOP",
     } | changes
 

@@ -87,6 +87,31 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
             serve(server, ruled)
 
 
+@app.command(hidden=True)
+def declare(config: ConfigOption = None, parent: ParentOption = None) -> None:
+    """Keep telling the hub how the network's sites are; a part of `start`."""
+    import signal
+    from contextlib import suppress
+
+    from tier_global.commands.declaring import keep_declaring
+    from tier_global.commands.settings import open_settings
+    from tier_global.errors import SetupError
+    from tier_global.flower.parent import die_with_parent
+    from tier_global.logs import show_logs
+
+    try:
+        settings = open_settings(config)
+    except SetupError as error:
+        # Not as bad input, which would end the whole node.
+        fail(ExitCode.FAILED, str(error), as_json=False)
+    show_logs()
+    with suppress(KeyboardInterrupt):
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        if parent is not None:
+            die_with_parent(parent)
+        keep_declaring(settings)
+
+
 @app.command()
 def bundle(as_json: JsonOption = False) -> None:
     """Print the SHA-256 of the installed app bundle, for `allowed_bundles` in node.toml."""
@@ -130,5 +155,6 @@ app.command("approve")(member_commands.approve)
 app.command("revoke")(member_commands.revoke)
 app.command("leave")(member_commands.leave)
 app.command("fetch")(member_commands.fetch)
+app.command("withdraw")(member_commands.withdraw)
 app.command("rotate")(member_commands.rotate)
 app.command("hand-in")(member_commands.hand_in)

@@ -181,6 +181,29 @@ def fetch(
     )
 
 
+def withdraw(
+    task: Annotated[str, typer.Option(help="The task's number, or its spec's digest as a hospital says it.")],
+    first_round: Annotated[
+        str,
+        typer.Option("--round", help="The first round with them: its number, or its parent's digest."),
+    ],
+    records: Annotated[int, typer.Option(min=1, help="How many records were withdrawn.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Tell the hub that consent to some records was withdrawn; it answers which models follow from them."""
+    with errors_as_sentences(as_json):
+        from contracts.api.client.api import Client
+        from tier_global.commands.withdrawal import round_named, words_of
+        from tier_global.node.assembly import transport_of
+
+        settings, token = _signed_in(config)
+        with Client(settings.hub_url, token, transport=transport_of(settings)) as hub:
+            number, first = round_named(hub, task, first_round)
+            found = hub.declare_withdrawal(settings.address, task=number, first_round=first, records=records)
+    finish(found.model_dump(mode="json"), words_of(found), as_json)
+
+
 def rotate(
     new_key_file: Annotated[
         Path,

@@ -45,6 +45,9 @@ def run_node(given: Path | None, parts: Collection[Part], parent: int | None) ->
         read_key(config.key_file)
     if Part.SIGNER in parts and config.signer_socket is not None:
         commands["the signer"] = _own("signer", config)
+    # It signs in, so it runs beside whichever part has the key.
+    if config.declares_status and (Part.SUPERNODE if config.signer_socket is None else Part.SIGNER) in parts:
+        commands["what declares the status"] = _own("declare", config)
     if Part.SUPERNODE not in parts:
         if not commands:
             raise SetupError(

@@ -18,6 +18,7 @@ from tier_global.hub_client import HttpStore
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.node.inner import InnerProcess
+from tier_global.node.news import NEWS_FOLDER
 from tier_global.node.node import Node
 from tier_global.node.record import NodeRecord
 from tier_global.signer.rules import RuledSigner, SignedRecord
@@ -89,7 +90,8 @@ def open_signer(config: NodeConfig) -> Iterator[RuledSigner]:
 def inner_of(config: NodeConfig) -> InnerProcess:
     """The network's inner tier."""
     log_file = config.state_folder / _INNER_LOG_FILE
-    return InnerProcess(config.inner_command or INNER_COMMAND, config.file, log_file, SystemClock())
+    command = config.inner_command or INNER_COMMAND
+    return InnerProcess(command, config.file, log_file, SystemClock(), config.state_folder / NEWS_FOLDER)
 
 
 def store_of(config: NodeConfig, grant: str) -> HttpStore:

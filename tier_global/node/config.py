@@ -60,6 +60,9 @@ class NodeConfig(BaseModel):
         None
     )
     """A program of your own in the place of ``python -m tier_local``."""
+    declares_status: bool = True
+    """Whether the running node tells the hub how its sites are: their names, what ails them, when
+    certificates end, and the summaries of those hospitals that share one."""
     network: dict[str, Any] = {}
     _file: Path = PrivateAttr()
 

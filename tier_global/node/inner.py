@@ -17,6 +17,7 @@ from typing import Annotated, Protocol
 
 from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError
 
+from contracts.api.status import STATUS_FILE, NetworkStatus
 from contracts.checks import Check, failed
 from contracts.errors import ContractViolation
 from contracts.hostile_text import shown
@@ -25,6 +26,7 @@ from contracts.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from tier_global.clock import Clock
 from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
+from tier_global.node.news import keep_news, read_plain
 
 _TERM_PATIENCE_S = 10.0
 _WAIT_STEP_S = 0.2
@@ -34,6 +36,7 @@ heartbeats within 30 seconds, comes first."""
 _EXIT_REFUSED = 3
 _EXIT_DEADLINE_PASSED = 4
 _NETWORK_POLICY_S = 60.0
+_STATUS_S = 120.0
 _CHECK_S = 1_000.0
 _MOST_POLICY_BYTES = 1 << 16
 
@@ -76,11 +79,19 @@ class InnerTier(Protocol):
 class InnerProcess:
     """The inner tier behind its command line."""
 
-    def __init__(self, command: Sequence[str], network_file: Path, log_file: Path, clock: Clock) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        network_file: Path,
+        log_file: Path,
+        clock: Clock,
+        news_folder: Path | None = None,
+    ) -> None:
         self._command = tuple(command)
         self._network_file = network_file
         self._log_file = log_file
         self._clock = clock
+        self._news_folder = news_folder
 
     def train(self, job: InnerJob) -> Trained:
         self._run("train", job, ())
@@ -131,6 +142,16 @@ class InnerProcess:
             except (OSError, ValidationError) as error:
                 return [failed("hospitals", f"the inner tier gives no answer: {shown(str(error))}")]
 
+    def status(self, out: Path) -> NetworkStatus:
+        """Who is connected now, and when certificates end. Raises InnerJobFailed."""
+        arguments = ["status", "--network", str(self._network_file), "--out", str(out)]
+        arguments += ["--exit-with-parent", str(os.getpid())]
+        self._run_command("status", arguments, out, self._clock.now_unix_s() + _STATUS_S)
+        try:
+            return NetworkStatus.model_validate_json(read_plain(out / STATUS_FILE))
+        except (OSError, ValidationError):
+            raise InnerJobFailed("the inner tier left no status") from None
+
     def _run(self, name: str, job: InnerJob, options: Sequence[str]) -> None:
         arguments = [
             name,
@@ -158,6 +179,8 @@ class InnerProcess:
             exit_code = self._wait(process, deadline_unix_s)
         finally:
             self._end(process)
+        if self._news_folder is not None:
+            keep_news(out, self._news_folder)
         if exit_code == 0:
             return
         failure = _failure(out)

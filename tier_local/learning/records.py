@@ -74,12 +74,22 @@ def read_records(path: Path, data: ChatData | ChoicesData) -> tuple[Record, ...]
     Raises:
         BadInput: the file is missing or holds no record, or a line is not a record of the task.
     """
-    return _read(path, RecordReader(data).record)
+    return tuple(_read(path, RecordReader(data).record).values())
 
 
 def count_records(path: Path) -> int:
     """How many lines the file has, each a record of some task. Raises BadInput, as ``read_records``."""
-    return len(_read(path, lambda line: bool(_parsed(_Conversation if _is_talk(line) else _Choice, line))))
+    return len(_read(path, lambda line: bool(_messages(line))))
+
+
+def messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
+    """The ``Record.messages`` of each line, whatever the task. Raises BadInput, as ``read_records``."""
+    return _read(path, _messages)
+
+
+def _messages(line: bytes) -> tuple[Message, ...]:
+    parsed = _parsed(_Conversation if _is_talk(line) else _Choice, line)
+    return (Message(role="user", content=parsed.text),) if isinstance(parsed, _Choice) else parsed.messages
 
 
 def _is_talk(line: bytes) -> bool:
@@ -87,20 +97,20 @@ def _is_talk(line: bytes) -> bool:
     return re.search(rb'"messages"\s*:', line) is not None
 
 
-def _read(path: Path, read_line: Callable[[bytes], _Found]) -> tuple[_Found, ...]:
-    records = []
+def _read(path: Path, read_line: Callable[[bytes], _Found]) -> dict[int, _Found]:
+    records = {}
     try:
         with path.open("rb") as lines:
             for number, line in _without_empty(lines):
                 try:
-                    records.append(read_line(line))
+                    records[number] = read_line(line)
                 except NotUsable as error:
                     raise BadInput(f"{path} line {number}: {error}") from None
     except OSError as error:
         raise BadInput(f"cannot read the records {path}: {error.strerror}") from error
     if not records:
         raise BadInput(f"{path} holds no record")
-    return tuple(records)
+    return records
 
 
 class RecordReader:

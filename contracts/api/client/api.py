@@ -18,7 +18,9 @@ from contracts.api.ledger import FaultAnswer, PointsAnswer
 from contracts.api.models import ModelAnswer
 from contracts.api.nodes import NodeAnswer
 from contracts.api.rounds import RoundAnswer
+from contracts.api.status import EgressSummary, NetworkStatus
 from contracts.api.tasks import TaskAnswer
+from contracts.api.withdrawals import WithdrawalAnswer
 from contracts.orders import OrderFile
 from contracts.terms import Terms
 
@@ -76,6 +78,19 @@ class Client(Session):
     def nodes(self) -> Iterator[NodeAnswer]:
         """All nodes, by address."""
         return self._list(NodeAnswer, "/v1/nodes")
+
+    def declare_sites(self, node: str, status: NetworkStatus) -> None:
+        """Say how the operator's own network is."""
+        self.send("PUT", f"/v1/nodes/{node}/sites", json=status.model_dump(mode="json"))
+
+    def declare_egress(self, node: str, site: str, summary: EgressSummary) -> None:
+        """Say what left one of its sites."""
+        self.send("PUT", f"/v1/nodes/{node}/sites/{site}/egress", json=summary.model_dump(mode="json"))
+
+    def declare_withdrawal(self, node: str, *, task: int, first_round: int, records: int) -> WithdrawalAnswer:
+        """Say that records of the operator's own network were withdrawn."""
+        body = {"task": task, "first_round": first_round, "records": records}
+        return parsed(WithdrawalAnswer, self.post(f"/v1/nodes/{node}/withdrawals", body))
 
     # Tasks
 

@@ -1,0 +1,37 @@
+"""Withdrawals of consent: which models follow from withdrawn records, and what was done about them."""
+
+from typing import Literal
+
+from contracts.api.base import AddressText, Answer
+from contracts.digests import Digest
+
+Remedy = Literal["continued", "retrained", "kept"]
+
+
+class ModelPlace(Answer):
+    """A model, and the round that ended with it; round 0 is the task's genesis."""
+
+    task: int
+    round: int
+    digest: Digest
+
+
+class WithdrawalAnswer(Answer):
+    """A network's word that records were withdrawn which it trained on from ``first_round`` on.
+
+    ``models`` follow from them as the chain is now, by task and round. ``last_model_before`` is null where
+    none does. ``remedy`` is null until an admin has recorded one.
+    """
+
+    id: int
+    node: AddressText
+    task: int
+    first_round: int
+    records: int
+    declared_unix_s: int
+    models: tuple[ModelPlace, ...]
+    last_model_before: ModelPlace | None
+    remedy: Remedy | None
+    next_task: int | None
+    reason: str | None
+    remedied_unix_s: int | None
