@@ -4,12 +4,13 @@ A row's hash is the SHA-256 of its canonical JSON (RFC 8785), with the hash of t
 its own. A row's leaf in a Merkle tree hashes twice, so that no inner node of the tree can pass for one.
 """
 
-from collections.abc import Iterable
-from typing import Annotated, Literal, Self
+from collections.abc import Iterable, Iterator
+from typing import IO, Annotated, Literal, Self
 
 from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
+from pydantic_core import from_json
 
 from contracts.digests import ZERO_DIGEST, Digest
 from contracts.errors import ContractViolation
@@ -21,6 +22,8 @@ from contracts.messages import Address
 ShortText = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 ExactNumber = Annotated[int, Field(ge=0, le=MOST_EXACT)]
 AuditOutcome = Literal["done", "refused"]
+
+_MOST_LINE_BYTES = 1 << 16
 
 
 class InvalidAuditRow(ContractViolation):
@@ -80,6 +83,18 @@ class AuditRow(ChainedRow, AuditEntry):
     def leaf(self) -> bytes:
         """keccak256(keccak256(abi.encode(number, hash)))."""
         return keccak(keccak(encode(["uint64", "bytes32"], [self.number, bytes.fromhex(self.hash[2:])])))
+
+
+def read_rows(file: IO[bytes], *, checks_fields: bool = True) -> Iterator[AuditRow]:
+    """The rows of an export. Raises InvalidAuditRow, which names the line.
+
+    Without ``checks_fields`` rows come as they are, so that one that was edited by hand hides no other.
+    """
+    for number, line in enumerate(iter(lambda: file.readline(_MOST_LINE_BYTES), b""), start=1):
+        try:
+            yield AuditRow.parse(line) if checks_fields else AuditRow.model_construct(**from_json(line))
+        except (ValueError, TypeError) as error:
+            raise InvalidAuditRow(f"line {number} is no row of an audit log: {error}") from error
 
 
 def epoch_root(rows: Iterable[AuditRow]) -> str:

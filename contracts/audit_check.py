@@ -5,7 +5,7 @@ hashes fit again; the roots that were anchored on chain meanwhile, nobody can.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 
 from contracts.audit import AuditRow, epoch_root
@@ -24,6 +24,7 @@ class AnchoredEpoch:
     root: str
     first: int
     last: int
+    block: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True)

@@ -54,6 +54,7 @@ from orchestrator.monitoring.observation import ObservationMiddleware
 from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
 from orchestrator.outbox import routes as intents
+from orchestrator.papers import routes as papers
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
 from orchestrator.settings import load_settings
@@ -80,6 +81,7 @@ _ROUTERS = (
     absences.router,
     evaluations.router,
     models.router,
+    papers.router,
     intents.router,
     results.router,
     tokens.router,

@@ -30,6 +30,7 @@ from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions
 from orchestrator.outbox.gas_allowance import GasAllowance
+from orchestrator.papers.evidence import EvidenceService
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web.services import Services
 from orchestrator.webhooks.deliveries import WebhookDeliveries
@@ -73,6 +74,7 @@ def build_services(
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
         ModelService(records, artifacts),
+        EvidenceService(records, artifacts, deployment),
         EventFeed(records),
         ArtifactService(
             records, artifacts, Grants(records, artifacts, tokens), clock, options.artifact_daily_bytes

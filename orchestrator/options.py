@@ -13,6 +13,7 @@ NODE_GAS_DAILY = 500_000
 """Some ten rotations or revocations."""
 
 ARTIFACT_DAILY_BYTES = 1 << 36
+ARTIFACT_RETENTION_DAYS = 30
 
 
 @dataclass(frozen=True)
@@ -29,6 +30,7 @@ class AppOptions:
     identity_provider: "OidcProvider | None" = None
     node_gas_daily: int = NODE_GAS_DAILY
     artifact_daily_bytes: int = ARTIFACT_DAILY_BYTES
+    artifact_retention_days: int = ARTIFACT_RETENTION_DAYS
     roles: RoleMap = field(default_factory=RoleMap)
 
     @property

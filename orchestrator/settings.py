@@ -19,7 +19,7 @@ from orchestrator.chain.ports import OutboxRules
 from orchestrator.common.private_files import PrivateFileError, read_private
 from orchestrator.common.settings_file import settings_file
 from orchestrator.identity.single_sign_on import RoleMap
-from orchestrator.options import ARTIFACT_DAILY_BYTES, NODE_GAS_DAILY, AppOptions
+from orchestrator.options import ARTIFACT_DAILY_BYTES, ARTIFACT_RETENTION_DAYS, NODE_GAS_DAILY, AppOptions
 
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider
@@ -60,7 +60,7 @@ class Settings(BaseSettings):
     """How much one caller may store in a day."""
     artifact_reserve_bytes: Annotated[int, Field(ge=0)] = 1 << 26
     """How much of the disk artifacts leave free."""
-    artifact_retention_days: Annotated[int, Field(ge=0, le=36_500)] = 30
+    artifact_retention_days: Annotated[int, Field(ge=0, le=36_500)] = ARTIFACT_RETENTION_DAYS
     """After how many days the worker removes an artifact that nothing names; 0 for never."""
     rpc_url: str | None = None
     """The chain's JSON-RPC."""
@@ -190,6 +190,7 @@ class Settings(BaseSettings):
             roles=roles,
             node_gas_daily=self.node_gas_daily,
             artifact_daily_bytes=self.artifact_daily_bytes,
+            artifact_retention_days=self.artifact_retention_days,
         )
 
     def _identity_provider(self) -> "OidcProvider | None":

@@ -1,13 +1,25 @@
 """Models: the adapters that final rounds ended with, and what is known of them."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
-from pydantic import Field
+from pydantic import Field, computed_field
 
 from contracts.api.base import Answer, Name
+from contracts.proportions import wilson
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
 _Loss = Annotated[float, Field(allow_inf_nan=False)] | None
+
+Limit = Literal[
+    "reports_unchecked",
+    "evaluated_by_admin",
+    "scores_are_not_care",
+    "privacy_not_stated",
+    "reports_missing",
+    "not_evaluated",
+    "no_results_by_stratum",
+]
+"""What a card does not know; the last three only where that is so."""
 
 
 class ArtifactAnswer(Answer):
@@ -39,25 +51,66 @@ class ReportAnswer(Answer):
     report: NetworkReportAnswer | None
 
 
-class EvaluationAnswer(Answer):
-    """An evaluation; round 0 is the base model."""
+class AccuracyAnswer(Answer):
+    """How many records were answered correctly; null where a model writes its answers, and chooses none."""
+
+    records: Annotated[int, Field(ge=1)]
+    correct: Annotated[int, Field(ge=0)] | None
+
+    @computed_field  # type: ignore[prop-decorator]
+    @property
+    def accuracy(self) -> float | None:
+        """The share of correct answers."""
+        return None if self.correct is None else self.correct / self.records
+
+    @computed_field  # type: ignore[prop-decorator]
+    @property
+    def interval_low(self) -> float | None:
+        """The lower end of its 95 % interval (Wilson)."""
+        return None if self.correct is None else wilson(self.correct, self.records)[0]
+
+    @computed_field  # type: ignore[prop-decorator]
+    @property
+    def interval_high(self) -> float | None:
+        """The upper end."""
+        return None if self.correct is None else wilson(self.correct, self.records)[1]
+
+
+class StratumAnswer(AccuracyAnswer):
+    """An evaluation's figures of one stratum."""
+
+    name: str
+
+
+class EvaluationAnswer(AccuracyAnswer):
+    """An evaluation of the adapter ``digest`` on the test set ``name``; round 0 is the base model."""
 
     task: int
     round: int
     name: str
     digest: str
-    records: int
-    correct: int
-    accuracy: float
-    interval_low: float
-    interval_high: float
+    test_set_digest: str | None = None
     loss_nats: float
+
+
+class ResultsAnswer(EvaluationAnswer):
+    """An evaluation with its strata, if it has any."""
+
+    strata: tuple[StratumAnswer, ...]
+
+
+class NetworkAnswer(Answer):
+    """A network, by its node."""
+
+    node: str
+    node_name: str | None
 
 
 class ModelAnswer(Answer):
     """The adapter that a final round ended with; its bytes are the artifact of that digest.
 
-    ``is_latest`` while the task's next round would start from it.
+    ``is_latest`` while the task's next round would start from it. ``trained_by`` are those whose proposals
+    its round accepted. ``evaluation`` is the one on the most records.
     """
 
     digest: str
@@ -67,6 +120,8 @@ class ModelAnswer(Answer):
     parent_digest: str
     finished_unix_s: int
     is_latest: bool
+    trained_by: tuple[NetworkAnswer, ...]
+    evaluation: EvaluationAnswer | None
 
 
 class AncestorAnswer(Answer):
@@ -88,10 +143,25 @@ class ContributionAnswer(Answer):
     effect_micronats: int | None
 
 
+class ContributorAnswer(NetworkAnswer):
+    """What a network added in the final rounds that a model went through.
+
+    ``effect_micronats`` is the sum over its accepted proposals. ``report`` is that of the last of them, in
+    ``last_round``; it is null where it cannot be read.
+    """
+
+    rounds_proposed: int
+    rounds_accepted: int
+    effect_micronats: int
+    last_round: int | None
+    report: NetworkReportAnswer | None
+
+
 class ModelCardAnswer(Answer):
     """What is known of a model: from the chain, the task's spec, and what the networks declared.
 
-    ``lineage`` goes from the genesis adapter to the model; ``limits`` says what is not known.
+    ``lineage`` goes from the genesis adapter to the model, and ``evaluations`` are of the task up to it.
+    ``results`` are the model's own, on the most records first. ``limits`` says what is not known.
     """
 
     model: ModelAnswer
@@ -106,6 +176,7 @@ class ModelCardAnswer(Answer):
     outer_optimiser: str
     lineage: tuple[AncestorAnswer, ...]
     contributions: tuple[ContributionAnswer, ...]
-    reports: tuple[ReportAnswer, ...]
+    networks: tuple[ContributorAnswer, ...]
     evaluations: tuple[EvaluationAnswer, ...]
-    limits: tuple[str, ...]
+    results: tuple[ResultsAnswer, ...]
+    limits: tuple[Limit, ...]

@@ -13,7 +13,7 @@ from contracts.deployment import Deployment
 from contracts.rpc.client import Rpc
 from contracts.rpc.errors import ChainError
 from contracts.rpc.logs import log_ranges
-from contracts.rpc.values import data_bytes, items
+from contracts.rpc.values import data_bytes, items, quantity
 from contracts.verify.chain_source import open_rpc
 from contracts.views import calldata
 
@@ -59,4 +59,5 @@ def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
     sender = to_checksum_address(topics[1][12:])
     if sender not in trusted or not 0 < first <= last or last - first >= _MOST_ROWS_OF_AN_EPOCH:
         raise ChainError("the endpoint gave a log that was not asked for, or that nobody can have written")
-    return AnchoredEpoch(sender, epoch, "0x" + root.hex(), first, last)
+    block = quantity(log.get("blockNumber"), "block of a log")
+    return AnchoredEpoch(sender, epoch, "0x" + root.hex(), first, last, block)

@@ -53,7 +53,7 @@ class FolderSource:
             with open(self._folder / name[:2] / name, "rb", opener=_open_at_once) as file:
                 if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                     raise ArtifactSourceFailed(f"artifact {digest} is not a file in this artifact store")
-                return _read_or_map(file, most_bytes)
+                return read_or_map(file, most_bytes)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
@@ -98,7 +98,7 @@ class HttpSource:
                             f"artifact {digest} did not come within {self._timeout_s:g} s"
                         )
                 file.flush()
-                return _read_or_map(file, most_bytes)
+                return read_or_map(file, most_bytes)
         except (httpx.HTTPError, httpx.InvalidURL, httpx.StreamError, OSError, ValueError) as error:
             raise ArtifactSourceFailed(f"the artifact source failed: {error}") from error
 
@@ -119,7 +119,8 @@ def _open_at_once(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK)
 
 
-def _read_or_map(file: IO[bytes], most_bytes: int) -> Buffer:
+def read_or_map(file: IO[bytes], most_bytes: int) -> Buffer:
+    """A file's bytes, at most one more than ``most_bytes``; they stay when it is closed."""
     size_bytes = min(file.seek(0, os.SEEK_END), most_bytes + 1)
     if size_bytes >= MAPPED_FROM_BYTES:
         return memoryview(mmap.mmap(file.fileno(), size_bytes, access=mmap.ACCESS_READ))

@@ -2,10 +2,11 @@
 
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
 from click.core import ParameterSource
+from eth_utils.address import is_address
 
 from contracts.deployment import Deployment
 from contracts.key_file import read_key
@@ -24,8 +25,10 @@ from contracts.verify.command import (
     token_of,
 )
 from contracts.verify.errors import BadInput
+from contracts.verify.evidence import verify_bundle
 from contracts.verify.output import print_verdict
 from contracts.verify.signers import parse_signers
+from contracts.verify.verdict import Verdict
 from contracts.verify.watch.folder import open_folder
 from contracts.verify.watch.loop import keep_watching, log
 from contracts.verify.watch.watcher import Watched, Watcher
@@ -48,12 +51,19 @@ def verify(
     rpc_url: RpcUrlsOption,
     deployment: DeploymentOption,
     artifacts: Annotated[
-        str,
+        str | None,
         typer.Option(
             envvar="COLLEGIUM_ARTIFACT_FOLDER",
             help="A folder of artifacts, or the address of an orchestrator that serves them.",
         ),
-    ],
+    ] = None,
+    bundle: Annotated[
+        Path | None, typer.Option(help="An evidence bundle instead; its audit log is checked too.")
+    ] = None,
+    anchored_by: Annotated[
+        list[str] | None,
+        typer.Option(help="Who anchored the bundle's log; else the registry's helper. May be repeated."),
+    ] = None,
     signers: Annotated[
         Path | None,
         typer.Option(
@@ -82,21 +92,30 @@ def verify(
 ) -> None:
     """Say ok, or name the first fact that is wrong.
 
-    Exit code: 0 ok, 1 wrong fact, 2 no verdict, 3 ok only if no attestation is hidden, 4 timed out.
+    Exit code: 0 ok, 1 wrong fact, 2 no verdict, 3 ok under a condition that is named, 4 timed out.
     """
     with NoVerdictOnError(as_json):
+        if bundle is not None and (watch or token_file or _is_given(context, "artifacts")):
+            raise BadInput("--bundle takes no --watch, --artifacts or --token-file")
+        if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):
+            raise BadInput("--anchored-by takes an address, and needs --bundle")
         with time_limit(timeout_s):
-            source = open_source(artifacts, token=token_of(token_file) if token_file else None)
+            token = token_of(token_file) if token_file else None
+            source = open_source(artifacts, token=token) if artifacts and bundle is None else None
             known = parse_signers(text_of(signers)) if signers else None
             at = Deployment.parse(bytes_of(deployment))
         if not watch:
             _refuse_watch_options(context)
+        if bundle is not None:
+            with time_limit(timeout_s):
+                verdict = verify_bundle(bundle, rpc_url, at, task, known, facts, anchored_by or ())
+            _end_with(verdict, as_json)
+        if source is None:
+            raise BadInput("name --artifacts or --bundle")
+        if not watch:
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
-            print_verdict(verdict, as_json)
-            if verdict.wrong is not None:
-                raise typer.Exit(ExitCode.WRONG_FACT)
-            raise typer.Exit(ExitCode.OK if verdict.ok else ExitCode.UNCONFIRMED)
+            _end_with(verdict, as_json)
         # Without known signers an endpoint could have the validator sign a model of its own making.
         if folder is None or key_file is None or known is None or as_json or facts:
             raise BadInput("--watch needs --folder, --key-file and --signers, and takes no --json or --facts")
@@ -107,8 +126,18 @@ def verify(
             raise typer.Exit(keep_watching(watcher, interval_s, once=once, exit_on_wrong=exit_on_wrong))
 
 
+def _end_with(verdict: Verdict, as_json: bool) -> NoReturn:
+    print_verdict(verdict, as_json)
+    if verdict.wrong is not None:
+        raise typer.Exit(ExitCode.WRONG_FACT)
+    raise typer.Exit(ExitCode.OK if verdict.ok else ExitCode.UNCONFIRMED)
+
+
+def _is_given(context: typer.Context, name: str) -> bool:
+    return context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
 def _refuse_watch_options(context: typer.Context) -> None:
     for option in context.command.params:
-        is_given = context.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE
-        if is_given and getattr(option, "rich_help_panel", None) == _WATCHING:
+        if _is_given(context, option.name or "") and getattr(option, "rich_help_panel", None) == _WATCHING:
             raise BadInput(f"{option.opts[0]} needs --watch")

@@ -30,7 +30,7 @@ def _envelope(verdict: Verdict) -> dict[str, object]:
     envelope: dict[str, object] = {"ok": verdict.ok, "data": verdict.model_dump(mode="json")}
     if verdict.wrong is not None:
         envelope["error"] = {"code": "wrong_fact", "message": verdict.wrong.sentence}
-    elif verdict.unconfirmed_rounds:
+    elif verdict.condition:
         envelope["error"] = {"code": "unconfirmed", "message": f"ok only if {verdict.condition}"}
     return envelope
 
@@ -80,11 +80,14 @@ def _say_result(verdict: Verdict, console: Console) -> None:
     for note in verdict.notes:
         say(console, f"not checked: {note}", "yellow")
     say(console, f"signed: {verdict.orders} orders, {verdict.signatures} messages", "default")
+    if log := verdict.audit_log:
+        say(console, "bundle: artifacts and audit log only; the chain is your endpoint's word", "default")
+        say(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them as anchored", "default")
     pinned = " and ".join(verdict.pinned) or "nothing, so all keys are the endpoint's word (see --signers)"
     say(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
     unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
     agree = f"{verdict.facts_compared} facts agree{unchecked}"
-    if verdict.wrong is None and verdict.unconfirmed_rounds:
+    if verdict.wrong is None and verdict.condition:
         say(console, f"ok ONLY IF {verdict.condition}: {agree}", "yellow")
     elif verdict.wrong is None:
         say(console, f"ok: {agree}", "green")

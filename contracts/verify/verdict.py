@@ -26,6 +26,8 @@ class Suspect(StrEnum):
     """The chain shows another council, key or wallet than the validator's file has."""
     NODE = "node"
     """What nodes signed cannot be right."""
+    HUB = "hub"
+    """The audit log in a bundle is not as it was written."""
 
     @property
     def advice(self) -> str:
@@ -39,6 +41,7 @@ _ADVICE = {
     Suspect.DEPLOYMENT: "the deployment file, or the RPC endpoint. Ask the council for its file.",
     Suspect.SIGNERS: "the RPC endpoint, or your signers file. Ask the council or the node, not the hub.",
     Suspect.NODE: "the nodes that signed it. Ask them.",
+    Suspect.HUB: "the hub, or whoever handed the bundle on. Fetch it again, and ask another endpoint.",
 }
 
 
@@ -74,6 +77,13 @@ class Checkpoint(_Part):
     model_digest: Digest
 
 
+class AuditLogFacts(_Part):
+    """How many rows a bundle's audit log has, and how many of them are as anchored on chain."""
+
+    rows: int
+    anchored_rows: int
+
+
 class Verdict(_Part):
     """The outcome of verifying one task."""
 
@@ -101,13 +111,19 @@ class Verdict(_Part):
     """Each fact that agrees, if that was asked for."""
     notes: tuple[str, ...] = ()
     """What could not be checked, and why that is no fault."""
+    audit_log: AuditLogFacts | None = None
+    """Of a bundle in which nothing is wrong."""
+    audit_conditions: tuple[str, ...] = ()
+    """What has to be so for that log to be whole."""
 
     @property
     def ok(self) -> bool:
-        """Whether all that was compared agrees, and no hidden attestation could change a model."""
-        return self.wrong is None and not self.unconfirmed_rounds
+        """Whether all that was compared agrees, under no condition."""
+        return self.wrong is None and not self.condition
 
     @property
     def condition(self) -> str:
-        """What has to be so for the unconfirmed rounds to be right."""
-        return f"no attestation of round {', '.join(map(str, self.unconfirmed_rounds))} is hidden"
+        """What has to be so for the unconfirmed rounds and the audit log to be right; empty for nothing."""
+        rounds = ", ".join(map(str, self.unconfirmed_rounds))
+        of_rounds = [f"no attestation of round {rounds} is hidden"] if rounds else []
+        return " and ".join([*of_rounds, *self.audit_conditions])

@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 from contracts.api.client.api import Client
 from contracts.api.rounds import RoundAnswer
+from contracts.digests import sha256_digest
 from deploy.local.commands import Commands
 from deploy.local.layout import Layout
 from deploy.local.system import BIN
@@ -31,6 +32,8 @@ class Measured:
     accuracy: Interval | None
     answers: tuple[Mapping[str, Any], ...]
     """What ``collegium local evaluate --answers`` shows: question, right answer, and what models wrote."""
+    strata: tuple[Mapping[str, Any], ...] = ()
+    """Each one's name, records and correct answers."""
 
     @property
     def metric(self) -> Metric:
@@ -86,20 +89,18 @@ class TestSet:
         return measured
 
     def _record(self, hub: Client, task: int, round_number: int, digest: str, result: Measured) -> None:
-        if result.accuracy is not None:
-            hub.post(
-                f"/v1/tasks/{task}/rounds/{round_number}/evaluations",
-                {
-                    "name": TEST_SET_NAME,
-                    "digest": digest,
-                    "records": result.records,
-                    "correct": round(result.accuracy.value * result.records),
-                    "accuracy": result.accuracy.value,
-                    "interval_low": result.accuracy.low,
-                    "interval_high": result.accuracy.high,
-                    "loss_nats": result.loss_nats.value,
-                },
-            )
+        hub.post(
+            f"/v1/tasks/{task}/rounds/{round_number}/evaluations",
+            {
+                "name": TEST_SET_NAME,
+                "digest": digest,
+                "test_set_digest": sha256_digest(self._layout.test_records.read_bytes()),
+                "records": result.records,
+                "correct": round(result.accuracy.value * result.records) if result.accuracy else None,
+                "loss_nats": result.loss_nats.value,
+                "strata": result.strata,
+            },
+        )
 
     def _measure(self, name: str, adapter: Path, answers: int) -> Mapping[str, Measured]:
         envelope = self._commands.run_json(
@@ -127,5 +128,6 @@ class TestSet:
                 loss_nats=figures["loss_nats"],
                 accuracy=figures.get("accuracy"),
                 answers=tuple(report["answers"]),
+                strata=tuple(report["strata"].get(model, ())),
             )
         return measured

@@ -29,6 +29,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_intent": _ALL,
     "get_model": _ALL,
     "get_model_card": _ALL,
+    "get_model_comparison": _ALL,
     "get_node": _ALL,
     "get_round": _ALL,
     "get_task": _ALL,
@@ -87,6 +88,10 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_policy": _PEOPLE,
     "list_policies": _PEOPLE,
     "list_sites": _PEOPLE,
+    # Papers. A bundle holds the audit log.
+    "get_processing_record": _PEOPLE,
+    "export_evidence": ("admin", "auditor"),
+    "export_audit_log": ("admin", "auditor"),
     # The audit log.
     "list_audit_rows": ("admin", "auditor"),
     # People's sessions.

@@ -1,14 +1,15 @@
 """``collegium audit …``: take the audit log away, and find out whether anybody changed it."""
 
-from collections.abc import Iterator
+import tempfile
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
 
-from orchestrator.commands.client import Hub, TokenFileOption, UrlOption, open_hub, own_hub
-from orchestrator.commands.inputs import address_in, deployment_in
+from contracts.files import written_whole
+from orchestrator.commands.client import TokenFileOption, UrlOption, open_hub, own_hub
+from orchestrator.commands.inputs import address_in, deployment_in, file_errors
 from orchestrator.commands.output import (
     Answer,
     CommandError,
@@ -25,9 +26,6 @@ if TYPE_CHECKING:
 
 audit = Commands(no_args_is_help=True, help="The audit log.")
 
-_PAGE_ROWS = 200
-_MOST_LINE_BYTES = 1 << 16
-
 DatabaseOption = Annotated[bool, typer.Option("--from-database", help="Read the hub's database itself.")]
 
 
@@ -40,13 +38,11 @@ def export(
     _config: ConfigOption = None,
 ) -> Answer:
     """Write the whole log into a file, which `collegium audit verify` reads anywhere."""
-    count = 0
-    partial = out.with_name(f"{out.name}.partial")
-    with partial.open("w", encoding="utf-8") as file:
-        for row in _rows(None, url, token_file, from_database):
-            file.write(f"{row.line()}\n")
-            count += 1
-    partial.replace(out)
+    with file_errors(out):
+        with written_whole(out) as file:
+            _write_log(file, url, token_file, from_database)
+        with out.open("rb") as written:
+            count = sum(piece.count(b"\n") for piece in iter(lambda: written.read(1 << 20), b""))
     return Answer({"rows": count, "file": str(out)}, f"{count} rows are in {out}")
 
 
@@ -84,7 +80,7 @@ def verify(
     epochs = (
         None if rpc_url is None or deployment is None else _epochs(rpc_url, deployment, anchored_by or [])
     )
-    rows = list(_rows(file, url, token_file, from_database))
+    rows = _rows(file, url, token_file, from_database)
     found = check_log(rows, epochs or ())
     for tampering in found:
         say(f"{tampering.kind}: {tampering.sentence}")
@@ -110,46 +106,32 @@ def verify(
 
 def _rows(
     file: Path | None, url: str | None, token_file: Path | None, from_database: bool
-) -> Iterator["AuditRow"]:
-    if file is not None:
-        return _of_file(file)
-    if from_database:
-        return _of_database()
-    if url is None and own_hub() is None:
-        raise bad_input("say where the log is: a file, --from-database, or --url and --token-file", "no_log")
-    return _of_hub(open_hub(url, token_file))
+) -> list["AuditRow"]:
+    from contracts.audit import InvalidAuditRow, read_rows
 
-
-def _of_file(file: Path) -> Iterator["AuditRow"]:
-    from contracts.audit import AuditRow, InvalidAuditRow
-
-    number = 0
     try:
-        with file.open("rb") as opened:
-            while line := opened.readline(_MOST_LINE_BYTES):
-                number += 1
-                yield AuditRow.parse(line)
+        with tempfile.TemporaryFile() if file is None else file.open("rb") as opened:
+            if file is None:
+                _write_log(opened, url, token_file, from_database)
+                opened.seek(0)
+            return list(read_rows(opened, checks_fields=file is not None))
     except OSError as error:
-        raise bad_input(f"{file}: {error.strerror}", "no_log") from error
+        raise bad_input(f"{file or 'the log'}: {error.strerror}", "no_log") from error
     except InvalidAuditRow as error:
-        message = f"edited: line {number} of {file} is no row of an audit log: {error}"
-        raise CommandError(message, code="tampered", exit_code=ExitCode.FAILED) from error
+        raise CommandError(f"edited: {error}", code="tampered", exit_code=ExitCode.FAILED) from error
 
 
-def _of_database() -> Iterator["AuditRow"]:
-    from orchestrator.audit.queries import AuditRepository
-    from orchestrator.composition import open_database
+def _write_log(file: BinaryIO, url: str | None, token_file: Path | None, from_database: bool) -> None:
+    if from_database:
+        from orchestrator.audit.export import log_pieces
+        from orchestrator.composition import open_database
 
-    with closing(open_database(settings_or_error())) as records, records.read() as unit:
-        newest = unit[AuditRepository].last()
-        yield from unit[AuditRepository].rows(0, 0 if newest is None else newest.number)
-
-
-def _of_hub(api: Hub) -> Iterator["AuditRow"]:
-    from contracts.audit import AuditRow
-
-    # As they are, not checked: the verifier says what is wrong with a row.
-    return (AuditRow.model_construct(**item) for item in api.items("/v1/audit", limit=_PAGE_ROWS))
+        with closing(open_database(settings_or_error())) as records:
+            file.writelines(log_pieces(records))
+    elif url is None and own_hub() is None:
+        raise bad_input("say where the log is: a file, --from-database, or --url and --token-file", "no_log")
+    else:
+        open_hub(url, token_file).export_audit_log(file)
 
 
 def _epochs(rpc_url: str, deployment: Path, anchored_by: list[str]) -> tuple["AnchoredEpoch", ...]:

@@ -8,7 +8,7 @@ models = Commands(no_args_is_help=True, help="The adapters that final rounds end
 
 @models.answering("list")
 def list_models(api: Hub) -> Answer:
-    """List them; `collegium artifacts get` takes one by its digest."""
+    """List them, newest first; `collegium artifacts get` takes one by its digest."""
     return listed(
         api.models(),
         lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,

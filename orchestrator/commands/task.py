@@ -1,4 +1,4 @@
-"""``collegium task …``: list tasks, and draft the orders that create, pause, unpause and cancel them."""
+"""``collegium task …``: list tasks, fetch their evidence, and draft the orders that change them."""
 
 import subprocess
 import sys
@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from contracts.files import written_whole
 from orchestrator.commands.client import Hub
 from orchestrator.commands.inputs import TaskOption, file_errors, object_in, read_file
 from orchestrator.commands.output import Answer, Commands, answering, bad_input, listed
@@ -66,6 +67,14 @@ def list_tasks(api: Hub) -> Answer:
         ),
         "there is no task yet",
     )
+
+
+@task.answering("evidence")
+def evidence(api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip.")]) -> Answer:
+    """Fetch a task's artifacts and the audit log, which `collegium verify --bundle` checks."""
+    with file_errors(out), written_whole(out) as file:
+        api.export_evidence(number, file)
+    return Answer({"file": str(out)}, f"the evidence of task {number} is in {out}; its README says more")
 
 
 @task.command("cancel", help="Draft the order to end a task for good, after its open round if there is one.")

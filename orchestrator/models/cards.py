@@ -2,7 +2,19 @@
 
 from collections.abc import Iterable
 
-from contracts.api.models import EvaluationAnswer, ModelCardAnswer
+from contracts.api.models import AccuracyAnswer, Limit, ModelCardAnswer
+
+LIMITS: dict[Limit, str] = {
+    "reports_unchecked": "The figures of a report are the network's own word; no other party can check them.",
+    "evaluated_by_admin": "An evaluation is the admin's measurement on the test set that it names.",
+    "scores_are_not_care": "Scores say what a proposal adds on the voters' own records, not how the model "
+    "does in care.",
+    "privacy_not_stated": "This card does not say how much privacy was spent.",
+    "reports_missing": "The last report of a network that trained this model cannot be read.",
+    "not_evaluated": "No evaluation of this model is recorded.",
+    "no_results_by_stratum": "No results by stratum are recorded for this model.",
+}
+_ACCURACY = ("accuracy", "95 % interval", "records")
 
 
 def as_markdown(card: ModelCardAnswer) -> str:
@@ -21,6 +33,10 @@ def as_markdown(card: ModelCardAnswer) -> str:
         (each.round, each.node_name or each.node, each.adapter_digest, _number(each.effect_micronats))
         for each in card.contributions
     )
+    networks = (
+        (each.node_name or each.node, each.rounds_proposed, each.rounds_accepted, each.effect_micronats)
+        for each in card.networks
+    )
     data = (
         (
             each.node_name or each.node,
@@ -29,10 +45,11 @@ def as_markdown(card: ModelCardAnswer) -> str:
             _number(said.first_loss_nats),
             _number(said.last_loss_nats),
         )
-        for each in card.reports
+        for each in card.networks
         if (said := each.report) is not None
     )
-    evaluations = map(_evaluation, card.evaluations)
+    evaluations = ((e.round, e.name, *_accuracy(e), f"{e.loss_nats:.4f}") for e in card.evaluations)
+    strata = ((each.name, part.name, *_accuracy(part)) for each in card.results for part in each.strata)
     paragraphs = (
         f"# Model {model.digest}",
         f"The adapter that round {model.round} of task {model.task} ({model.task_name or 'unnamed'}) "
@@ -42,19 +59,24 @@ def as_markdown(card: ModelCardAnswer) -> str:
         _table(("round", "model", "proposals", "accepted"), lineage),
         "## Contributions that were accepted",
         _table(("round", "network", "adapter", "effect (micronats)"), contributions),
-        "## Data, as the networks declared it",
+        "## What each network added",
+        _table(("network", "rounds proposed", "rounds accepted", "sum of effects (micronats)"), networks),
+        "## Data, as the networks last declared it",
         _table(("network", "hospitals", "training records", "first loss (nats)", "last loss (nats)"), data),
         "## Evaluations",
-        _table(("round", "test set", "accuracy", "95 % interval", "records", "loss (nats)"), evaluations),
+        _table(("round", "test set", *_ACCURACY, "loss (nats)"), evaluations),
+        "## Results by stratum",
+        _table(("test set", "stratum", *_ACCURACY), strata),
         "## Limits",
-        "".join(f"* {each}\n" for each in card.limits),
+        "".join(f"* {LIMITS[each]}\n" for each in card.limits),
     )
     return "\n\n".join(paragraphs)
 
 
-def _evaluation(each: EvaluationAnswer) -> tuple[object, ...]:
-    interval = f"{each.interval_low:.4f} to {each.interval_high:.4f}"
-    return each.round, each.name, f"{each.accuracy:.4f}", interval, each.records, f"{each.loss_nats:.4f}"
+def _accuracy(each: AccuracyAnswer) -> tuple[object, ...]:
+    if each.correct is None:
+        return "none", "none", each.records
+    return f"{each.accuracy:.4f}", f"{each.interval_low:.4f} to {each.interval_high:.4f}", each.records
 
 
 def _table(head: tuple[str, ...], rows: Iterable[Iterable[object]]) -> str:

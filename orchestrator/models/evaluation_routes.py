@@ -7,39 +7,59 @@ from fastapi import APIRouter
 from pydantic import Field, model_validator
 
 from contracts.api.base import Integer, ListPage, Name, Whole
-from contracts.api.models import EvaluationAnswer
+from contracts.api.models import EvaluationAnswer, ResultsAnswer
 from contracts.digests import Digest
 from orchestrator.common.pages import Page
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.web.access import Caller, TokenFirst
-from orchestrator.web.bodies import Body, Float
+from orchestrator.web.bodies import Body, Float, WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/tasks", tags=["models"], route_class=TokenFirst)
 
+MOST_STRATA = 1000
+"""As many as a task's spec may have."""
+
+_Records = Annotated[Integer, Field(ge=1, lt=1 << 63)]
+
+
+class StratumRequest(Body):
+    """How an adapter did on the records of one stratum."""
+
+    name: Annotated[str, Field(min_length=1, max_length=200), WithoutNull]
+    records: _Records
+    correct: Whole
+
 
 class EvaluationRequest(Body):
-    """How an adapter did on a test set; the interval is the 95 % one of the accuracy."""
+    """How the adapter ``digest`` did on the test set ``name``. The hub computes accuracy and intervals.
+
+    Without ``correct`` there is only a loss. ``strata`` add up to the whole. ``test_set_digest``, the SHA-256
+    of the test set's file, tells test sets apart better than their names do.
+    """
 
     name: Name
     digest: Digest
-    records: Annotated[Integer, Field(ge=1, lt=1 << 63)]
-    correct: Whole
-    accuracy: Annotated[Float, Field(ge=0, le=1)]
-    interval_low: Annotated[Float, Field(ge=0, le=1)]
-    interval_high: Annotated[Float, Field(ge=0, le=1)]
-    loss_nats: Float
+    test_set_digest: Digest | None = None
+    records: _Records
+    correct: Whole | None = None
+    loss_nats: Annotated[Float, Field(ge=0)]
+    strata: Annotated[tuple[StratumRequest, ...], Field(max_length=MOST_STRATA)] = ()
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
-        if self.correct > self.records:
+        strata = self.strata
+        if (self.correct or 0) > self.records or any(each.correct > each.records for each in strata):
             raise ValueError("more correct answers than records")
-        if not self.interval_low <= self.accuracy <= self.interval_high:
-            raise ValueError("the interval does not hold the accuracy")
+        if len({each.name for each in strata}) < len(strata):
+            raise ValueError("each stratum appears once")
+        sums = sum(each.records for each in strata), sum(each.correct for each in strata)
+        if strata and sums != (self.records, self.correct):
+            raise ValueError("the strata's records and correct answers do not add up to those of the whole")
         return self
 
 
@@ -50,17 +70,19 @@ def record_evaluation(
     request: EvaluationRequest,
     services: ServicesOfApp,
     _: Caller,
-) -> EvaluationAnswer:
+) -> ResultsAnswer:
     """Keep an evaluation, in place of an earlier one of the same name."""
-    record = services[EvaluationService].record(EvaluationRecord(task, round_number, **dict(request)))
-    return EvaluationAnswer.model_validate(record)
+    record = services[EvaluationService].record(
+        EvaluationRecord(task, round_number, **request.model_dump(mode="json"))
+    )
+    return ResultsAnswer.model_validate(record)
 
 
 @router.get("/{task}/evaluations")
 def list_task_evaluations(
     task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[EvaluationAnswer]:
-    """A task's evaluations, by round and name."""
+    """A task's evaluations, by round and name; their strata are in a model's card."""
     listing = Listing(f"evaluations of {task}", (int, str))
     with services.records.read() as unit:
         found = unit[EvaluationRepository].of_task(task, paging.after(listing), paging.limit + 1)

@@ -2,34 +2,47 @@
 
 from typing import Annotated
 
-from fastapi import APIRouter, Path
+from fastapi import APIRouter, Path, Query
 from fastapi.responses import PlainTextResponse
 
 from contracts.api.base import ListPage
+from contracts.api.comparison import ComparisonAnswer
 from contracts.api.models import ModelAnswer, ModelCardAnswer
 from contracts.digests import Digest
 from orchestrator.models.cards import as_markdown
-from orchestrator.models.service import ModelService
+from orchestrator.models.service import ModelService, compare_models, newest_models
 from orchestrator.web.access import Caller, TokenFirst
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 _MARKDOWN = "text/markdown"
-_MODELS = Listing("models", (int, int))
 router = APIRouter(prefix="/v1/models", tags=["models"], route_class=TokenFirst)
 
 ModelInPath = Annotated[Digest, Path(alias="digest", description="the adapter's digest")]
+Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only models of this task")]
+Compared = Annotated[Digest, Query(description="an adapter's digest; a genesis adapter is the base model")]
 
 
 @router.get("")
-def list_models(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[ModelAnswer]:
-    """The models of all final rounds, by task and round; their bytes are artifacts."""
-    return _MODELS.answer(services[ModelService].models(paging.after(_MODELS), paging.limit))
+def list_models(
+    services: ServicesOfApp, _: Caller, paging: PagingOfRequest, task: Task = None
+) -> ListPage[ModelAnswer]:
+    """The models of final rounds, newest first; their bytes are artifacts."""
+    listing = Listing(f"models of {task}", (int, int))
+    with services.records.read() as unit:
+        return listing.answer(newest_models(unit, task, paging.after(listing), paging.limit))
+
+
+@router.get("/compare")
+def get_model_comparison(a: Compared, b: Compared, services: ServicesOfApp, _: Caller) -> ComparisonAnswer:
+    """The results of b less those of a, overall and by stratum, and whether that is more than chance."""
+    with services.records.read() as unit:
+        return compare_models(unit, a, b)
 
 
 @router.get("/{digest}", responses={422: {}})
 def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelCardAnswer:
-    """One model, with all that is known of it: base model, lineage, contributions, reports, evaluations."""
+    """One model, with all that is known of it: base model, lineage, what each network added, results."""
     return services[ModelService].card(digest)
 
 

@@ -1,13 +1,20 @@
 """The registry of models: adapters of final rounds, their lineage, and a card for each."""
 
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from contracts.api.comparison import ComparisonAnswer
 from contracts.api.models import (
     AncestorAnswer,
     ContributionAnswer,
+    ContributorAnswer,
     EvaluationAnswer,
+    Limit,
     ModelAnswer,
     ModelCardAnswer,
+    NetworkAnswer,
+    ResultsAnswer,
 )
 from contracts.settlement import Standing
 from contracts.task.adapter import Lora
@@ -21,15 +28,8 @@ from orchestrator.models.queries import EvaluationRepository
 from orchestrator.projection.lookups import task_of_unit
 from orchestrator.projection.names import NameRepository
 from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.projection.state import RoundState, TaskState
-from orchestrator.rounds.reports import reports_of
-
-LIMITS = (
-    "The figures of a report are the network's own word; no other party can check them.",
-    "An evaluation is the consortium admin's measurement on the test set that it names.",
-    "Scores say what a proposal adds on the voters' own records, not how the model does in care.",
-    "This card does not say how much privacy was spent: the networks' reports do not hold it.",
-)
+from orchestrator.projection.state import ProposalState, RoundState
+from orchestrator.rounds.reports import read_report
 
 
 @dataclass(frozen=True)
@@ -39,89 +39,120 @@ class ModelService:
     records: Records
     artifacts: ArtifactStore
 
-    def models(self, after: Key | None, limit: int) -> Page[ModelAnswer]:
-        """The models of all final rounds, by task and round."""
-        task, round_number = (0, 0) if after is None else (int(after[0]), int(after[1]))
-        with self.records.read() as unit:
-            found = unit[ProjectionRepository].final_rounds_after(task, round_number, limit + 1)
-            page = Page.of(found, limit, lambda state: (state.task, state.round))
-            tasks = {number: _named_task(unit, number) for number in {state.task for state in page.items}}
-        return page.shown_as(lambda state: _model_view(state, *tasks[state.task]))
-
     def card(self, digest: str) -> ModelCardAnswer:
-        """A model's card. Raises NotFound, Unacceptable when the task's spec is not stored."""
+        """As ``model_card``."""
         with self.records.read() as unit:
-            state = _final_round(unit, digest)
-            task, task_name = _named_task(unit, state.task)
-            model, names = _model_view(state, task, task_name), unit[NameRepository].names()
-            ancestors = [
-                each
-                for each in unit[ProjectionRepository].final_rounds(task.task)
-                if each.round <= state.round
-            ]
-            evaluations = [
-                each for each in unit[EvaluationRepository].of_task(task.task) if each.round <= state.round
-            ]
-        spec = stored_spec(self.artifacts, task.terms.spec_digest)
-        return ModelCardAnswer(
-            model=model,
-            spec_digest=task.terms.spec_digest,
-            base_model=str(spec.base_model.source),
-            base_model_digest=spec.base_model.digest,
-            method=spec.adapter.method,
-            rank=spec.adapter.rank if isinstance(spec.adapter, Lora) else None,
-            adapter_bytes=spec.manifest.file_bytes,
-            strata=len(strata_of(spec.data)),
-            rule=spec.aggregation.rule,
-            outer_optimiser=spec.outer_optimiser.name,
-            lineage=(
-                AncestorAnswer(round=0, digest=task.terms.genesis_digest, proposed=0, accepted=0),
-                *(
-                    AncestorAnswer(
-                        round=each.round,
-                        digest=each.aggregate_digest or "",
-                        proposed=len(each.proposals),
-                        accepted=_accepted(each),
-                    )
-                    for each in ancestors
-                ),
-            ),
-            contributions=tuple(
-                ContributionAnswer.of(proposal, round=each.round, node_name=names.get(proposal.node))
+            return model_card(unit, self.artifacts, digest)
+
+
+def newest_models(unit: Unit, task: int | None, after: Key | None, limit: int) -> Page[ModelAnswer]:
+    """The models of all tasks or of one, newest first; a page's key is (task, round)."""
+    found = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
+    return Page.of(_model_views(unit, found), limit, lambda model: (model.task, model.round))
+
+
+def compare_models(unit: Unit, a: str, b: str) -> ComparisonAnswer:
+    """The results of two adapters, on the largest test set that they share."""
+    evaluations = unit[EvaluationRepository]
+    return ComparisonAnswer.between(evaluations.results_of(a), evaluations.results_of(b))
+
+
+def model_card(unit: Unit, artifacts: ArtifactStore, digest: str) -> ModelCardAnswer:
+    """A model's card; it reads one report of each network. Raises NotFound, Unacceptable without the spec."""
+    projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
+    state = projection.final_round_of(digest)
+    if state is None:
+        raise NotFound(f"no final round ended with the model {digest[:80]}")
+    terms, names = task_of_unit(unit, state.task).terms, unit[NameRepository].names()
+    ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
+    spec, results = stored_spec(artifacts, terms.spec_digest), evaluations.results_of(digest)
+    networks = tuple(_contributors(ancestors, names, artifacts))
+    return ModelCardAnswer(
+        model=_model_views(unit, [state])[0],
+        spec_digest=terms.spec_digest,
+        base_model=str(spec.base_model.source),
+        base_model_digest=spec.base_model.digest,
+        method=spec.adapter.method,
+        rank=spec.adapter.rank if isinstance(spec.adapter, Lora) else None,
+        adapter_bytes=spec.manifest.file_bytes,
+        strata=len(strata_of(spec.data)),
+        rule=spec.aggregation.rule,
+        outer_optimiser=spec.outer_optimiser.name,
+        lineage=(
+            AncestorAnswer(round=0, digest=terms.genesis_digest, proposed=0, accepted=0),
+            *(
+                AncestorAnswer(
+                    round=each.round,
+                    digest=each.aggregate_digest or "",
+                    proposed=len(each.proposals),
+                    accepted=len(_accepted(each)),
+                )
                 for each in ancestors
-                for proposal in each.proposals
-                if proposal.standing is Standing.ACCEPTED
             ),
-            reports=tuple(report for each in ancestors for report in reports_of(each, names, self.artifacts)),
-            evaluations=tuple(map(EvaluationAnswer.model_validate, evaluations)),
-            limits=LIMITS,
+        ),
+        contributions=tuple(
+            ContributionAnswer.of(proposal, round=each.round, node_name=names.get(proposal.node))
+            for each in ancestors
+            for proposal in _accepted(each)
+        ),
+        networks=networks,
+        evaluations=tuple(
+            EvaluationAnswer.model_validate(each)
+            for each in evaluations.of_task(state.task)
+            if each.round <= state.round
+        ),
+        results=results,
+        limits=tuple(_limits(networks, results)),
+    )
+
+
+def _contributors(
+    rounds: Sequence[RoundState], names: dict[str, str], artifacts: ArtifactStore
+) -> Iterator[ContributorAnswer]:
+    by_node: defaultdict[str, dict[int, ProposalState]] = defaultdict(dict)
+    for state in rounds:
+        for proposal in state.proposals:
+            by_node[proposal.node][state.round] = proposal
+    for node in sorted(by_node, key=str.lower):
+        accepted = {n: each for n, each in by_node[node].items() if each.standing is Standing.ACCEPTED}
+        last = max(accepted, default=None)
+        yield ContributorAnswer(
+            node=node,
+            node_name=names.get(node),
+            rounds_proposed=len(by_node[node]),
+            rounds_accepted=len(accepted),
+            effect_micronats=sum(each.effect_micronats or 0 for each in accepted.values()),
+            last_round=last,
+            report=None if last is None else read_report(artifacts, accepted[last].report_digest),
         )
 
 
-def _final_round(unit: Unit, digest: str) -> RoundState:
-    state = unit[ProjectionRepository].final_round_of(digest)
-    if state is None:
-        raise NotFound(f"no final round ended with the model {digest[:80]}")
-    return state
+def _limits(networks: Sequence[ContributorAnswer], results: Sequence[ResultsAnswer]) -> Iterator[Limit]:
+    yield from ("reports_unchecked", "evaluated_by_admin", "scores_are_not_care", "privacy_not_stated")
+    if any(each.rounds_accepted and each.report is None for each in networks):
+        yield "reports_missing"
+    if not any(each.strata for each in results):
+        yield "no_results_by_stratum" if results else "not_evaluated"
 
 
-def _accepted(state: RoundState) -> int:
-    return sum(proposal.standing is Standing.ACCEPTED for proposal in state.proposals)
+def _accepted(state: RoundState) -> list[ProposalState]:
+    return [proposal for proposal in state.proposals if proposal.standing is Standing.ACCEPTED]
 
 
-def _named_task(unit: Unit, number: int) -> tuple[TaskState, str | None]:
-    task = task_of_unit(unit, number)
-    return task, unit[NameRepository].of_task(task.terms.spec_digest)
-
-
-def _model_view(state: RoundState, task: TaskState, task_name: str | None) -> ModelAnswer:
-    assert state.aggregate_digest is not None, "a final round has its aggregate"
-    return ModelAnswer(
-        digest=state.aggregate_digest,
-        task=state.task,
-        task_name=task_name,
-        round=state.round,
-        parent_digest=state.parent_digest,
-        finished_unix_s=max((each.started_unix_s for each in state.phases), default=0),
-        is_latest=task.parent_digest == state.aggregate_digest,
-    )
+def _model_views(unit: Unit, states: Sequence[RoundState]) -> list[ModelAnswer]:
+    tasks = unit[ProjectionRepository].tasks_of({state.task for state in states})
+    nodes = {proposal.node for state in states for proposal in state.proposals}
+    names = unit[NameRepository].of_subjects(nodes | {task.terms.spec_digest for task in tasks.values()})
+    evaluations = unit[EvaluationRepository].largest_of({state.aggregate_digest or "" for state in states})
+    return [
+        ModelAnswer.of(
+            state,
+            digest=state.aggregate_digest,
+            task_name=names.get(tasks[state.task].terms.spec_digest),
+            finished_unix_s=state.closed_unix_s,
+            is_latest=tasks[state.task].parent_digest == state.aggregate_digest,
+            trained_by=[NetworkAnswer.of(each, node_name=names.get(each.node)) for each in _accepted(state)],
+            evaluation=evaluations.get(state.aggregate_digest or ""),
+        )
+        for state in states
+    ]

@@ -11,7 +11,19 @@ from functools import cache
 from typing import Any, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
-from sqlalchemy import ColumnElement, Select, bindparam, delete, func, intersect, select, text, update
+from sqlalchemy import (
+    ColumnElement,
+    Select,
+    bindparam,
+    delete,
+    func,
+    intersect,
+    literal,
+    select,
+    text,
+    tuple_,
+    update,
+)
 from sqlalchemy.orm import Session
 
 from orchestrator.common.errors import RecordsUnavailable
@@ -86,6 +98,20 @@ class DocumentStore:
         keys = _keys(kind, label, value).where(_within(LABELS.c.key, under))
         query = keys.with_only_columns(_body(LABELS.c.key)).order_by(LABELS.c.block.desc(), LABELS.c.key)
         return _parsed(kind, self._session.scalars(query.limit(limit), {"of_kind": KINDS[kind]}))
+
+    def backwards(
+        self, kind: type[Body], label: Label, value: str, *, under: str | None, after: str | None, limit: int
+    ) -> list[Body]:
+        """A page of the documents with a label, from the last that got it to the first; after a key."""
+        keys = _keys(kind, label, value).add_columns(LABELS.c.block).where(_within(LABELS.c.key, under))
+        if after is not None:
+            block = keys.with_only_columns(LABELS.c.block).where(LABELS.c.key == after).correlate(None)
+            keys = keys.where(
+                tuple_(LABELS.c.block, LABELS.c.key) < tuple_(block.scalar_subquery(), literal(after))
+            )
+        page = keys.order_by(LABELS.c.block.desc(), LABELS.c.key.desc()).limit(limit).subquery()
+        query = select(_body(page.c.key)).select_from(page).order_by(page.c.block.desc(), page.c.key.desc())
+        return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def values_of(self, label: Label, *, under: str) -> frozenset[str]:
         """A label's values at the keys that begin with a part."""

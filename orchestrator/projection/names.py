@@ -1,5 +1,7 @@
 """Display names of nodes and tasks. The chain has none, so a rebuild leaves them as they are."""
 
+from collections.abc import Collection
+
 from sqlalchemy import delete, func, select
 
 from orchestrator.database import Repository
@@ -13,6 +15,11 @@ class NameRepository(Repository):
     def names(self) -> dict[str, str]:
         """Name by node address."""
         query = select(NameRow).where(func.length(NameRow.subject) == Address.length)
+        return {row.subject: row.name for row in self._session.scalars(query)}
+
+    def of_subjects(self, subjects: Collection[str]) -> dict[str, str]:
+        """The names of some nodes and specs, as far as they have one."""
+        query = select(NameRow).where(NameRow.subject.in_(subjects))
         return {row.subject: row.name for row in self._session.scalars(query)}
 
     def of_task(self, spec_digest: str) -> str | None:

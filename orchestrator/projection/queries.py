@@ -138,6 +138,10 @@ class ProjectionRepository(Repository):
         """The tasks by number: all, or some after a number."""
         return self._documents.find(TaskState, after=key_of(after), limit=limit)
 
+    def tasks_of(self, numbers: Collection[int]) -> dict[int, TaskState]:
+        """The tasks of some numbers, as far as there are any."""
+        return {state.task: state for state in self._documents.of_keys(TaskState, map(key_of, numbers))}
+
     def tasks_of_spec(self, spec_digest: str) -> list[TaskState]:
         """The tasks on chain with that spec, by number."""
         return self._documents.find(TaskState, {Label.SPEC: spec_digest})
@@ -156,9 +160,12 @@ class ProjectionRepository(Repository):
             RoundState, under=key_of(task), after=key_of(task, round_number), limit=limit
         )
 
-    def final_rounds_after(self, task: int, round_number: int, limit: int) -> list[RoundState]:
-        """The final rounds of all tasks after (task, round), by task and round."""
-        return self._documents.find(RoundState, _FINAL, after=key_of(task, round_number), limit=limit)
+    def newest_final_rounds(self, task: int | None, after: Key | None, limit: int) -> list[RoundState]:
+        """The final rounds of all tasks or of one, newest first; those that follow (task, round) then."""
+        under, key = None if task is None else key_of(task), None if after is None else key_of(*after)
+        return self._documents.backwards(
+            RoundState, Label.CLOSED, Phase.FINAL.label, under=under, after=key, limit=limit
+        )
 
     def final_round_of(self, aggregate_digest: str) -> RoundState | None:
         """The first final round, by task and number, that ended with an aggregate."""

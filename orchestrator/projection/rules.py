@@ -77,7 +77,7 @@ class Ledger:
         self._block, self._log_index = indexed.block_number, indexed.log_index
         event = indexed.event
         if isinstance(event, events.TasksEvent):
-            self._of_tasks(event, indexed.transaction_hash)
+            self._of_tasks(event, indexed.transaction_hash, now_unix_s)
         elif isinstance(event, events.RoundsEvent):
             self._of_rounds(event, now_unix_s)
         elif isinstance(event, events.TreasuryEvent):
@@ -112,7 +112,7 @@ class Ledger:
                 node = self.get(NodeState, event.node)
                 self._put(node, signer=event.signer, registry_nonce=node.registry_nonce + 1)
 
-    def _of_tasks(self, event: events.TasksEvent, transaction_hash: str) -> None:
+    def _of_tasks(self, event: events.TasksEvent, transaction_hash: str, now_unix_s: int) -> None:
         if isinstance(event, events.TaskCreated):
             self._put(TaskState(event.task, event.terms, event.terms.genesis_digest, event.created_unix_s))
             return
@@ -122,7 +122,8 @@ class Ledger:
                 node, approved = self.get(NodeState, event.node), set(task.approved) - {event.node}
                 if isinstance(event, events.Approved):
                     approved.add(event.node)
-                    self._put(ApprovalState(event.task, event.node, event.policy_digest, transaction_hash))
+                    approval = ApprovalState(event.task, event.node, event.policy_digest, transaction_hash)
+                    self._put(approval, approved_unix_s=now_unix_s)
                 self._put(task, approved=tuple(sorted(approved, key=str.lower)))
                 self._put(node, tasks_nonce=node.tasks_nonce + 1)
             case events.TaskPauseChanged():

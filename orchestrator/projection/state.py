@@ -107,6 +107,7 @@ class ApprovalState:
     policy_digest: str
     transaction_hash: str
     changed_block: int = 0
+    approved_unix_s: int = 0
 
 
 @dataclass(frozen=True)

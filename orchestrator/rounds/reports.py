@@ -16,13 +16,16 @@ def reports_of(
     """The reports of a round's proposals."""
     return tuple(
         ReportAnswer.of(
-            proposal, node_name=names.get(proposal.node), report=_read(artifacts, proposal.report_digest)
+            proposal,
+            node_name=names.get(proposal.node),
+            report=read_report(artifacts, proposal.report_digest),
         )
         for proposal in state.proposals
     )
 
 
-def _read(artifacts: ArtifactStore, digest: str) -> NetworkReportAnswer | None:
+def read_report(artifacts: ArtifactStore, digest: str) -> NetworkReportAnswer | None:
+    """A report; None where it is not stored, or is none."""
     try:
         return NetworkReportAnswer.model_validate_json(artifacts.read(digest, _MOST_REPORT_BYTES))
     except (NotFound, TooLarge, ValidationError):

@@ -1,9 +1,9 @@
 """Nobody holds the hub up for ever: a deadline for every request, and for each piece of a stream.
 
-A request that is no stream, its body and its answer included, has ``REQUEST_DEADLINE_S``. Artifacts and
-streams of events may last; each piece of what they send has to be taken within ``IDLE_DEADLINE_S`` (of what
-they receive: ``uploads``). A thread that works for a request is not ended by this: the client is told, and
-whoever asks again with the same ``Idempotency-Key`` is answered once it is done.
+A request that is no stream, its body and its answer included, has ``REQUEST_DEADLINE_S``. Artifacts, exports
+and streams of events may last; each piece of what they send has to be taken within ``IDLE_DEADLINE_S`` (of
+what they receive: ``uploads``). A thread that works for a request is not ended by this: the client is told,
+and whoever asks again with the same ``Idempotency-Key`` is answered once it is done.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from orchestrator.web.problems import problem_response
 REQUEST_DEADLINE_S = 60.0
 IDLE_DEADLINE_S = 60.0
 PIECE_BYTES = 1 << 16
-_ENDLESS = "text/event-stream"
+_LASTING = ("text/event-stream", "application/zip", "application/x-ndjson")
 
 logger = logging.getLogger(__name__)
 
@@ -64,7 +64,7 @@ class DeadlineMiddleware:
             nonlocal is_stream, has_begun
             if message["type"] == "http.response.start":
                 has_begun = True
-                if Headers(raw=message["headers"]).get("content-type", "").startswith(_ENDLESS):
+                if Headers(raw=message["headers"]).get("content-type", "").startswith(_LASTING):
                     is_stream = True
                     whole.reschedule(None)
             if not is_stream:

@@ -44,6 +44,7 @@ _BY_NAME: dict[str, Any] = {
     "score_micronats": 50_000,
     "scores_micronats": [41_250, -3_000],
     "seconds": {"requested": 3, "training": 118},
+    "sent": {"adapter": 2, "report": 2, "vote": 3, "attestation": 3},
     "signature": "0x" + "1b" * 65,
     "transaction_hash": "0x" + "7c" * 32,
 }

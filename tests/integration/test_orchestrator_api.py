@@ -274,9 +274,6 @@ EVALUATION = {
     "digest": sha256_digest(GENESIS),
     "records": 300,
     "correct": 21,
-    "accuracy": 0.07,
-    "interval_low": 0.05,
-    "interval_high": 0.1,
     "loss_nats": 3.2,
 }
 
@@ -291,7 +288,22 @@ def test_evaluations(rig: Rig) -> None:
     assert (item["round"], item["correct"], item["loss_nats"]) == (0, 22, 3.2)
     assert rig.admin.post("/v1/tasks/1/rounds/7/evaluations", json=EVALUATION).status_code == 404
     assert rig.admin.post(path, json=EVALUATION | {"correct": 301}).status_code == 422
-    assert rig.admin.post(path, json=EVALUATION | {"interval_high": 0.01}).status_code == 422
+    one, other = {"name": "A", "records": 10, "correct": 5}, {"name": "Ä/B", "records": 290, "correct": 16}
+    first, _ = rig.admin.post(path, json=EVALUATION | {"strata": [one, other]}).json()["strata"]
+    assert (first["accuracy"], round(first["interval_low"], 4)) == (0.5, 0.2366)
+    wrong: dict[str, Any]
+    for wrong in (
+        {"strata": [one]},
+        {"strata": [one, other | {"correct": 17}]},
+        {"strata": [one, other | {"name": "A"}]},
+        {"strata": [one | {"correct": 11}, other | {"correct": 10}]},
+        {"strata": [one, other], "correct": None},
+    ):
+        assert rig.admin.post(path, json=EVALUATION | wrong).status_code == 422
+    assert rig.admin.post(path, json=EVALUATION | {"correct": None}).json()["accuracy"] is None
+    assert (
+        rig.get(f"/v1/models/compare?a={EVALUATION['digest']}&b={EVALUATION['digest']}")["a"]["strata"] == []
+    )
 
 
 # --- uploads

@@ -79,8 +79,8 @@ def add_one_of_each(unit: Unit, number: int) -> None:
     )
     # Names that sort otherwise by case, two to a round.
     name = ("a", "B", "c", "D", "e", "F", "g", "H")[number]
-    unit.merge(EvaluationRecord(1, number // 2, name, DIGEST, 1, 1, 1.0, 1.0, 1.0, 0.5))
-    unit.merge(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 1.0, 1.0, 1.0, 0.5))
+    unit.merge(EvaluationRecord(1, number // 2, name, DIGEST, 1, 1, 0.5))
+    unit.merge(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 0.5))
     unit.add(PolicyVersion(address(1), number, DIGEST, "{}", 1))
     unit[AuditRepository].append(AuditEntry(**AUDITED, task=number))
     unit.add(TokenRecord(f"hash {number}", f"token {number}", "auditor", None, None, 1 << 40, 1, "test"))

@@ -3,11 +3,13 @@
 import json
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
+from contracts.api.models import Limit
 from contracts.digests import sha256_digest
+from orchestrator.models.cards import LIMITS
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.rounds.reports import reports_of
 from tests.integration.databases import Databases
@@ -49,9 +51,14 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
         rig.reveal_all(number)
         rig.attest_all(number)
         rig.round_in("final", number)
-    evaluation = {"name": "public test", "digest": DIGEST, "records": 10, "correct": 5, "loss_nats": 1.0}
-    evaluation |= {"accuracy": 0.5, "interval_low": 0.2, "interval_high": 0.8}
-    rig.post("/v1/tasks/1/rounds/1/evaluations", evaluation)
+    for number, correct in ((1, 5), (2, 9)):
+        model = rig.get(f"/v1/tasks/1/rounds/{number}")["aggregate_digest"]
+        counts = {"records": 10, "correct": correct}
+        evaluation = {"name": "public test", "digest": model, "loss_nats": 1.0, **counts}
+        strata = [{"name": "a|b", **counts}] if number == 2 else []
+        rig.post(f"/v1/tasks/1/rounds/{number}/evaluations", evaluation | {"strata": strata})
+    only_loss = {"name": "written", "digest": model, "records": 3, "loss_nats": 2.0}
+    rig.post("/v1/tasks/1/rounds/2/evaluations", only_loss)
     yield rig
     rig.close()
 
@@ -138,17 +145,24 @@ def test_a_report_that_is_none_is_shown_as_none(
 
 
 def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:
-    rounds = rig.get("/v1/tasks/1/rounds")["items"]
+    rounds = rig.get("/v1/tasks/1/rounds")["items"][::-1]
     models = rig.get("/v1/models")["items"]
     assert [model["digest"] for model in models] == [each["aggregate_digest"] for each in rounds]
-    assert [model["is_latest"] for model in models] == [False, True]
-    assert models[1]["parent_digest"] == models[0]["digest"]
+    assert [model["is_latest"] for model in models] == [True, False]
+    assert models[0]["parent_digest"] == models[1]["digest"]
+    assert [model["evaluation"]["accuracy"] for model in models] == [0.9, 0.5]
+    assert [each["node"] for each in models[0]["trained_by"]] == [
+        each["node"] for each in rounds[0]["proposals"] if each["standing"] == "accepted"
+    ]
+    assert (rig.get("/v1/models?task=1")["items"], rig.get("/v1/models?task=2")["items"]) == (models, [])
+    compared = rig.get(f"/v1/models/compare?a={models[1]['digest']}&b={models[0]['digest']}")
+    assert (compared["basis"], compared["overall"]["difference"]) == ("same_test_set", 0.4)
     first = rig.get("/v1/models?limit=1")
     assert rig.get(f"/v1/models?limit=1&cursor={first['next_cursor']}")["items"] == models[1:]
 
 
 def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
-    first, last = rig.get("/v1/models")["items"]
+    last, first = rig.get("/v1/models")["items"]
     card = rig.get(f"/v1/models/{last['digest']}")
     spec = task_spec()
     assert card["model"] == last
@@ -169,24 +183,39 @@ def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
     assert [step["accepted"] for step in card["lineage"][1:]] == [
         sum(number == each for number, _ in accepted) for each in (1, 2)
     ]
-    assert [each["name"] for each in card["evaluations"]] == ["public test"]
-    assert len([each for each in card["reports"] if each["report"]]) == 2
+    assert [each["name"] for each in card["evaluations"]] == ["public test", "public test", "written"]
+    assert [len(each["strata"]) for each in card["results"]] == [1, 0]
+    for network in card["networks"]:
+        own = [each for each in card["contributions"] if each["node"] == network["node"]]
+        assert network["rounds_accepted"] == len(own)
+        assert network["effect_micronats"] == sum(each["effect_micronats"] for each in own)
+        last_first = own and rig.get(f"/v1/tasks/1/rounds/{own[-1]['round']}")["proposers"][0]
+        assert bool(network["report"]) == (last_first == network["node"])
     earlier = rig.get(f"/v1/models/{first['digest']}")
     assert [step["round"] for step in earlier["lineage"]] == [0, 1]
-    assert card["limits"]
+    assert "reports_missing" in card["limits"]
+    assert set(earlier["limits"]) - set(card["limits"]) == {"no_results_by_stratum"}
+    assert set(LIMITS) == set(get_args(Limit))
 
 
 def test_a_card_for_people(rig: Rig) -> None:
     base = str(task_spec().base_model.source)
-    digest = rig.get("/v1/models")["items"][1]["digest"]
+    digest = rig.get("/v1/models")["items"][0]["digest"]
     answer = rig.auditor.get(f"/v1/models/{digest}/card")
     assert answer.headers["content-type"].startswith("text/markdown")
     text = answer.text
     assert text.startswith(f"# Model {digest}\n")
-    for words in ("## Lineage", sha256_digest(GENESIS), "| 900 |", "public test", base, "aurora"):
+    for words in (
+        "## Lineage",
+        sha256_digest(GENESIS),
+        "| 900 |",
+        "| a\\|b | 0.9000 | 0.5958 to",
+        base,
+        "aurora",
+    ):
         assert words in text
     for line in text.splitlines():
-        assert line.count("|") in (0, 3, 5, 6, 7), line
+        assert line.replace("\\|", "").count("|") in (0, 3, 5, 6, 7), line
 
 
 def test_models_that_are_none(rig: Rig) -> None:

@@ -125,7 +125,6 @@ def test_an_evaluated_adapter_is_kept(rig: Rig) -> None:
     rig.start_task()
     digest = rig.put(adapter(77.0))
     body = {"name": "n", "digest": digest, "records": 1, "correct": 1, "loss_nats": 1.0}
-    body |= {"accuracy": 1.0, "interval_low": 0.5, "interval_high": 1.0}
     rig.post("/v1/tasks/1/rounds/0/evaluations", body)
     age(rig, 400)
     assert retention(rig).sweep() == [sha256_digest(REPORT)]

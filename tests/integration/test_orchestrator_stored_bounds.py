@@ -138,8 +138,7 @@ def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.Monkey
     monkeypatch.setattr(evaluations, "MOST_OF_A_ROUND", FEW)
     rig.order_task()
     rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
-    figures = {"accuracy": 0.5, "interval_low": 0.2, "interval_high": 0.8, "loss_nats": 1.0}
-    body = {"digest": sha256_digest(GENESIS), "records": 10, "correct": 5, **figures}
+    body = {"digest": sha256_digest(GENESIS), "records": 10, "correct": 5, "loss_nats": 1.0}
     path = "/v1/tasks/1/rounds/0/evaluations"
 
     def record(name: int) -> int:

@@ -146,6 +146,9 @@ def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path
     assert (report["records"], report["always_commonest"]) == (20, 0.5)
     base, zero = report["models"]["base"], report["models"]["zero"]
     assert {name: zero[name]["value"] for name in zero} == {name: base[name]["value"] for name in base}
+    strata = report["strata"]["zero"]
+    assert [each["records"] for each in strata] == [10, 10]
+    assert sum(each["correct"] for each in strata) == round(20 * zero["accuracy"]["value"])
     assert zero["accuracy"]["minus_base"] == pytest.approx(
         {"value": 0, "low": -0.126, "high": 0.126}, abs=1e-3
     )

@@ -1,5 +1,6 @@
 """Both clients of the REST API, held to its committed description: what they send, and what they read."""
 
+import io
 import json
 import re
 import subprocess
@@ -104,6 +105,9 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "list_points": lambda api: list(api.points(task=1, node=NODE)),
     "list_faults": lambda api: list(api.faults(task=1, node=NODE)),
     "list_models": lambda api: list(api.models()),
+    "get_model_comparison": lambda api: api.compare_models(DIGEST, DIGEST),
+    "export_evidence": lambda api: api.export_evidence(1, io.BytesIO()),
+    "export_audit_log": lambda api: api.export_audit_log(io.BytesIO()),
     "get_model_card": lambda api: api.model_card(DIGEST),
     "put_artifact": lambda api: api.upload_bytes(DIGEST, DATA),
     "list_enrolments": lambda api: list(api.enrolments()),

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
@@ -45,6 +45,14 @@ class ShownAnswers(_Part):
     written: dict[str, str]
 
 
+class StratumCount(_Part):
+    """How many records a stratum has, and how many of them a model answers correctly."""
+
+    name: str
+    records: int
+    correct: int
+
+
 class EvaluationReport(_Part):
     """Models on public records."""
 
@@ -57,6 +65,8 @@ class EvaluationReport(_Part):
     always_commonest: float | None
     """The accuracy of always giving the answer that is right most often."""
     models: dict[str, dict[Metric, Figure]]
+    strata: dict[str, tuple[StratumCount, ...]]
+    """By model, where it chooses among the task's labels; only strata that have records."""
     answers: tuple[ShownAnswers, ...]
     seconds: float
 
@@ -99,6 +109,7 @@ def evaluate(
         written=len(found.answers),
         always_commonest=found.always_commonest,
         models=figures_of(found.columns),
+        strata=found.strata,
         answers=tuple(_spread(found.answers, amounts.shown)),
         seconds=round(time.monotonic() - started, 3),
     )
@@ -111,6 +122,7 @@ class _Found:
     columns: Sequence[Column]
     always_commonest: float | None
     answers: Sequence[ShownAnswers]
+    strata: dict[str, tuple[StratumCount, ...]] = field(default_factory=dict)
 
 
 def _on_records(
@@ -129,11 +141,22 @@ def _on_records(
         answers = _choose(models, data, _spread(records, amounts.shown))
         columns.append(Column(Metric.ACCURACY, _shares(measured)))
         commonest = float(counts.max() / counts.sum())
+        strata = {name: _by_stratum(data.labels, strata_B, found.right) for name, found in measured.items()}
     else:
         answers = _converse(models, data, _spread(records, max(amounts.written, amounts.shown)))
         columns += _compared(answers)
-        commonest = None
-    return _Found(len(encoded.examples), encoded.too_long, columns, commonest, answers)
+        commonest, strata = None, {}
+    return _Found(len(encoded.examples), encoded.too_long, columns, commonest, answers, strata)
+
+
+def _by_stratum(
+    names: Sequence[str], strata_B: NDArray[np.int64], right_B: NDArray[np.bool_]
+) -> tuple[StratumCount, ...]:
+    return tuple(
+        StratumCount(name=name, records=len(right), correct=int(right.sum()))
+        for place, name in enumerate(names)
+        if len(right := right_B[strata_B == place])
+    )
 
 
 def _choose(models: Models, data: ChoicesData, records: Sequence[Record]) -> list[ShownAnswers]:

@@ -7,6 +7,8 @@ import numpy as np
 from numpy.typing import NDArray
 from pydantic import BaseModel, ConfigDict
 
+from contracts.proportions import wilson
+
 _NORMAL_QUANTILE_95 = 1.959963984540054
 _LEAST_RECORDS = 10
 """With fewer, the bootstrap's interval misses far more often than once in twenty."""
@@ -26,14 +28,9 @@ class Interval(BaseModel):
 
 
 def share(right_B: NDArray[np.bool_]) -> Interval:
-    """How many are right, with Wilson's interval (1927), exact enough for few records and for 0 or 1."""
-    records, z_squared = len(right_B), _NORMAL_QUANTILE_95**2
-    found = float(right_B.mean())
-    middle = found + z_squared / (2 * records)
-    half_width = _NORMAL_QUANTILE_95 * np.sqrt(found * (1 - found) / records + z_squared / (4 * records**2))
-    scale = 1 + z_squared / records
-    low, high = (middle - half_width) / scale, (middle + half_width) / scale
-    return Interval(value=found, low=max(0.0, float(low)), high=min(1.0, float(high)))
+    """How many are right, with Wilson's interval."""
+    low, high = wilson(int(right_B.sum()), len(right_B))
+    return Interval(value=float(right_B.mean()), low=low, high=high)
 
 
 def share_difference(more_B: NDArray[np.float64]) -> Interval:

@@ -3,13 +3,14 @@
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
 from pathlib import Path
-from typing import TypeVar
+from typing import BinaryIO, TypeVar
 
 from contracts.api.base import Answer
 from contracts.api.client import artifacts
 from contracts.api.client.errors import HubRefused
 from contracts.api.client.events import Event, Follower
 from contracts.api.client.session import Session, parsed
+from contracts.api.comparison import ComparisonAnswer
 from contracts.api.council import CouncilAnswer, OrderAnswer
 from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
 from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
@@ -114,9 +115,13 @@ class Client(Session):
 
     # Models and artifacts
 
-    def models(self) -> Iterator[ModelAnswer]:
-        """The models of all final rounds."""
-        return self._list(ModelAnswer, "/v1/models")
+    def models(self, task: int | None = None) -> Iterator[ModelAnswer]:
+        """The models of final rounds, newest first; all, or a task's."""
+        return self._list(ModelAnswer, "/v1/models", task=task)
+
+    def compare_models(self, a: str, b: str) -> ComparisonAnswer:
+        """The results of b less those of a."""
+        return parsed(ComparisonAnswer, self.get("/v1/models/compare", a=a, b=b))
 
     def model_card(self, digest: str) -> str:
         """The same as a document for people."""
@@ -133,6 +138,16 @@ class Client(Session):
     def download(self, digest: str, file: Path) -> None:
         """Write an artifact to a file, which appears when it is whole and right."""
         artifacts.download(self, digest, file)
+
+    # What auditors take away
+
+    def export_evidence(self, task: int, file: BinaryIO) -> None:
+        """Write a task's evidence bundle."""
+        artifacts.copy(self, f"/v1/tasks/{task}/evidence", file)
+
+    def export_audit_log(self, file: BinaryIO) -> None:
+        """Write the whole audit log."""
+        artifacts.copy(self, "/v1/audit/export", file)
 
     # What happens
 

@@ -86,6 +86,15 @@ def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_B
     return download(session, digest, file, most_bytes)
 
 
+def copy(session: Session, path: str, file: BinaryIO) -> None:
+    """Write what the hub makes anew for each request, so that it cannot go on. Raises HubError, OSError."""
+    with session.stream("GET", path, headers={}) as response:
+        for chunk in response.iter_bytes():
+            if response.num_bytes_downloaded > MOST_BYTES:
+                raise HubRefused(f"the hub gave more than {MOST_BYTES} bytes", code="too_large")
+            file.write(chunk)
+
+
 def _is_still_at(opened: BinaryIO, path: Path) -> bool:
     try:
         return os.path.samestat(os.fstat(opened.fileno()), path.stat())

@@ -1,0 +1,89 @@
+"""What differs between the results of two models, and whether that is more than chance."""
+
+from collections.abc import Sequence
+from typing import Literal, Self
+
+from contracts.api.base import Answer
+from contracts.api.models import AccuracyAnswer, ResultsAnswer
+from contracts.proportions import newcombe
+
+Basis = Literal["same_test_set", "different_test_sets", "not_evaluated"]
+
+
+class DifferenceAnswer(Answer):
+    """The accuracy of b less that of a, with its 95 % interval; ``stratum`` is null for all records.
+
+    ``is_beyond_chance``: the interval leaves out 0. Among many strata, chance alone can do that to one in
+    twenty; ``is_beyond_chance_among_strata`` allows for their number (Bonferroni).
+    """
+
+    stratum: str | None
+    records: int
+    accuracy_a: float
+    accuracy_b: float
+    difference: float
+    difference_low: float
+    difference_high: float
+    is_beyond_chance: bool
+    is_beyond_chance_among_strata: bool
+
+
+class ComparisonAnswer(Answer):
+    """Two models side by side; a difference is b less a, and is given only on the same test set.
+
+    ``overall`` is null where one has no accuracy. A loss comes without its spread, so nothing says whether
+    ``loss_difference_nats`` is more than chance.
+    """
+
+    basis: Basis
+    a: ResultsAnswer | None
+    b: ResultsAnswer | None
+    overall: DifferenceAnswer | None = None
+    strata: tuple[DifferenceAnswer, ...] = ()
+    loss_difference_nats: float | None = None
+
+    @classmethod
+    def between(cls, of_a: Sequence[ResultsAnswer], of_b: Sequence[ResultsAnswer]) -> Self:
+        """The comparison on the first of a's test sets that b was measured on too."""
+        pair = next(((a, b) for a in of_a for b in of_b if _have_one_test_set(a, b)), None)
+        if pair is None:
+            basis: Basis = "different_test_sets" if of_a and of_b else "not_evaluated"
+            return cls(basis=basis, a=next(iter(of_a), None), b=next(iter(of_b), None))
+        a, b = pair
+        in_b = {each.name: each for each in b.strata}
+        strata = (_difference(each.name, each, in_b[each.name], len(in_b)) for each in a.strata if in_b)
+        return cls(
+            basis="same_test_set",
+            a=a,
+            b=b,
+            overall=_difference(None, a, b, 1),
+            strata=tuple(each for each in strata if each is not None),
+            loss_difference_nats=b.loss_nats - a.loss_nats,
+        )
+
+
+def _have_one_test_set(a: ResultsAnswer, b: ResultsAnswer) -> bool:
+    if (a.test_set_digest or a.name, a.records) != (b.test_set_digest or b.name, b.records):
+        return False
+    in_a, in_b = ({each.name: each.records for each in results.strata} for results in (a, b))
+    return in_a == in_b or not (in_a and in_b)
+
+
+def _difference(
+    stratum: str | None, a: AccuracyAnswer, b: AccuracyAnswer, among: int
+) -> DifferenceAnswer | None:
+    if a.correct is None or b.correct is None:
+        return None
+    counts = (a.correct, a.records), (b.correct, b.records)
+    (low, high), (wide_low, wide_high) = newcombe(*counts), newcombe(*counts, among)
+    return DifferenceAnswer(
+        stratum=stratum,
+        records=a.records,
+        accuracy_a=a.correct / a.records,
+        accuracy_b=b.correct / b.records,
+        difference=(b.correct - a.correct) / a.records,
+        difference_low=low,
+        difference_high=high,
+        is_beyond_chance=not low <= 0 <= high,
+        is_beyond_chance_among_strata=not wide_low <= 0 <= wide_high,
+    )

@@ -1,0 +1,34 @@
+"""The audit log as the file that ``collegium audit verify`` reads: JSONL, one row a line."""
+
+from collections.abc import Generator
+
+from sqlalchemy import func, select
+
+from contracts.audit import AuditRow
+from orchestrator.audit.tables import AuditRowRow
+from orchestrator.database import Records, Unit
+
+MEDIA_TYPE = "application/x-ndjson"
+_PIECE_ROWS = 500
+
+
+def last_row_number(unit: Unit) -> int:
+    """The newest row's number; 0 in an empty log."""
+    return unit.scalar(select(func.max(AuditRowRow.number))) or 0
+
+
+def log_pieces(records: Records, last: int | None = None) -> Generator[bytes]:
+    """The rows up to a number, or up to the newest. No unit is open while a slow reader is waited for."""
+    if last is None:
+        with records.read() as unit:
+            last = last_row_number(unit)
+    query = select(AuditRowRow.__table__).order_by(AuditRowRow.number).limit(_PIECE_ROWS)
+    query = rest = query.where(AuditRowRow.number <= last)
+    while True:
+        with records.read() as unit:
+            rows = unit.execute(rest).mappings().all()
+        if not rows:
+            return
+        # As they are, not checked: the verifier says what is wrong with a row.
+        yield "".join(f"{AuditRow.model_construct(**row).line()}\n" for row in rows).encode()
+        rest = query.where(AuditRowRow.number > rows[-1]["number"])
