@@ -65,16 +65,20 @@ demo: setup ## run the main job on real parts; DATA=file, MODEL=folder-or-name, 
 	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 .PHONY: test
-test: setup ## all checks and all tests
+test: setup ## all checks, and all tests but the long ones below
 	$(MAKE) --jobs=2 --output-sync=target check test-contracts
 	$(MAKE) test-python
 
 # What takes longest comes first. The tests of a file stay together, because they share what is dear to make.
-TESTS := $(addprefix tests/,e2e integration faults chain browser property unit)
+TESTS := $(addprefix tests/,e2e integration faults chain browser/test_live.py property unit)
 
 .PHONY: test-python
 test-python: setup ## all Python tests but the long ones of faults; four side by side, as many of them wait
 	$(BIN)/pytest -m 'not fault' --numprocesses 4 --dist loadfile --no-loadscope-reorder $(TESTS) $(PYTEST_ARGS)
+
+.PHONY: test-dashboard
+test-dashboard: setup ## people's jobs in Chromium on the real contracts; every page by axe-core, keyboard and at 390 px
+	$(BIN)/pytest --numprocesses 2 --dist loadfile tests/browser --ignore=tests/browser/test_live.py $(PYTEST_ARGS)
 
 .PHONY: test-faults
 test-faults: setup ## everything killed at every step, reorganisations, faults of RPC, disk, clock, database
@@ -142,7 +146,7 @@ test-contracts: setup ## the Solidity tests (Forge, with fuzzing)
 	cd $(EVM) && $(FORGE) test --offline
 
 .PHONY: bench
-bench: setup ## measure against targets; ONLY=gas,aggregation,verify,api,artifacts,chain,sse,scale,start,inner,demo,training; DATA=folder for training; writes var/bench/NAME.json
+bench: setup ## measure against targets; ONLY=gas,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,demo,training; DATA=folder for training; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 .PHONY: check
@@ -184,6 +188,10 @@ format: setup ## format Python and Solidity, fix what ruff can fix
 .PHONY: openapi
 openapi: setup ## rewrite docs/openapi.json, the committed description of the REST API
 	$(BIN)/python -m tests.api_description
+
+.PHONY: pictures
+pictures: setup ## a picture of every page of the dashboard, into docs/pictures; needs Chromium, and looks best with the font Inter
+	$(BIN)/python -m tests.browser.pictures
 
 .PHONY: tables
 tables: setup ## write the pages that are made from the code

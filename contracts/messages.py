@@ -320,3 +320,8 @@ class Enrolment(_SignedMessage):
     """Zeros while the network has none."""
     invite: Digest
     """SHA-256 of the invite's text: the statement is for this invite and no other."""
+
+    def check_number(self, domain: Domain) -> str:
+        """Six groups of five digits, to be read out: 99 bits of what is signed, so of all its keys."""
+        digits = f"{int.from_bytes(self.digest(domain), 'big') % 10**30:030}"
+        return " ".join(digits[start : start + 5] for start in range(0, 30, 5))

@@ -36,14 +36,17 @@ from orchestrator.composition import (
 from orchestrator.council import routes as council
 from orchestrator.council import task_routes as task_orders
 from orchestrator.database import Records
+from orchestrator.drafts import routes as drafts
 from orchestrator.enrolment import routes as enrolment
 from orchestrator.events import routes as events
 from orchestrator.events.feed import EventFeed
+from orchestrator.identity import people_routes as people
 from orchestrator.identity import session_routes as sessions
 from orchestrator.identity import sign_in_routes as sign_in
 from orchestrator.identity import token_routes as tokens
 from orchestrator.members import declaration_routes as declarations
 from orchestrator.members import routes as nodes
+from orchestrator.members import withdrawal_routes as withdrawals
 from orchestrator.messages import routes as messages
 from orchestrator.models import evaluation_routes as evaluations
 from orchestrator.models import routes as models
@@ -54,6 +57,9 @@ from orchestrator.monitoring.observation import ObservationMiddleware
 from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
 from orchestrator.outbox import routes as intents
+from orchestrator.overview import routes as overview
+from orchestrator.papers import routes as papers
+from orchestrator.remarks import routes as remarks
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
 from orchestrator.settings import load_settings
@@ -75,11 +81,13 @@ _ROUTERS = (
     nodes.router,
     tasks.router,
     task_orders.router,
+    drafts.router,
     rounds.router,
     messages.router,
     absences.router,
     evaluations.router,
     models.router,
+    papers.router,
     intents.router,
     results.router,
     tokens.router,
@@ -88,10 +96,14 @@ _ROUTERS = (
     enrolment.open_router,
     enrolment.router,
     declarations.router,
+    withdrawals.router,
     events.router,
     metrics.router,
     webhooks.router,
     sessions.router,
+    people.router,
+    remarks.router,
+    overview.router,
 )
 _USUAL = AppOptions()
 

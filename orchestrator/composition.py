@@ -11,6 +11,7 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.space import Space
 from orchestrator.audit.refusals import RefusalLog
+from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import AuditedRecords, AuditService
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.chain.signatures import SignatureService
@@ -18,18 +19,24 @@ from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
 from orchestrator.council.service import OrderService
 from orchestrator.database import DatabaseRecords, Records, open_records
+from orchestrator.drafts.service import DraftService
 from orchestrator.enrolment.service import EnrolmentService
 from orchestrator.events.feed import EventFeed
 from orchestrator.idempotency.service import IdempotencyService
 from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.members.declarations import DeclarationService
+from orchestrator.members.status import StatusService
+from orchestrator.members.withdrawals import WithdrawalService
 from orchestrator.messages.service import MessageService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions
 from orchestrator.outbox.gas_allowance import GasAllowance
+from orchestrator.papers.evidence import EvidenceService
+from orchestrator.remarks.service import RemarkService
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web.services import Services
 from orchestrator.webhooks.deliveries import WebhookDeliveries
@@ -73,13 +80,21 @@ def build_services(
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
         ModelService(records, artifacts),
+        DraftService(records, artifacts, orders),
+        EvidenceService(records, artifacts, deployment),
         EventFeed(records),
         ArtifactService(
             records, artifacts, Grants(records, artifacts, tokens), clock, options.artifact_daily_bytes
         ),
         MessageService(records, artifacts, deployment, clock, signatures, allowance),
         DeclarationService(records, clock),
+        StatusService(records, clock),
+        WithdrawalService(records, clock),
         SessionService(records, clock),
+        PeopleService(records, clock),
+        RemarkService(records, clock),
+        AuditSelfCheck(records, clock),
+        deployment,
         EnrolmentService(records, deployment, clock, signatures, orders),
         EvaluationService(records, clock),
         IdempotencyService(records, clock),

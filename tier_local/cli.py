@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 
+from contracts.api.status import STATUS_FILE
 from contracts.files import write_whole
 from contracts.owner import NotForThisUser, become_owner_of
 from tier_local import commands
@@ -94,6 +95,13 @@ def _parser() -> argparse.ArgumentParser:
     genesis.add_argument("--model-cache", type=Path, required=True)
     genesis.set_defaults(run=_genesis)
 
+    template = commands_.add_parser("template", help="the same for a base model alone, to offer it")
+    template.add_argument("--model", required=True)
+    template.add_argument("--model-cache", type=Path, required=True)
+    template.add_argument("--rank", type=int, required=True)
+    template.add_argument("--max-tokens", type=int)
+    template.set_defaults(run=_template)
+
     train = commands_.add_parser("train", help="train the next adapter at the network's hospitals")
     _add_job_arguments(train)
     train.set_defaults(run=_train)
@@ -113,13 +121,17 @@ def _parser() -> argparse.ArgumentParser:
     check.add_argument("--must-run", action="store_true", help="a server that does not answer is a fault")
     check.set_defaults(run=_check)
 
+    status = commands_.add_parser("status", help="write who is connected, and when certificates end")
+    status.add_argument("--network", type=Path, required=True)
+    status.set_defaults(run=_status)
+
     server = commands_.add_parser("serve", help="be the network's server, as `collegium node start` does")
     server.add_argument("--kit", type=Path, required=True)
     server.set_defaults(run=_serve, out=None)
 
-    for command in (genesis, train, evaluate, policy, check):
+    for command in (genesis, template, train, evaluate, policy, check, status):
         command.add_argument("--out", type=Path, required=True)
-    for command in (train, evaluate, check, server):
+    for command in (train, evaluate, check, status, server):
         command.add_argument(
             "--exit-with-parent", type=int, metavar="PID", help="end when the process PID, the caller, dies"
         )
@@ -185,6 +197,15 @@ def _genesis(options: argparse.Namespace) -> None:
     commands.genesis(options.draft, options.model_cache, options.out)
 
 
+def _template(options: argparse.Namespace) -> None:
+    from tier_local.preparing.templates import template_draft
+
+    make_output_folder(options.out)
+    draft = options.out / "draft.json"
+    write_whole(draft, template_draft(options.model, options.model_cache, options.rank, options.max_tokens))
+    commands.genesis(draft, options.model_cache, options.out)
+
+
 def _train(options: argparse.Namespace) -> None:
     with _followed(options.out):
         report = commands.train(_job_options(options))
@@ -235,6 +256,14 @@ def _check(options: argparse.Namespace) -> None:
     make_output_folder(out)
     found = network_checks(network, spec, out, options.exit_with_parent, must_run=options.must_run)
     write_whole(out / "checks.json", json.dumps([check.model_dump() for check in found]).encode())
+
+
+def _status(options: argparse.Namespace) -> None:
+    from tier_local.network_status import status_of
+
+    status = status_of(Network.read(options.network))
+    make_output_folder(options.out)
+    write_whole(options.out / STATUS_FILE, status.model_dump_json().encode())
 
 
 def _serve(options: argparse.Namespace) -> None:

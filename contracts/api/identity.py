@@ -59,3 +59,24 @@ class SessionAnswer(Answer):
     node: str | None
     token: int | None
     expires_unix_s: int
+
+
+class PasskeyAnswer(Answer):
+    """A passkey, by the name that its owner gave it."""
+
+    passkey: int
+    name: str
+    created_unix_s: int
+    used_unix_s: int | None
+
+
+class PersonAnswer(Answer):
+    """Somebody who comes by a passkey, or has come by the identity provider; ``seen_unix_s`` says when."""
+
+    person: int
+    name: str
+    way: Literal["passkey", "provider"]
+    role: Role
+    node: str | None
+    seen_unix_s: int | None
+    passkeys: tuple[PasskeyAnswer, ...]

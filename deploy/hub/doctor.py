@@ -33,7 +33,7 @@ from orchestrator.commands.output import CommandError
 from orchestrator.commands.server import require_schema
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
-from orchestrator.dashboard.pages import missing_vendor_files
+from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.flower.command import CONNECTION, run_flwr
 from orchestrator.flower.ports import FlowerError
 from orchestrator.hardening import weaknesses

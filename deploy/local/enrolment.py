@@ -46,7 +46,7 @@ def enrol_networks(
         except Failure as failure:
             raise LauncherError(f"the node of {name}: {failure.words}") from failure
         nodes.append(NetworkNode(name, made.address, made.enrolment))
-        session.approve_enrolment(made.enrolment)
+        session.approve_enrolment(made.enrolment, made.check_number)
     # The council knows the accounts from the networks themselves, not from the hub.
     admissions = [
         Admit(node=node.address, signer=node.address, group=group)

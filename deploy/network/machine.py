@@ -97,7 +97,7 @@ def let_read(user: str, folder: Path, names: Iterable[str]) -> bool:
 
     Their owner stays. Links are not followed. Raises SystemRefuses, unless root asks.
     """
-    files = [str(path) for name in names if (path := folder / name).is_file() and not path.is_symlink()]
+    files = [str(file) for name in names if (file := folder / name).is_file() and not file.is_symlink()]
     wanted = {str(folder): "rx"} | dict.fromkeys(files, "r")
     missing = [path for path, rights in wanted.items() if not _has_rights(user, path, rights)]
     for path in missing:

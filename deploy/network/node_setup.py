@@ -67,6 +67,7 @@ class Made:
 
     network: str
     enrolment: int
+    check_number: str
     address: str
     signer: str
     council: str
@@ -97,10 +98,11 @@ def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: S
         council = council_of(JsonRpcChainView(config.rpc_url, deployment), deployment)
         if invite is not None:
             _enrol(config, invite, owner)
-        authority = config.authority_folder
+        authority, enrolled = config.authority_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
         return Made(
             network=network.name,
-            enrolment=json.loads((folder / ENROLMENT_FILE).read_bytes())["enrolment"],
+            enrolment=enrolled["enrolment"],
+            check_number=enrolled["check_number"],
             address=config.address,
             signer=read_key(config.key_file, config.wallet).address,
             council=council,
@@ -245,10 +247,9 @@ def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None
         return
     # As it was at first: later the server's kit may be another user's.
     certificate = before.get("certificate") or _server_fingerprint(config)
-    number = enrol(config, invite, owner or read_key(config.key_file), certificate)
-    write_whole(
-        file, json.dumps({"enrolment": number, "invite": digest, "certificate": certificate}).encode()
-    )
+    number, check_number = enrol(config, invite, owner or read_key(config.key_file), certificate)
+    kept = {"enrolment": number, "check_number": check_number, "invite": digest, "certificate": certificate}
+    write_whole(file, json.dumps(kept).encode())
 
 
 def _server_fingerprint(config: NodeConfig) -> str:

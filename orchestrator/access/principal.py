@@ -6,6 +6,7 @@ from typing import get_args
 from contracts.api.identity import Role
 
 ROLES: tuple[Role, ...] = get_args(Role)
+FRESH_S = 30 * 60
 GRANT = "grant of a round"
 """The name of those tokens of a node that are not its operators', and of no others."""
 
@@ -24,6 +25,14 @@ class Principal:
     node: str | None = None
     operations: frozenset[str] | None = None
     token: int | None = None
+    person: int | None = None
+    """The number of who is at a browser, if the hub knows them by name."""
+    signed_in_unix_s: int | None = None
+    """Since when there is the session; None for a token."""
+
+    def is_fresh(self, now_unix_s: int) -> bool:
+        """Whether it may make what outlasts it: an old cookie is the likeliest thing to be stolen."""
+        return self.signed_in_unix_s is None or now_unix_s < self.signed_in_unix_s + FRESH_S
 
     @property
     def key(self) -> str:

@@ -49,7 +49,7 @@ class AuditAnchoring:
             if unit[AuditRepository].last_epoch() != last:
                 return None  # another worker was faster
             unit.add(epoch)
-            return enqueue(unit, _key(epoch), _call(epoch), now_unix_s)
+            return enqueue(unit, anchor_key(epoch), _call(epoch), now_unix_s)
 
     def _due(self, unit: Unit, last: AuditEpoch | None, now_unix_s: int) -> AuditEpoch | None:
         newest = unit[AuditRepository].last()
@@ -75,19 +75,20 @@ class AuditAnchoring:
 
     def _ask_again(self, epoch: AuditEpoch, now_unix_s: int) -> Intent | None:
         with self.records.write() as unit:
-            intent = unit[OutboxRepository].by_key(_key(epoch))
+            intent = unit[OutboxRepository].by_key(anchor_key(epoch))
             if intent is not None and may_ask_again(intent, now_unix_s):
-                return enqueue(unit, _key(epoch), _call(epoch), now_unix_s)
+                return enqueue(unit, anchor_key(epoch), _call(epoch), now_unix_s)
         return None
 
 
 def _is_anchored(unit: Unit, epoch: AuditEpoch) -> bool:
-    intent = unit[OutboxRepository].by_key(_key(epoch))
+    intent = unit[OutboxRepository].by_key(anchor_key(epoch))
     # An epoch without an intent is one that a restore has found on chain.
     return intent is None or intent.is_on_chain
 
 
-def _key(epoch: AuditEpoch) -> str:
+def anchor_key(epoch: AuditEpoch) -> str:
+    """What the outbox knows an epoch's call by."""
     return f"anchor:{epoch.first}"
 
 

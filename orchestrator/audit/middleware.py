@@ -116,7 +116,10 @@ class _Request:
         )
 
     def _said(self) -> Mapping[str, Any]:
-        """The body's own fields, or its message's."""
+        """The body's own fields, or its message's. A page says itself what its form is about."""
+        if not self._scope["path"].startswith(_API_PREFIX):
+            about: Mapping[str, Any] = self._scope.get("state", {}).get("about", {})
+            return about
         try:
             body = from_json(self._body) if self._body else {}
         except ValueError:

@@ -1,19 +1,41 @@
 """The audit log in a table that this code only ever adds to."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
+from dataclasses import dataclass
 
-from sqlalchemy import select
+from sqlalchemy import ColumnElement, or_, select
 from sqlalchemy.orm import Session
 
 from contracts.audit import AuditEntry, AuditRow
+from orchestrator.access.permissions import ALLOWED, OPEN_OPERATIONS
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.database import Repository
 
 _BATCH_ROWS = 1000
 
 
-AuditFilter = Mapping[str, object]
-"""Which rows are looked for, by column; None means any."""
+@dataclass(frozen=True)
+class AuditFilter:
+    """Which rows are looked for; None means any.
+
+    ``text`` is a part of who asked, of an operation of the API or of a reason; or a whole operation or
+    correlation id. A row of one of the ``operations_of_text`` has it too: pages have other words for them.
+    """
+
+    principal: str | None = None
+    role: str | None = None
+    operation: str | None = None
+    outcome: str | None = None
+    task: int | None = None
+    node: str | None = None
+    since_unix_s: int | None = None
+    until_unix_s: int | None = None
+    text: str | None = None
+    operations_of_text: tuple[str, ...] = ()
+    is_newest_first: bool = False
+
+
+_ANY = AuditFilter()
 
 
 class AuditRepository(Repository):
@@ -36,11 +58,37 @@ class AuditRepository(Repository):
         row = self._session.scalar(select(AuditRowRow).order_by(AuditRowRow.number.desc()).limit(1))
         return None if row is None else _audit_row(row)
 
-    def after(self, number: int, until: int, limit: int, wanted: AuditFilter) -> list[AuditRow]:
-        """The rows after a number and up to another that are wanted, oldest first."""
-        query = select(AuditRowRow).where(AuditRowRow.number > number, AuditRowRow.number <= until)
-        query = query.filter_by(**{name: value for name, value in wanted.items() if value is not None})
-        return list(map(_audit_row, self._session.scalars(query.order_by(AuditRowRow.number).limit(limit))))
+    def search(self, after: int, until: int, limit: int, wanted: AuditFilter = _ANY) -> list[AuditRow]:
+        """The wanted rows after a number and up to another, from the end that is wanted first."""
+        number, time = AuditRowRow.number, AuditRowRow.time_unix_s
+        exact = {
+            name: getattr(wanted, name)
+            for name in ("principal", "role", "operation", "outcome", "task", "node")
+        }
+        query = select(AuditRowRow).filter_by(
+            **{name: is_so for name, is_so in exact.items() if is_so is not None}
+        )
+        query = query.where(number > after, number <= until)
+        if wanted.since_unix_s is not None:
+            query = query.where(time >= wanted.since_unix_s)
+        if wanted.until_unix_s is not None:
+            query = query.where(time < wanted.until_unix_s)
+        if wanted.text is not None:
+            query = query.where(self._has_text(wanted.text, wanted.operations_of_text))
+        query = query.order_by(number.desc() if wanted.is_newest_first else number).limit(limit)
+        return list(map(_audit_row, self._session.scalars(query)))
+
+    def _has_text(self, text: str, operations: tuple[str, ...]) -> ColumnElement[bool]:
+        # SQLite's LIKE does not tell capitals apart; lower() of each value would take three times as long.
+        is_sqlite = self._session.get_bind().dialect.name == "sqlite"
+        pattern = "%" + text.replace("/", "//").replace("%", "/%").replace("_", "/_") + "%"
+        pattern = pattern.replace(" ", "_")  # any character: pages write a code's words apart
+        # Operations are few: to compare them here saves a pattern for each of many rows.
+        part = text.lower().replace(" ", "_")
+        operations += (text, *(each for each in (*ALLOWED, *OPEN_OPERATIONS) if part in each.lower()))
+        columns = (AuditRowRow.principal, AuditRowRow.reason)
+        parts = ((column.like if is_sqlite else column.ilike)(pattern, escape="/") for column in columns)
+        return or_(*parts, AuditRowRow.correlation_id == text, AuditRowRow.operation.in_(operations))
 
     def tells_of(self, operation: str, body_digest: str) -> bool:
         """Whether a row says that an operation with that body was done."""

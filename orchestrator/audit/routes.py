@@ -1,14 +1,17 @@
 """The audit log, for auditors: only to be read."""
 
 from hashlib import sha256
-from typing import Annotated
+from http import HTTPStatus
+from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
 
+from contracts.api.audit import AuditStateAnswer
 from contracts.api.base import ListPage
 from contracts.audit import AuditOutcome, AuditRow
 from contracts.messages import Address
 from orchestrator.audit.queries import AuditFilter
+from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import AuditService
 from orchestrator.web.access import Caller, TokenFirst
 from orchestrator.web.bodies import WithoutNull
@@ -23,6 +26,12 @@ Text = Annotated[
 ]
 Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only rows about this task")]
 Node = Annotated[Address | None, Query(description="only rows about this node")]
+Time = Annotated[int | None, Query(ge=0, lt=1 << 53, description="unix seconds; until is the first left out")]
+Words = Annotated[
+    Annotated[str, WithoutNull] | None,
+    Query(min_length=1, max_length=200, description="in principal, operation or reason; or a correlation id"),
+]
+Order = Annotated[Literal["oldest", "newest"], Query(description="which rows come first")]
 Outcome = Annotated[AuditOutcome | None, Query(description="only rows that ended so")]
 
 
@@ -36,11 +45,30 @@ def list_audit_rows(
     outcome: Outcome = None,
     task: Task = None,
     node: Node = None,
+    role: Text = None,
+    since: Time = None,
+    until: Time = None,
+    text: Words = None,
+    first: Order = "oldest",
 ) -> ListPage[AuditRow]:
-    """Rows of the audit log, oldest first; only those of a principal, an operation and so on, if wanted."""
-    wanted = {"principal": principal, "operation": operation, "outcome": outcome, "task": task, "node": node}
+    """Rows of the audit log; only those of a principal, a time, a word and so on, if wanted."""
+    wanted = AuditFilter(
+        principal, role, operation, outcome, task, node, since, until, text, is_newest_first=first == "newest"
+    )
     listing = Listing(f"audit rows {_short_digest(wanted)}", (int,))
     return listing.answer(services[AuditService].page(paging.after(listing), paging.limit, wanted))
+
+
+@router.get("/state")
+def get_audit_state(services: ServicesOfApp, _: Caller) -> AuditStateAnswer:
+    """Whether the log is whole, by the hub's own last check. `collegium audit verify` asks the chain."""
+    return services[AuditSelfCheck].state()
+
+
+@router.post("/checks", status_code=HTTPStatus.ACCEPTED)
+def verify_audit_log(services: ServicesOfApp, _: Caller) -> AuditStateAnswer:
+    """Have the worker read the whole log again."""
+    return services[AuditSelfCheck].begin_anew()
 
 
 def _short_digest(wanted: AuditFilter) -> str:

@@ -91,16 +91,21 @@ class AuditService:
             logger.error("the last refusals are not in the audit log: %s", error)
 
     def page(self, after: Key | None, limit: int, wanted: AuditFilter) -> Page[AuditRow]:
-        """Rows, oldest first; only those that are wanted. A page may have few or none, and others follow."""
-        number = 0 if after is None else int(after[0])
-        until = min(number + MOST_SEARCHED, MOST_EXACT)
+        """The rows that are wanted. A page may have few or none, and others follow."""
         with self.records.read() as unit:
-            found = unit[AuditRepository].after(number, until, limit + 1, wanted)
             newest = unit[AuditRepository].last()
+            last = 0 if newest is None else newest.number
+            if wanted.is_newest_first:
+                until = last if after is None else min(last, int(after[0]) - 1)
+                begin = max(0, until - MOST_SEARCHED)
+                rest = (begin + 1,) if begin else None
+            else:
+                begin = 0 if after is None else int(after[0])
+                until = min(begin + MOST_SEARCHED, MOST_EXACT)
+                rest = (until,) if last > until else None
+            found = unit[AuditRepository].search(begin, until, limit + 1, wanted)
         page = Page.of(found, limit, lambda row: (row.number,))
-        if page.next_key is None and newest is not None and newest.number > until:
-            return Page(page.items, (until,))
-        return page
+        return Page(page.items, page.next_key or rest)
 
 
 def logged_digest(digest: str) -> str:

@@ -1,6 +1,6 @@
 """The tables of the audit log, its epochs, counts of refusals, and callers' usage."""
 
-from typing import Any
+from typing import Any, Literal
 
 from sqlalchemy import BigInteger, String
 from sqlalchemy.orm import Mapped, mapped_column
@@ -56,6 +56,23 @@ class AuditEpoch(Record):
     last: Mapped[int] = mapped_column("last_row")
     root: Mapped[str] = mapped_column(DigestText)
     closed_unix_s: Mapped[int]
+
+
+class AuditCheck(Record):
+    """How far the hub's own check of the log has got, as ``AuditStateAnswer`` has it; one row."""
+
+    __tablename__ = "audit_check"
+    is_state = False
+    begun_unix_s: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    checked_rows: Mapped[int] = mapped_column(default=0)
+    is_at_end: Mapped[bool] = mapped_column(default=False)
+    lost_rows: Mapped[int] = mapped_column(default=0)
+    checked_unix_s: Mapped[int | None] = mapped_column(default=None)
+    fault: Mapped[Literal["missing", "changed"] | None] = mapped_column(String(10), default=None)
+    fault_row: Mapped[int | None] = mapped_column(default=None)
+    known_row: Mapped[int] = mapped_column(default=0)
+    known_hash: Mapped[str | None] = mapped_column(DigestText, default=None)
+    """Of the newest row that any pass has seen: no later pass finds the log whole without it."""
 
 
 class UsageRow(Base):

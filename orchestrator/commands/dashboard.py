@@ -17,30 +17,38 @@ if TYPE_CHECKING:
 def dashboard_link(
     url: UrlOption = None,
     token_file: TokenFileOption = None,
-    admin: Annotated[
-        str | None, typer.Option(help="On the hub's own machine, without a token: the admin who signs in.")
+    person: Annotated[
+        str | None, typer.Option(help="On the hub's own machine: who signs in, to make a passkey.")
     ] = None,
+    new_admin: Annotated[
+        bool, typer.Option("--new-admin", help="Add that person first, as an admin.")
+    ] = False,
     _config: ConfigOption = None,
 ) -> Answer:
     """Make a link that signs a browser in to the dashboard: it works once, within 15 minutes."""
     settings = own_hub() if url is None else None
-    if not (admin or token_file or settings):
-        message = "say who signs in: --token-file FILE, or --admin NAME on the hub's own machine"
+    if not (person or token_file or settings):
+        message = "say who signs in: --token-file FILE, or --person NAME on the hub's own machine"
         raise bad_input(message, "nobody_named")
-    ticket = _ticket_for(admin) if admin else open_hub(url, token_file).dashboard_ticket()
+    ticket = _ticket_for(person, new_admin) if person else open_hub(url, token_file).dashboard_ticket()
     link = urljoin(url or (settings or settings_or_error()).public_url or "", ticket.url)
     return Answer({"url": link, "lasts_s": ticket.lasts_s}, link)
 
 
-def _ticket_for(admin: str) -> "TicketAnswer":
+def _ticket_for(person: str, is_new_admin: bool) -> "TicketAnswer":
     from orchestrator.access.attempts import attempt_here, attempting
     from orchestrator.audit.service import AuditedRecords
     from orchestrator.common.clock import SystemClock
+    from orchestrator.common.errors import Conflict, NotFound
     from orchestrator.composition import open_database
-    from orchestrator.identity.sessions import SessionService
+    from orchestrator.identity.people import PeopleService
 
     settings, clock = settings_or_error(), SystemClock()
     require_schema(settings)
-    sessions = SessionService(AuditedRecords(open_database(settings), clock), clock)
-    with attempting(attempt_here("dashboard_link")):
-        return sessions.link(sessions.person(admin, "link", "admin"))
+    name = "".join(filter(str.isprintable, person))[:80]
+    people = PeopleService(AuditedRecords(open_database(settings), clock), clock)
+    try:
+        with attempting(attempt_here("dashboard_link")):
+            return people.link_from_here(name, is_new_admin=is_new_admin)
+    except (NotFound, Conflict) as error:
+        raise bad_input(str(error), error.code) from error

@@ -57,9 +57,16 @@ def list_enrolments(api: Hub) -> Answer:
 
 
 @enrolment.answering("approve")
-def approve(number: NumberArgument, api: Hub, wait_s: Wait = None) -> Answer:
+def approve(
+    number: NumberArgument,
+    api: Hub,
+    check_number: Annotated[
+        str | None, typer.Option(help="The 30 digits that the network reads out.")
+    ] = None,
+    wait_s: Wait = None,
+) -> Answer:
     """Draft the council's order that admits the network's node."""
-    if (order := api.approve_enrolment(number).order) is None:
+    if (order := api.approve_enrolment(number, check_number).order) is None:
         return Answer({"order": None}, f"enrolment {number} is approved; its node is admitted already")
     return answer_of_order(api, api.order(order), wait_s)
 

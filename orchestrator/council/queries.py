@@ -8,6 +8,9 @@ from orchestrator.council.rules import INTENT_PREFIX, OrderRecord, topic_of
 from orchestrator.council.tables import OrderRow
 from orchestrator.database import Repository
 from orchestrator.outbox.tables import IntentRow
+from orchestrator.projection.document_kinds import KINDS
+from orchestrator.projection.state import ExecutedOrder
+from orchestrator.projection.tables import DOCUMENTS
 
 
 class OrderRepository(Repository):
@@ -33,6 +36,11 @@ class OrderRepository(Repository):
         return self._newest(
             OrderRow.signatures >= signatures, OrderRow.expiry_unix_s >= now_unix_s, ~sent.exists()
         )
+
+    def unexecuted(self, now_unix_s: int, limit: int) -> list[OrderRecord]:
+        """Those that have not expired, and that the chain has not carried out; newest first."""
+        done = select(DOCUMENTS.c.key).filter_by(kind=KINDS[ExecutedOrder], key=OrderRow.digest)
+        return self._newest(OrderRow.expiry_unix_s >= now_unix_s, ~done.exists(), limit=limit)
 
     def names_digest(self, digest: str) -> bool:
         """Whether any order names the digest."""

@@ -4,12 +4,13 @@ from http import HTTPStatus
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query
+from pydantic import Field
 
 from contracts.api.base import ListPage
 from contracts.api.council import CouncilAnswer, OrderAnswer
 from contracts.digests import Digest
 from contracts.messages import Address
-from contracts.orders import MemberSignature, OrderFile
+from contracts.orders import Action, MemberSignature, OrderFile
 from orchestrator.council.service import OrderService, orders_of_unit
 from orchestrator.web.access import Caller, TokenFirst
 from orchestrator.web.bodies import Body
@@ -27,6 +28,12 @@ class OrderSignatureRequest(Body):
 
     member: Address
     signature: MemberSignature
+
+
+class DraftRequest(Body):
+    """What the council is to order."""
+
+    action: Annotated[Action, Field(discriminator="kind")]
 
 
 @router.get("/council", operation_id="get_council")
@@ -51,6 +58,12 @@ def list_orders(
 def submit_order(file: OrderFile, services: ServicesOfApp, caller: Caller) -> OrderAnswer:
     """Hand in an order file; its members' signatures join those known. Only an admin's may be unsigned."""
     return services[OrderService].submit(file, is_admin=caller.role == "admin")
+
+
+@router.post("/order-drafts", status_code=HTTPStatus.ACCEPTED)
+def draft_order(request: DraftRequest, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+    """Draft any order, such as one that waives a fine. The same request again changes nothing."""
+    return services[OrderService].draft_alone(request.action)
 
 
 @router.get("/orders/{digest}", operation_id="get_order")

@@ -79,6 +79,13 @@ class OrderService:
             check_version(version_of_task(task_view(unit, task_of_unit(unit, action.task))), expected)
             return self.draft(unit, action)
 
+    def draft_alone(self, action: Action) -> OrderAnswer:
+        """Draft an order that needs nothing else. Errors as ``draft`` and ``check_stored_task``."""
+        if isinstance(action, CreateTask):
+            check_stored_task(self.artifacts, action.terms)
+        with self.records.write() as unit:
+            return self.draft(unit, action)
+
     def draft(self, unit: Unit, action: Action) -> OrderAnswer:
         """A new order; or the same one that is under way, or that brought the node or task on chain.
 

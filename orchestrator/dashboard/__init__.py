@@ -1,8 +1,22 @@
-"""The dashboard: server-rendered pages that htmx keeps current.
+"""The dashboard: pages that the server makes, and that read themselves again when something happens.
 
-The browser libraries come from ``npm ci`` in this folder. Without them a task's page says so.
+``pages/`` has the routes, ``templates/`` the pages, ``texts/`` all that people read. ``docs/dashboard.md``.
 """
 
-from orchestrator.dashboard import provider_sign_in, routes, sign_in, static_files
+from orchestrator.dashboard import live, provider_sign_in, sign_in, static_files
+from orchestrator.dashboard.pages import (
+    audit,
+    council,
+    drafting,
+    models,
+    networks,
+    overview,
+    rounds,
+    settings,
+    tasks,
+    withdrawals,
+)
 
-ROUTERS = (static_files.router, sign_in.router, provider_sign_in.router, routes.router)
+# Drafting before tasks: /tasks/new is no task's number.
+_PAGES = (overview, networks, drafting, tasks, rounds, models, withdrawals, council, audit, settings)
+ROUTERS = tuple(each.router for each in (static_files, sign_in, provider_sign_in, live, *_PAGES))

@@ -1,32 +1,39 @@
 """Routes that answer people: every answer carries the pages' security policy, and every error is a page.
 
-A reader without a session is sent to the sign-in page: by a redirect, or, where htmx asked for a panel, by
-the header that makes the whole page go there.
+A reader without a session is sent to sign in, and then back. A form that comes without one is not lost: it
+is shown again, to be sent once more.
 """
 
+import re
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
 from functools import partial
-from typing import Any
-from urllib.parse import parse_qs
+from typing import Any, Self
 
 from fastapi.exceptions import RequestValidationError
-from fastapi.responses import HTMLResponse, RedirectResponse, Response
+from fastapi.responses import RedirectResponse, Response
 from fastapi.routing import APIRoute
+from pydantic import ValidationError
 from starlette.concurrency import run_in_threadpool
+from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
+from contracts.errors import ContractViolation
+from orchestrator.access.attempts import note_refusal
 from orchestrator.access.principal import Principal
 from orchestrator.access.throttle import Throttle
 from orchestrator.access.turns import Places, StrangersWork
 from orchestrator.common.errors import (
     NotAllowed,
+    NotFound,
     OrchestratorError,
+    TooLarge,
     TooManyRequests,
     TooSlow,
     Unauthenticated,
 )
-from orchestrator.dashboard import pages
+from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SessionService
 from orchestrator.web.access import address_of
 from orchestrator.web.limits import read_body
@@ -34,22 +41,39 @@ from orchestrator.web.services import Services, services_of
 from orchestrator.web.waiting import in_turn
 
 COOKIE = "collegium_session"
-MOST_FORM_BYTES = 4096
+BACK_COOKIE = "collegium_back"
+MOST_FORM_BYTES = 1 << 16
+MOST_SIGN_IN_BYTES = 1 << 13
+_MOST_FIELDS = 400
+_OWN_ADDRESS = re.compile(r"/(?!login)[a-z][\w/\-]{0,200}(\?[\w=&%.\-]{0,300})?", re.ASCII)
 _READING = ("GET", "HEAD")
 _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 
-_TITLES = {
-    403: "This is not allowed",
-    404: "There is nothing here",
-    408: "That took too long",
-    413: "That was too much",
-    503: "Not available at the moment",
-}
-
 Handler = Callable[[Request], Coroutine[Any, Any, Response]]
+
+
+@dataclass(frozen=True)
+class Problem:
+    """Why something was refused. ``detail`` is the API's English sentence, ``field`` a form's field."""
+
+    code: str
+    detail: str
+    field: str | None = None
+    groups: tuple[int, ...] = ()
+    """Of a check number, those that differ."""
+
+    @classmethod
+    def of(cls, error: OrchestratorError | ContractViolation | ValidationError) -> Self:
+        """What is said of an error."""
+        if isinstance(error, ValidationError):
+            first = error.errors()[0]
+            return cls("invalid_field", first["msg"], str(first["loc"][0]) if first["loc"] else None)
+        said = str(error)
+        field, groups = getattr(error, "field", None), tuple(getattr(error, "groups", ()))
+        return cls(error.code, f"{said[:1].upper()}{said[1:]}.", field, groups)
 
 
 class HtmlRoute(APIRoute):
@@ -78,15 +102,9 @@ class HtmlRoute(APIRoute):
             except Unauthenticated:
                 response = _to_sign_in(request)
             except RequestValidationError:
-                response = problem_page(404, "There is nothing here", "The address is not one of ours.")
-            except TooManyRequests as error:
-                response = problem_page(429, "Too many requests", "Wait a moment before you try again.")
-                response.headers["Retry-After"] = str(error.retry_after_s)
+                response = _problem_page(request, NotFound("the address is not one of ours"))
             except OrchestratorError as error:
-                title = _TITLES.get(error.status, "Something went wrong")
-                response = problem_page(error.status, title, sentence(error))
-                if isinstance(error, TooSlow):
-                    response.headers["Connection"] = "close"
+                response = _problem_page(request, error)
             response.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
             return response
 
@@ -103,13 +121,15 @@ def _place(
     return services[Places].of_member(session)
 
 
-async def _form(request: Request) -> dict[str, str]:
+async def _form(request: Request) -> QueryParams:
     """The fields of a form. Raises TooLarge, TooSlow."""
     if request.method in _READING:
-        return {}
-    body = await read_body(request, MOST_FORM_BYTES)
-    fields = parse_qs(body.decode("utf-8", "replace"))
-    return {name: values[0] for name, values in fields.items()}
+        return QueryParams()
+    is_sign_in = request.url.path.startswith("/log")
+    body = await read_body(request, MOST_SIGN_IN_BYTES if is_sign_in else MOST_FORM_BYTES)
+    if body.count(b"&") >= _MOST_FIELDS:
+        raise TooLarge(f"a form has at most {_MOST_FIELDS} fields")
+    return QueryParams(body.decode("utf-8", "replace"))
 
 
 async def _session(request: Request, services: Services) -> Principal | None:
@@ -130,21 +150,29 @@ def _require_own_origin(request: Request) -> None:
         raise NotAllowed("this form was not sent from the dashboard's own pages")
 
 
-def problem_page(status: int, title: str, detail: str) -> HTMLResponse:
-    """A page that says what is wrong."""
-    html = pages.render("problem.html", status=status, title=title, detail=detail, signed_in_as=None)
-    return HTMLResponse(html, status)
+def way_back(request: Request) -> str:
+    """The page that somebody wanted before they were sent to sign in."""
+    wanted = request.cookies.get(BACK_COOKIE, "")
+    return wanted if _OWN_ADDRESS.fullmatch(wanted) else "/"
+
+
+def _problem_page(request: Request, error: OrchestratorError) -> Response:
+    note_refusal(error.code)
+    response = render(request, "problem", error.status, status=int(error.status), problem=Problem.of(error))
+    if isinstance(error, TooManyRequests):
+        response.headers["Retry-After"] = str(error.retry_after_s)
+    if isinstance(error, TooSlow):
+        response.headers["Connection"] = "close"
+    return response
 
 
 def _to_sign_in(request: Request) -> Response:
-    if request.headers.get("hx-request") == "true":
-        return Response(status_code=401, headers={"HX-Redirect": "/login"})
-    if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
-        return RedirectResponse("/login", 303)
-    return Response(status_code=401)
-
-
-def sentence(error: Exception) -> str:
-    """An error's words, as a person writes them."""
-    text = str(error)
-    return f"{text[:1].upper()}{text[1:]}."
+    if "text/html" not in request.headers.get("accept", ""):
+        return Response(status_code=401)
+    if request.method not in _READING:
+        return render(request, "sign_in/kept_form", 401, fields=request.state.form.multi_items())
+    response = RedirectResponse("/login", 303)
+    wanted = request.url.path + (f"?{request.url.query}" if request.url.query else "")
+    if _OWN_ADDRESS.fullmatch(wanted):
+        response.set_cookie(BACK_COOKIE, wanted, max_age=600, path="/login", httponly=True, samesite="lax")
+    return response

@@ -5,15 +5,16 @@ import secrets
 from typing import TYPE_CHECKING, Annotated
 
 from fastapi import APIRouter, Query, Request
-from fastapi.responses import HTMLResponse, Response
+from fastapi.responses import Response
 
 from orchestrator.access.attempts import identify
 from orchestrator.access.principal import Principal
 from orchestrator.common.errors import NotAllowed, NotFound, Unauthenticated, Unavailable
-from orchestrator.dashboard import pages
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.sign_in import sign_in_page, with_cookie
-from orchestrator.identity.sessions import SESSION_S, SessionService
+from orchestrator.dashboard.rendering import render
+from orchestrator.dashboard.sign_in import sign_in_page, signed_in
+from orchestrator.identity.people import PeopleService
+from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import Attempt
 from orchestrator.options import AppOptions
 from orchestrator.web.services import Services, ServicesOfApp
@@ -43,10 +44,9 @@ def begin_single_sign_on(request: Request, services: ServicesOfApp) -> Response:
     try:
         url = provider.begin(Attempt.of(secret), _redirect_url(services))
     except Unavailable as error:
-        return sign_in_page(services, error)
+        return sign_in_page(request, error)
     # A page, not a redirect: the policy on forms would also be applied to where a redirect leads.
-    page = pages.render("to_provider.html", signed_in_as=None, url=url)
-    response = HTMLResponse(page)
+    response = render(request, "sign_in/onward", url=url, lead="to-provider")
     # Lax, because the browser comes back from another site; it is worth nothing without the provider's code.
     response.set_cookie(
         ATTEMPT_COOKIE,
@@ -73,10 +73,9 @@ def finish_single_sign_on(
     try:
         person = _person(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
         identify(person.name, person.role)
-        page = pages.render("signed_in.html", signed_in_as=None, session_hours=SESSION_S // 3600)
-        response = with_cookie(HTMLResponse(page), request, services, services[SessionService].open(person))
+        response = signed_in(request, services[SessionService].open(person))
     except (Unauthenticated, NotAllowed, Unavailable) as error:
-        response = sign_in_page(services, error)
+        response = sign_in_page(request, error)
     response.delete_cookie(ATTEMPT_COOKIE, path=_PATH)
     return response
 
@@ -89,7 +88,7 @@ def _person(
         raise Unauthenticated("this sign-in was not begun in this browser, or took too long; try again")
     person = provider.finish(attempt, _redirect_url(services), code, issuer)
     grant = services[AppOptions].roles.grant_for(person)
-    return services[SessionService].person(person.name, "SSO", grant.role, grant.node)
+    return services[PeopleService].came_by_provider(person, grant)
 
 
 def _provider(services: Services) -> "OidcProvider":

@@ -1,33 +1,25 @@
-"""Signing in and out: a token or a single-use link in exchange for a session cookie."""
+"""Signing in and out: a passkey, a single-use link or a token in exchange for a session cookie."""
 
-from typing import Annotated
+from functools import lru_cache
+from typing import TYPE_CHECKING, Annotated
 
-from fastapi import APIRouter, Depends, Query, Request
-from fastapi.responses import HTMLResponse, RedirectResponse, Response
+from fastapi import APIRouter, Query, Request
+from fastapi.responses import JSONResponse, RedirectResponse, Response
 
 from orchestrator.access import permissions
-from orchestrator.access.attempts import identify
+from orchestrator.access.attempts import identify, note_refusal
 from orchestrator.access.principal import Principal
-from orchestrator.common.errors import NotAllowed, Unauthenticated
-from orchestrator.dashboard import pages
-from orchestrator.dashboard.html_route import COOKIE, HtmlRoute, sentence
+from orchestrator.common.errors import NotAllowed, OrchestratorError, Unauthenticated
+from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE, HtmlRoute, Problem, way_back
+from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.options import AppOptions
-from orchestrator.web.services import Services, ServicesOfApp
+from orchestrator.web.services import Services, ServicesOfApp, services_of
+
+if TYPE_CHECKING:
+    from orchestrator.identity.passkeys import PasskeyService
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
-
-
-async def current_session(request: Request) -> Principal:
-    """The session of whoever asks. Raises Unauthenticated."""
-    session: Principal | None = request.state.session
-    if session is None:
-        raise Unauthenticated("sign in first")
-    identify(session.name, session.role, session.account)
-    return session
-
-
-Session = Annotated[Principal, Depends(current_session)]
 
 
 @router.get("/login")
@@ -36,28 +28,48 @@ def show_sign_in(
 ) -> Response:
     """The sign-in page, or, with a ticket, a session."""
     if not ticket:
-        return sign_in_page(services, None)
+        return sign_in_page(request, None)
     if "prefetch" in request.headers.get("sec-purpose", ""):
         # A browser that looks ahead must not use the link up.
         return Response(status_code=503)
     try:
         secret = services[SessionService].redeem_ticket(ticket)
     except Unauthenticated as error:
-        return sign_in_page(services, error)
-    # A page, not a redirect: a redirect that began on another site would come without the strict cookie.
-    page = pages.render("signed_in.html", signed_in_as=None, session_hours=SESSION_S // 3600)
-    return with_cookie(HTMLResponse(page), request, services, secret)
+        return sign_in_page(request, error)
+    holder = services[SessionService].holder_of(secret)
+    # Who comes by a person's link has no passkey yet, or has lost it.
+    is_for_passkey = holder is not None and holder.person is not None and passkeys_of(services).is_possible
+    return signed_in(request, secret, "/account" if is_for_passkey else None)
 
 
 @router.post("/login")
 def sign_in(request: Request, services: ServicesOfApp) -> Response:
     """A session for the token in the form."""
-    token = request.state.form.get("token", "").strip()
     try:
-        secret = services[SessionService].open(_holder(services, token))
+        holder = _holder(services, request.state.form.get("token", "").strip())
     except (Unauthenticated, NotAllowed) as error:
-        return sign_in_page(services, error)
-    return with_cookie(RedirectResponse("/", 303), request, services, secret)
+        return sign_in_page(request, error)
+    return _with_cookie(
+        RedirectResponse(way_back(request), 303), request, services[SessionService].open(holder)
+    )
+
+
+@router.get("/login/passkey")
+def begin_passkey_sign_in(services: ServicesOfApp) -> Response:
+    """What the browser is to sign."""
+    return JSONResponse(passkeys_of(services).begin_signing_in())
+
+
+@router.post("/login/passkey")
+def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
+    """A session for whoever has signed it."""
+    try:
+        holder = passkeys_of(services).holder_of(request.state.form.get("answer", ""))
+    except Unauthenticated as error:
+        return sign_in_page(request, error)
+    return _with_cookie(
+        RedirectResponse(way_back(request), 303), request, services[SessionService].open(holder)
+    )
 
 
 @router.post("/logout")
@@ -72,6 +84,35 @@ def sign_out(request: Request, services: ServicesOfApp) -> Response:
     return response
 
 
+@lru_cache(maxsize=1)
+def passkeys_of(services: Services) -> "PasskeyService":
+    """Made at first use: its library would be a tenth of every start."""
+    from orchestrator.identity.passkeys import PasskeyService
+
+    return PasskeyService(services.records, services.clock, services[AppOptions].public_url)
+
+
+def sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
+    """The page with all ways in, and what went wrong with the last one."""
+    services = services_of(request)
+    if error is not None:
+        note_refusal(error.code)
+    return render(
+        request,
+        "sign_in/login",
+        200 if error is None else 401,
+        problem=None if error is None else Problem.of(error),
+        has_provider=services[AppOptions].identity_provider is not None,
+        has_passkeys=passkeys_of(services).is_possible,
+    )
+
+
+def signed_in(request: Request, secret: str, page: str | None = None) -> Response:
+    """A page that leads on. A redirect that began on another site would come without the strict cookie."""
+    onward = render(request, "sign_in/onward", url=page or way_back(request), lead="signed-in")
+    return _with_cookie(onward, request, secret)
+
+
 def _holder(services: Services, token: str) -> Principal:
     holder = services.tokens.authenticate(token)
     if holder is None:
@@ -81,25 +122,9 @@ def _holder(services: Services, token: str) -> Principal:
     return holder
 
 
-def sign_in_page(services: Services, problem: Exception | None) -> HTMLResponse:
-    """The page with all ways in, and what went wrong with the last one."""
-    page = pages.render(
-        "login.html",
-        signed_in_as=None,
-        problem=None if problem is None else sentence(problem),
-        has_single_sign_on=services[AppOptions].identity_provider is not None,
-    )
-    return HTMLResponse(page, 200 if problem is None else 401)
-
-
-def with_cookie(response: Response, request: Request, services: Services, secret: str) -> Response:
-    """A response that opens a session in the browser."""
-    response.set_cookie(
-        COOKIE,
-        secret,
-        max_age=SESSION_S,
-        httponly=True,
-        samesite="strict",
-        secure=services[AppOptions].is_https or request.url.scheme == "https",
-    )
+def _with_cookie(response: Response, request: Request, secret: str) -> Response:
+    is_secure = services_of(request)[AppOptions].is_https or request.url.scheme == "https"
+    response.set_cookie(COOKIE, secret, max_age=SESSION_S, httponly=True, samesite="strict", secure=is_secure)
+    if BACK_COOKIE in request.cookies:
+        response.delete_cookie(BACK_COOKIE, path="/login")
     return response

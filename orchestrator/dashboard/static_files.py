@@ -8,7 +8,7 @@ from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
 from orchestrator.common.errors import NotFound
-from orchestrator.dashboard import pages
+from orchestrator.dashboard import assets
 from orchestrator.dashboard.html_route import HtmlRoute
 
 _MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
@@ -20,9 +20,9 @@ router = APIRouter(prefix="/static", route_class=HtmlRoute, include_in_schema=Fa
 @router.get("/vendor/{name}")
 def read_vendor_file(name: str, request: Request) -> Response:
     """A browser library."""
-    if name not in pages.VENDOR_FILES or not pages.vendor_path(name).is_file():
+    if name not in assets.VENDOR_FILES or not assets.vendor_path(name).is_file():
         raise NotFound("there is no such file")
-    return _file(pages.vendor_path(name), request)
+    return _file(assets.vendor_path(name), request)
 
 
 @router.get("/{name}")
@@ -30,7 +30,7 @@ def read_static_file(name: str, request: Request) -> Response:
     """One of the dashboard's own files."""
     if name not in _own_files():
         raise NotFound("there is no such file")
-    return _file(pages.STATIC_FOLDER / name, request)
+    return _file(assets.STATIC_FOLDER / name, request)
 
 
 def _file(path: Path, request: Request) -> Response:
@@ -54,4 +54,4 @@ def _content(path: Path, is_compressed: bool) -> bytes:
 
 @cache
 def _own_files() -> frozenset[str]:
-    return frozenset(path.name for path in pages.STATIC_FOLDER.iterdir() if path.suffix in _MEDIA_TYPES)
+    return frozenset(path.name for path in assets.STATIC_FOLDER.iterdir() if path.suffix in _MEDIA_TYPES)

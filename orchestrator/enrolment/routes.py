@@ -44,6 +44,12 @@ class EnrolmentRequest(Body):
     signature: Signature
 
 
+class ApprovalRequest(Body):
+    """The six groups of five digits that the network has read out; null where they were not compared."""
+
+    check_number: Annotated[str, Field(max_length=100)] | None = None
+
+
 class RefusalRequest(Body):
     """Why not."""
 
@@ -80,9 +86,11 @@ def get_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller
 
 
 @router.post("/{enrolment}/approval", operation_id="approve_enrolment", status_code=HTTPStatus.ACCEPTED)
-def approve_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller) -> EnrolmentApproval:
+def approve_enrolment(
+    enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller, request: ApprovalRequest | None = None
+) -> EnrolmentApproval:
     """Draft the council's order that admits the network's node."""
-    return services[EnrolmentService].approve(enrolment)
+    return services[EnrolmentService].approve(enrolment, None if request is None else request.check_number)
 
 
 @router.post("/{enrolment}/end", operation_id="end_enrolment", status_code=HTTPStatus.ACCEPTED)

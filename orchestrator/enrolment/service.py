@@ -1,6 +1,7 @@
 """Enrolment of networks: an admin invites, the network names its keys, the council admits it by an order."""
 
 import hashlib
+import re
 import secrets
 from dataclasses import dataclass
 
@@ -14,7 +15,7 @@ from orchestrator.access.attempts import identify
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotFound
+from orchestrator.common.errors import Conflict, NotFound, Unacceptable
 from orchestrator.common.pages import Key, Page
 from orchestrator.council.checks import stands
 from orchestrator.council.service import OrderService
@@ -28,6 +29,16 @@ _PREFIX = "collegium_invite_"
 _SECRET_BYTES = 32
 _INVITED = "invited network"
 _answer = EnrolmentAnswer.model_validate
+
+
+class WrongCheckNumber(Unacceptable):
+    """What was read out is not the check number; ``groups`` are those that differ, from 1."""
+
+    code = "wrong_check_number"
+
+    def __init__(self, groups: list[int]) -> None:
+        super().__init__(f"the check number differs in the groups {groups}: misheard, or other people's keys")
+        self.groups = groups
 
 
 @dataclass(frozen=True)
@@ -100,13 +111,14 @@ class EnrolmentService:
         with self.records.read() as unit:
             return _answer(_record(unit, enrolment))
 
-    def approve(self, enrolment: int) -> EnrolmentApproval:
+    def approve(self, enrolment: int, check_number: str | None = None) -> EnrolmentApproval:
         """Name the node, and draft its admission unless it is admitted already.
 
         Again, it changes nothing, unless the order has expired.
 
         Raises:
             NotFound: there is no such enrolment.
+            WrongCheckNumber: one is given, and is not the statement's.
             Conflict: it was refused.
             Conflict: the node was admitted otherwise, or another one has the name.
         """
@@ -114,6 +126,8 @@ class EnrolmentService:
         with self.records.write() as unit:
             record = _record(unit, enrolment)
             statement = _answer(record).statement
+            if check_number is not None:
+                _compare(check_number, statement.check_number(self.deployment.registry_domain))
             if record.status != "approved":
                 _decide(record, "approved", now_unix_s)
             self.orders.name_node(unit, statement.node, statement.network)
@@ -153,6 +167,13 @@ class EnrolmentService:
 def invite_digest(secret: str) -> str:
     """What is kept of an invite, and what the network signs; 256 random bits need no slow hash."""
     return "0x" + hashlib.sha256(secret.encode(errors="replace")).hexdigest()
+
+
+def _compare(heard: str, known: str) -> None:
+    digits = re.sub(r"[\s-]", "", heard)
+    groups = [digits[start : start + 5] for start in range(0, 25, 5)] + [digits[25:]]
+    if wrong := [place + 1 for place, group in enumerate(known.split()) if groups[place] != group]:
+        raise WrongCheckNumber(wrong)
 
 
 def _record(unit: Unit, enrolment: int) -> EnrolmentRecord:

@@ -1,9 +1,10 @@
 """What happened, in its table."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from sqlalchemy import delete, func, select
 
+from contracts.api.events import EventAnswer
 from orchestrator.database import Repository
 from orchestrator.events.rules import Announcement, StreamEvent
 from orchestrator.events.tables import StreamRow
@@ -25,10 +26,20 @@ class StreamRepository(Repository):
         query = select(StreamRow).where(StreamRow.id > event_id).order_by(StreamRow.id).limit(limit)
         return [_stream_event(row) for row in self._session.scalars(query)]
 
-    def newest(self, limit: int) -> list[StreamEvent]:
-        """The newest lines, newest first."""
-        query = select(StreamRow).order_by(StreamRow.id.desc()).limit(limit)
-        return [_stream_event(row) for row in self._session.scalars(query)]
+    def newest(
+        self,
+        limit: int,
+        task: int | None = None,
+        round_number: int | None = None,
+        kinds: Collection[str] = (),
+    ) -> list[EventAnswer]:
+        """The newest lines, newest first; of a task, its round and some kinds, where these are named."""
+        about = {
+            name: is_so for name, is_so in (("task", task), ("round", round_number)) if is_so is not None
+        }
+        query = select(StreamRow).filter_by(**about).order_by(StreamRow.id.desc()).limit(limit)
+        query = query.where(StreamRow.kind.in_(kinds)) if kinds else query
+        return list(map(EventAnswer.of, self._session.scalars(query)))
 
     def last_id(self) -> int:
         """The newest line's number; 0 without any."""

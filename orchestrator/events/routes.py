@@ -8,9 +8,11 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Query
 from fastapi.concurrency import run_in_threadpool
 
+from contracts.api.base import ListPage
 from contracts.api.events import EventAnswer
 from orchestrator.access.principal import Principal
 from orchestrator.events.feed import EventFeed
+from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
 from orchestrator.web.access import Caller, TokenFirst
 from orchestrator.web.closing_stream import ClosingStream
@@ -72,6 +74,18 @@ async def follow_events(
         resume_after = await run_in_threadpool(services[EventFeed].last_event_id)
     headers = {"Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
     return ClosingStream(_lines(services, caller, resume_after), headers, _MEDIA_TYPE)
+
+
+@router.get("/newest")
+def list_events(
+    services: ServicesOfApp,
+    _: Caller,
+    task: Annotated[int | None, Query(ge=1, lt=1 << 63, description="only events of this task")] = None,
+    number: Annotated[int | None, Query(alias="round", ge=1, lt=1 << 32, description="and round")] = None,
+) -> ListPage[EventAnswer]:
+    """The newest 200 events, newest first, on one page."""
+    with services.records.read() as unit:
+        return ListPage(items=tuple(unit[StreamRepository].newest(200, task, number)), next_cursor=None)
 
 
 async def _lines(services: Services, caller: Principal, after: int) -> AsyncGenerator[str]:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from sqlalchemy import String
+from sqlalchemy import Index, String
 from sqlalchemy.orm import Mapped, mapped_column
 
 from orchestrator.database.base import Address, Base, RowNumber
@@ -14,7 +14,7 @@ class StreamRow(Base):
     __tablename__ = "event_stream"
     is_state = False
     # A number is never given twice, also not after rows were removed: followers resume by it.
-    __table_args__ = {"sqlite_autoincrement": True}  # noqa: RUF012
+    __table_args__ = (Index("ix_event_stream_round", "task", "round"), {"sqlite_autoincrement": True})
 
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True)
     created_unix_s: Mapped[int]

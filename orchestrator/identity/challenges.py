@@ -9,6 +9,10 @@ import secrets
 from dataclasses import dataclass
 
 from eth_utils.address import to_checksum_address
+from sqlalchemy import select
+
+from orchestrator.database import Records
+from orchestrator.identity.tables import ChallengeKeyRow
 
 _ADDRESS_BYTES, _TIME_BYTES, _RANDOM_BYTES, _MARK_BYTES = 20, 5, 4, 12
 _SAID_BYTES = _ADDRESS_BYTES + _TIME_BYTES + _RANDOM_BYTES
@@ -23,6 +27,14 @@ class Challenge:
 
     node: str
     expires_unix_s: int
+
+
+def challenge_key(records: Records) -> str:
+    """The same for all processes and after a restart. Raises RecordsUnavailable."""
+    with records.write() as unit:
+        kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))
+        unit.add(kept)
+        return kept.key
 
 
 def new_nonce(key: str, challenge: Challenge) -> str:

@@ -1,10 +1,7 @@
 """Nodes sign in with their signing key: a challenge, one signed answer, a short-lived operator's token."""
 
-import secrets
 from dataclasses import dataclass
 from functools import cached_property
-
-from sqlalchemy import select
 
 from contracts.api.identity import TokenSecretAnswer
 from contracts.deployment import Deployment
@@ -18,9 +15,8 @@ from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignature, Unauthenticated
 from orchestrator.database import Records
-from orchestrator.identity.challenges import Challenge, new_nonce, read_nonce
+from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
 from orchestrator.identity.sessions import find_session, keep_session
-from orchestrator.identity.tables import ChallengeKeyRow
 from orchestrator.identity.tokens import TokenService
 from orchestrator.projection.lookups import node_of_unit
 
@@ -77,11 +73,7 @@ class NodeSignInService:
 
     @cached_property
     def _key(self) -> str:
-        """The same for all processes and after a restart. Raises RecordsUnavailable."""
-        with self.records.write() as unit:
-            kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))
-            unit.add(kept)
-            return kept.key
+        return challenge_key(self.records)
 
     def _use_up(self, nonce: str, made: Challenge) -> None:
         """Keep what was met until it ends by itself. Raises Unauthenticated when it was met before."""

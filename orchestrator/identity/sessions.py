@@ -5,12 +5,12 @@ table of their own, so that neither a cookie nor a link ever works as an API tok
 """
 
 import secrets
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from sqlalchemy import delete, select
 
-from contracts.api.identity import Role, SessionAnswer, TicketAnswer
+from contracts.api.identity import SessionAnswer, TicketAnswer
 from orchestrator.access.attempts import identify
 from orchestrator.access.principal import Principal
 from orchestrator.common.clock import Clock
@@ -30,11 +30,6 @@ class SessionService:
 
     records: Records
     clock: Clock
-
-    def person(self, name: str, came_by: str, role: Role, node: str | None = None) -> Principal:
-        """Somebody without a token, for the time of a session; pages and the audit log say how they came."""
-        shown = "".join(filter(str.isprintable, name))[:80]
-        return Principal(f"{shown} ({came_by})", role, self.clock.now_unix_s() + SESSION_S, node)
 
     def open(self, holder: Principal) -> str:
         """A session for whoever proved who they are; its secret goes into the cookie and nowhere else."""
@@ -72,17 +67,22 @@ class SessionService:
         # A known ticket begins with the time at which we wrote it: its hash covers that.
         if record is None or self.clock.now_unix_s() >= int(ticket.partition(".")[0]) + TICKET_S:
             raise Unauthenticated("this sign-in link was used already, or is older than 15 minutes")
-        return self.open(record.holder(record.token))
+        return self.open(_holder(record))
 
     def holder_of(self, secret: str | None) -> Principal | None:
         """The session behind a cookie, or None when there is no valid one."""
         if not secret:
             return None
+        query = select(SessionRecord, TokenRecord).where(
+            SessionRecord.secret_hash == _hash("session", secret)
+        )
         with self.records.read() as unit:
-            record = find_session(unit, "session", secret)
-            if record is None or not self._is_live(unit, record):
+            found = unit.execute(query.outerjoin(TokenRecord, TokenRecord.id == SessionRecord.token)).first()
+            if found is None:
                 return None
-        return record.holder(record.token)
+            (session, token), now_unix_s = found, self.clock.now_unix_s()
+            has_token = session.token is None or (token is not None and is_live(unit, token, now_unix_s))
+        return _holder(session) if has_token and now_unix_s < session.expires_unix_s else None
 
     def list(self, after: Key | None, limit: int) -> Page[SessionAnswer]:
         """The open sessions, by number."""
@@ -105,15 +105,6 @@ class SessionService:
         with self.records.write() as unit:
             unit.execute(delete(SessionRecord).filter_by(secret_hash=_hash("session", secret)))
 
-    def _is_live(self, unit: Unit, session: SessionRecord) -> bool:
-        now_unix_s = self.clock.now_unix_s()
-        if now_unix_s >= session.expires_unix_s:
-            return False
-        if session.token is None:
-            return True
-        token = unit.get(TokenRecord, session.token)
-        return token is not None and is_live(unit, token, now_unix_s)
-
     def _add(self, kind: SessionKind, secret: str, holder: Principal) -> None:
         with self.records.write() as unit:
             keep_session(unit, kind, secret, holder, self.clock.now_unix_s())
@@ -129,6 +120,8 @@ def keep_session(unit: Unit, kind: SessionKind, secret: str, holder: Principal, 
         node=holder.node,
         operations=None if holder.operations is None else sorted(holder.operations),
         token=holder.token,
+        opened_unix_s=now_unix_s,
+        person=holder.person,
         expires_unix_s=min(now_unix_s + SESSION_S, holder.expires_unix_s),
     )
     remove_expired(unit, SessionRecord, now_unix_s)
@@ -138,6 +131,10 @@ def keep_session(unit: Unit, kind: SessionKind, secret: str, holder: Principal, 
 def find_session(unit: Unit, kind: SessionKind, secret: str) -> SessionRecord | None:
     """What is kept of a secret, ended or not."""
     return unit.scalar(select(SessionRecord).filter_by(kind=kind, secret_hash=_hash(kind, secret)))
+
+
+def _holder(record: SessionRecord) -> Principal:
+    return replace(record.holder(record.token), person=record.person, signed_in_unix_s=record.opened_unix_s)
 
 
 def _hash(kind: SessionKind, secret: str) -> str:

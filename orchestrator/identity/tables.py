@@ -1,9 +1,9 @@
-"""The tables of credentials: hashes of tokens and sessions."""
+"""The tables of credentials: hashes of tokens and sessions; people, and their passkeys."""
 
 from typing import Literal
 
-from sqlalchemy import JSON, ForeignKey, String, delete
-from sqlalchemy.orm import Mapped, Session, mapped_column
+from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint, delete
+from sqlalchemy.orm import Mapped, Session, mapped_column, relationship
 
 from contracts.api.identity import Role
 from orchestrator.access.principal import Principal
@@ -51,12 +51,54 @@ class SessionRecord(_Credential):
 
     kind: Mapped[SessionKind] = mapped_column(String(10))
     token: Mapped[int | None] = mapped_column(ForeignKey("api_tokens.id", ondelete="CASCADE"), index=True)
+    opened_unix_s: Mapped[int] = mapped_column(default=0)
+    person: Mapped[int | None] = mapped_column(
+        ForeignKey("people.id", ondelete="CASCADE"), index=True, default=None
+    )
+
+
+class PasskeyRecord(Record):
+    """The public half of a passkey (a COSE key), by the id that its authenticator gave it."""
+
+    __tablename__ = "passkeys"
+    id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
+    person: Mapped[int] = mapped_column(ForeignKey("people.id", ondelete="CASCADE"), index=True)
+    name: Mapped[str] = mapped_column(String(100))
+    credential: Mapped[bytes] = mapped_column(LargeBinary, unique=True)
+    public_key: Mapped[bytes] = mapped_column(LargeBinary)
+    sign_count: Mapped[int]
+    created_unix_s: Mapped[int]
+    used_unix_s: Mapped[int | None] = mapped_column(default=None)
+
+
+class PersonRecord(Record):
+    """Somebody with a name. ``subject`` tells them apart: the identity provider's, or else their name."""
+
+    __tablename__ = "people"
+    # A number is never given twice: passkeys carry it.
+    __table_args__ = (UniqueConstraint("way", "subject", name="uq_people"), {"sqlite_autoincrement": True})
+    id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
+    way: Mapped[Literal["passkey", "provider"]] = mapped_column(String(10))
+    subject: Mapped[str] = mapped_column(String(255))
+    name: Mapped[str] = mapped_column(String(100))
+    role: Mapped[Role] = mapped_column(String(20))
+    node: Mapped[str | None] = mapped_column(Address)
+    seen_unix_s: Mapped[int | None] = mapped_column(default=None)
+    passkeys: Mapped[list[PasskeyRecord]] = relationship(
+        lazy="selectin", cascade="all, delete-orphan", order_by=PasskeyRecord.id, init=False
+    )
+
+    def holder(self, came_by: str, expires_unix_s: int) -> Principal:
+        """Who this is for a session; pages and the audit log say how they came."""
+        name = f"{self.name[:80]} ({came_by})"
+        return Principal(name, self.role, expires_unix_s, self.node, person=self.id)
 
 
 class ChallengeKeyRow(Base):
     """What the challenges of nodes are made with: one row. It opens nothing, but dates what nodes sign."""
 
     __tablename__ = "challenge_key"
+    is_state = False
 
     key: Mapped[str] = mapped_column(String(64), primary_key=True)
 

@@ -99,21 +99,29 @@ class TokenService:
             Unauthenticated: the caller's own token was revoked or replaced meanwhile.
             Conflict: the node has as many tokens as it may.
         """
+        permissions.require_fresh(caller, self.clock.now_unix_s())
         _require_sense(request)
         _require_within(caller, request.role, request.node, request.operations)
         _require_no_longer(caller, self.clock.now_unix_s() + request.lasts_s)
         with self.records.write() as unit:
             # What an operator makes after signing in with a key ends with that key too.
-            signer = self._still(unit, caller).signer
+            signer = self._still(unit, caller)
             remove_expired(unit, TokenRecord, self.clock.now_unix_s())
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
             if len(made) >= MOST_TOKENS_OF_A_NODE:
                 raise Conflict(f"your node has {len(made)} tokens already; revoke one first")
             return self.add(unit, request, issued_by=caller.name, signer=signer)
 
-    def list(self, caller: Principal, after: Key | None, limit: int) -> Page[TokenAnswer]:
-        """The tokens, oldest first; an operator's are those of its node."""
+    def list(
+        self, caller: Principal, after: Key | None, limit: int, *, only_made: bool = False
+    ) -> Page[TokenAnswer]:
+        """The tokens, oldest first; an operator's are those of its node.
+
+        ``only_made`` leaves out those that nodes get by themselves, for an hour or a round.
+        """
         query = select(TokenRecord)
+        if only_made:
+            query = query.where(TokenRecord.issued_by != BY_KEY, TokenRecord.name != GRANT)
         if caller.role == "operator":
             query = query.filter_by(node=caller.node).where(TokenRecord.name != GRANT)
         with self.records.read() as unit:
@@ -134,6 +142,7 @@ class TokenService:
             Unauthenticated: as ``create``.
         """
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
+        permissions.require_fresh(caller, self.clock.now_unix_s())
         with self.records.write() as unit:
             self._still(unit, caller)
             record = _owned(unit, caller, token)
@@ -184,15 +193,21 @@ class TokenService:
             return None
         return record if is_live(unit, record, self.clock.now_unix_s()) else None
 
-    def _still(self, unit: Unit, caller: Principal) -> TokenRecord:
-        """The caller's token, looked at in the unit that changes tokens: one that was just revoked does not.
+    def _still(self, unit: Unit, caller: Principal) -> str | None:
+        """The signing key that the caller's token rests on, if any.
 
+        It is looked at in the unit that changes tokens: one that was just revoked does not.
         Raises Unauthenticated.
         """
+        if caller.signed_in_unix_s is not None:
+            # It was looked at for this request. It is no token, so nothing could end with it.
+            if caller.role != "admin":
+                raise NotAllowed("in the dashboard only an admin changes tokens; use `collegium tokens`")
+            return None
         record = self._held(unit, caller)
         if record is None:
             raise Unauthenticated("the token has expired, or was revoked or replaced")
-        return record
+        return record.signer
 
     def issue_to_signer(self, node: str, signer: str, lasts_s: int) -> TokenSecretAnswer:
         """A token for the operator of a node whose signing key proved itself; it ends when that key does."""

@@ -1,11 +1,21 @@
 """Evaluations in their table."""
 
-from sqlalchemy import select, tuple_
+from collections.abc import Collection, Sequence
+from typing import Any
 
+from sqlalchemy import Select, func, select, tuple_
+from sqlalchemy.orm import undefer
+
+from contracts.api.models import EvaluationAnswer, ResultsAnswer
+from contracts.api.tasks import TaskAnswer
 from orchestrator.common.pages import Key
 from orchestrator.database import Repository
 from orchestrator.database.base import by_bytes
 from orchestrator.models.tables import EvaluationRecord
+from orchestrator.projection.document_kinds import Label
+from orchestrator.projection.tables import LABELS
+
+MOST_RESULTS = 20
 
 
 class EvaluationRepository(Repository):
@@ -23,7 +33,62 @@ class EvaluationRepository(Repository):
         """A round's evaluations, in no order."""
         return list(self._session.scalars(select(EvaluationRecord).filter_by(task=task, round=round_number)))
 
+    def largest_of(self, digests: Collection[str]) -> dict[str, EvaluationAnswer]:
+        """Of some adapters, the evaluation on the most records; by digest."""
+        found = self._session.scalars(self._largest_first(digests)).all()
+        largest = {each.digest: each for each in reversed(found)}
+        return {digest: EvaluationAnswer.model_validate(each) for digest, each in largest.items()}
+
+    def curves(
+        self, tasks: Sequence[TaskAnswer], *, only_ends: bool = False
+    ) -> dict[int, dict[int, EvaluationAnswer]]:
+        """By task and round, how a task's own models did on the test set of the newest with an accuracy.
+
+        With ``only_ends``, that one and the first adapter. One statement.
+        """
+        record, found = EvaluationRecord, {task.task: list[EvaluationRecord]() for task in tasks}
+        is_model = select(LABELS.c.key).filter_by(label=Label.MODEL, value=record.digest).exists()
+        is_first = tuple_(record.task, record.digest).in_(
+            [(each.task, each.terms.genesis_digest) for each in tasks]
+        )
+        wanted = (
+            record.task.in_(found),
+            record.correct.is_not(None),
+            is_model & (record.round > 0) | is_first,
+        )
+        query = select(record).where(*wanted).order_by(record.round, record.records, record.name)
+        if only_ends:
+            newest = (
+                select(record.task, func.max(record.round))
+                .where(*wanted)
+                .group_by(record.task)
+                .correlate(None)
+            )
+            query = query.where(is_first | tuple_(record.task, record.round).in_(newest))
+        for each in self._session.scalars(query) if tasks else ():
+            found[each.task].append(each)
+        return {
+            task: {
+                each.round: EvaluationAnswer.of(each) for each in own if _test_set(each) == _test_set(own[-1])
+            }
+            for task, own in found.items()
+        }
+
+    def results_of(self, digest: str) -> tuple[ResultsAnswer, ...]:
+        """An adapter's evaluations on the most records, with their strata."""
+        query = self._largest_first([digest]).options(undefer(EvaluationRecord.strata)).limit(MOST_RESULTS)
+        return tuple(map(ResultsAnswer.model_validate, self._session.scalars(query)))
+
+    def _largest_first(self, digests: Collection[str]) -> Select[Any]:
+        record, name = EvaluationRecord, by_bytes(self._session, EvaluationRecord.name)
+        query = select(record).where(record.digest.in_(digests))
+        return query.order_by(record.records.desc(), name, record.task, record.round)
+
     def names_digest(self, digest: str) -> bool:
         """Whether an evaluation is of that adapter."""
         query = select(EvaluationRecord.task).where(EvaluationRecord.digest == digest).limit(1)
         return self._session.scalar(query) is not None
+
+
+def _test_set(evaluation: EvaluationRecord) -> tuple[str | None, int]:
+    return evaluation.test_set_digest, evaluation.records

@@ -6,12 +6,24 @@ What is preserved:
 * The rows depend on the chain alone, not on how many blocks were saved at a time.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from typing import Any, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
-from sqlalchemy import ColumnElement, Select, bindparam, delete, func, intersect, select, text, update
+from sqlalchemy import (
+    ColumnElement,
+    Select,
+    bindparam,
+    delete,
+    func,
+    intersect,
+    literal,
+    select,
+    text,
+    tuple_,
+    update,
+)
 from sqlalchemy.orm import Session
 
 from orchestrator.common.errors import RecordsUnavailable
@@ -42,6 +54,16 @@ class DocumentStore:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._in_memory: dict[type, dict[str, Any]] = {}
+
+    def keep_in_memory(self, *kinds: type) -> None:
+        """Read all of some kinds in one statement, and answer from that. For a session that only reads."""
+        query = select(DOCUMENTS.c.kind, DOCUMENTS.c.key, DOCUMENTS.c.body).order_by(DOCUMENTS.c.key)
+        current = DOCUMENTS.c.kind.in_([KINDS[kind] for kind in kinds]) & DOCUMENTS.c.replaced_block.is_(None)
+        rows = self._session.execute(query.where(current)).all()
+        for kind in kinds:
+            bodies = {key: body for name, key, body in rows if name == KINDS[kind]}
+            self._in_memory[kind] = dict(zip(bodies, _parsed(kind, bodies.values()), strict=True))
 
     def get(self, kind: type[Body], key: str) -> Body | None:
         """The current version of a key."""
@@ -49,6 +71,8 @@ class DocumentStore:
 
     def of_keys(self, kind: type[Body], keys: Iterable[str]) -> list[Body]:
         """The current versions of some keys, as far as there are any, by key."""
+        if (kept := self._in_memory.get(kind)) is not None:
+            return [kept[key] for key in sorted(kept.keys() & set(keys))]
         return _parsed(kind, self._session.scalars(_OF_KEYS, {"of_kind": KINDS[kind], "keys": list(keys)}))
 
     def find(
@@ -69,6 +93,8 @@ class DocumentStore:
             for label, value in (labels or {}).items()
             if value is not None
         ]
+        if not labelled and under is None and (kept := self._in_memory.get(kind)) is not None:
+            return [body for key, body in kept.items() if key > after][:limit]
         if labelled:
             keys = intersect(*labelled).order_by("key").limit(limit).subquery()
             query = select(_body(keys.c.key)).select_from(keys).order_by(keys.c.key)
@@ -87,10 +113,30 @@ class DocumentStore:
         query = keys.with_only_columns(_body(LABELS.c.key)).order_by(LABELS.c.block.desc(), LABELS.c.key)
         return _parsed(kind, self._session.scalars(query.limit(limit), {"of_kind": KINDS[kind]}))
 
+    def backwards(
+        self, kind: type[Body], label: Label, value: str, *, under: str | None, after: str | None, limit: int
+    ) -> list[Body]:
+        """A page of the documents with a label, from the last that got it to the first; after a key."""
+        keys = _keys(kind, label, value).add_columns(LABELS.c.block).where(_within(LABELS.c.key, under))
+        if after is not None:
+            block = keys.with_only_columns(LABELS.c.block).where(LABELS.c.key == after).correlate(None)
+            keys = keys.where(
+                tuple_(LABELS.c.block, LABELS.c.key) < tuple_(block.scalar_subquery(), literal(after))
+            )
+        page = keys.order_by(LABELS.c.block.desc(), LABELS.c.key.desc()).limit(limit).subquery()
+        query = select(_body(page.c.key)).select_from(page).order_by(page.c.block.desc(), page.c.key.desc())
+        return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
+
     def values_of(self, label: Label, *, under: str) -> frozenset[str]:
         """A label's values at the keys that begin with a part."""
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
+
+    def labelled(self, label: Label, values: Collection[str] | None = None) -> list[tuple[str, str]]:
+        """Key and value of a label wherever it is, or only with some values; no document is read."""
+        query = select(LABELS.c.key, LABELS.c.value).filter_by(label=label)
+        query = query if values is None else query.where(LABELS.c.value.in_(values))
+        return [(key, value) for key, value in self._session.execute(query)]
 
     def count(self, label: Label) -> dict[str, int]:
         """How many documents have a label, by its value."""

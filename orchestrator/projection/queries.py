@@ -49,6 +49,10 @@ class ProjectionRepository(Repository):
             return None, None
         return Block(row.number, row.hash, row.parent_hash, row.timestamp_unix_s), row.final_number
 
+    def keep_in_memory(self) -> None:
+        """Council, nodes and tasks cost one statement from now on. For a unit that only reads."""
+        self._documents.keep_in_memory(CouncilState, NodeState, TaskState)
+
     def last_block(self) -> Block | None:
         """The last indexed block."""
         return self._cursor[0]
@@ -138,6 +142,10 @@ class ProjectionRepository(Repository):
         """The tasks by number: all, or some after a number."""
         return self._documents.find(TaskState, after=key_of(after), limit=limit)
 
+    def tasks_of(self, numbers: Collection[int]) -> dict[int, TaskState]:
+        """The tasks of some numbers, as far as there are any."""
+        return {state.task: state for state in self._documents.of_keys(TaskState, map(key_of, numbers))}
+
     def tasks_of_spec(self, spec_digest: str) -> list[TaskState]:
         """The tasks on chain with that spec, by number."""
         return self._documents.find(TaskState, {Label.SPEC: spec_digest})
@@ -156,9 +164,12 @@ class ProjectionRepository(Repository):
             RoundState, under=key_of(task), after=key_of(task, round_number), limit=limit
         )
 
-    def final_rounds_after(self, task: int, round_number: int, limit: int) -> list[RoundState]:
-        """The final rounds of all tasks after (task, round), by task and round."""
-        return self._documents.find(RoundState, _FINAL, after=key_of(task, round_number), limit=limit)
+    def newest_final_rounds(self, task: int | None, after: Key | None, limit: int) -> list[RoundState]:
+        """The final rounds of all tasks or of one, newest first; those that follow (task, round) then."""
+        under, key = None if task is None else key_of(task), None if after is None else key_of(*after)
+        return self._documents.backwards(
+            RoundState, Label.CLOSED, Phase.FINAL.label, under=under, after=key, limit=limit
+        )
 
     def final_round_of(self, aggregate_digest: str) -> RoundState | None:
         """The first final round, by task and number, that ended with an aggregate."""
@@ -180,14 +191,30 @@ class ProjectionRepository(Repository):
         under = None if task is None else key_of(task)
         return self._documents.newest(ResultState, Label.HAS, "fault", under, limit)
 
-    def model_digests(self, task: int) -> frozenset[str]:
-        """The aggregates that a task's final rounds ended with."""
-        return self._documents.values_of(Label.MODEL, under=key_of(task))
+    def newest_results(self, node: str, limit: int) -> list[ResultState]:
+        """What the newest rounds brought a node, newest first."""
+        return self._documents.newest(ResultState, Label.NODE, node, None, limit)
+
+    def open_rounds(self) -> list[RoundState]:
+        """The rounds that are not closed, by task."""
+        keys = [key_of(task.task, task.rounds_requested) for task in self.tasks() if task.has_open_round]
+        return self._documents.of_keys(RoundState, keys) if keys else []
+
+    def final_digests(self) -> dict[tuple[int, int], str]:
+        """The aggregates of all final rounds, by task and round."""
+        return {_task_and_round(key): digest for key, digest in self._documents.labelled(Label.MODEL)}
+
+    def accepted_rounds(self, nodes: Collection[str]) -> dict[tuple[str, int], list[int]]:
+        """The final rounds whose aggregates hold an update of some nodes, by node and task."""
+        found: dict[tuple[str, int], list[int]] = {}
+        for key, node in self._documents.labelled(Label.ACCEPTED, nodes):
+            task, number = _task_and_round(key)
+            found.setdefault((node, task), []).append(number)
+        return found
 
     def count_rounds(self) -> dict[str, int]:
         """How many rounds are in which phase, by the phase's label."""
-        keys = [key_of(task.task, task.rounds_requested) for task in self.tasks() if task.has_open_round]
-        still_open = Counter(state.phase.label for state in self._documents.of_keys(RoundState, keys))
+        still_open = Counter(state.phase.label for state in self.open_rounds())
         return {**still_open, **self._documents.count(Label.CLOSED)}
 
     def approval(self, task: int, node: str) -> ApprovalState | None:
@@ -205,3 +232,8 @@ class ProjectionRepository(Repository):
     def digest_is_named(self, digest: str) -> bool:
         """Whether the chain names an artifact, which makes it public; a seal names none."""
         return self._documents.has(Label.ARTIFACT, digest)
+
+
+def _task_and_round(key: str) -> tuple[int, int]:
+    task, number = key.split("/")
+    return int(task), int(number)

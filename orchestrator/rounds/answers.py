@@ -19,7 +19,7 @@ def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tu
         return ()
     now_unix_s = chain_time_unix_s(unit, clock)
     gas = unit[OutboxRepository].gas_of_rounds(states[0].task, states[0].round, states[-1].round)
-    return tuple(_round_view(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
+    return tuple(round_view(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
 
 
 def fault_view(unit: Unit, result: ResultState) -> FaultAnswer:
@@ -29,7 +29,8 @@ def fault_view(unit: Unit, result: ResultState) -> FaultAnswer:
     )
 
 
-def _round_view(unit: Unit, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundAnswer:
+def round_view(unit: Unit, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundAnswer:
+    """What may be shown of a round; without a statement."""
     return RoundAnswer.of(
         state,
         final=unit[ProjectionRepository].is_final(state),

@@ -26,7 +26,7 @@ from orchestrator.events.rules import StreamEvent
 from orchestrator.lease.service import LeaseLost
 from orchestrator.webhooks.ports import WebhookFailed, WebhookReceivers
 from orchestrator.webhooks.service import MOST_SUBSCRIPTIONS, WebhookKey
-from orchestrator.webhooks.tables import LONGEST_ERROR, Delivery, Subscription
+from orchestrator.webhooks.tables import LONGEST_ERROR, TRIED, Delivery, Subscription
 
 MOST_ATTEMPTS = 10
 _FIRST_PAUSE_S = 5
@@ -98,7 +98,12 @@ class WebhookDeliveries:
                 now_unix_s = self.clock.now_unix_s()
                 for event in unit[StreamRepository].after(current.after_event, _EVENTS_AT_ONCE):
                     current.after_event = event.id
-                    if current.wants(event.announcement.kind):
+                    told = event.announcement
+                    if (
+                        told.facts["webhook"] == current.id
+                        if told.kind == TRIED
+                        else current.wants(told.kind)
+                    ):
                         unit.add(Delivery(current.id, event.id, now_unix_s, now_unix_s))
 
     def _claim(self, now_unix_s: int) -> list[Delivery]:

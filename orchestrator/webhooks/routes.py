@@ -54,6 +54,12 @@ def delete_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -
     services[WebhookService].remove(webhook)
 
 
+@router.post("/{webhook}/tries", status_code=HTTPStatus.NO_CONTENT)
+def try_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
+    """Tell this receiver, and no other, of an event `webhook.tried`."""
+    services[WebhookService].try_out(webhook)
+
+
 @router.get("/{webhook}/deliveries")
 def list_deliveries(
     webhook: WebhookInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest

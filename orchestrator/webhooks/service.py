@@ -9,9 +9,10 @@ import hmac
 import re
 import secrets
 from base64 import b64encode
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from sqlalchemy import select
+from sqlalchemy import func, select
 
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
@@ -19,8 +20,9 @@ from orchestrator.common.errors import NotFound, Unacceptable, Unavailable
 from orchestrator.common.pages import NEWEST, Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
 from orchestrator.webhooks.ports import WebhookReceivers
-from orchestrator.webhooks.tables import Delivery, Subscription
+from orchestrator.webhooks.tables import TRIED, Delivery, Subscription
 
 _SALT_BYTES = 16
 MOST_SUBSCRIPTIONS = 50
@@ -77,10 +79,30 @@ class WebhookService:
         with self.records.read() as unit:
             return unit.page(select(Subscription), Subscription.id, after, limit)
 
+    def with_newest_deliveries(self) -> Sequence[tuple[Subscription, Delivery | None]]:
+        """All subscriptions, by number, each with the newest delivery that was tried."""
+        newest = select(func.max(Delivery.id)).where(Delivery.attempts > 0).group_by(Delivery.subscription)
+        with self.records.read() as unit:
+            tried = {
+                each.subscription: each
+                for each in unit.scalars(select(Delivery).where(Delivery.id.in_(newest)))
+            }
+            return [
+                (each, tried.get(each.id))
+                for each in unit.scalars(select(Subscription).order_by(Subscription.id))
+            ]
+
     def remove(self, subscription: int) -> None:
         """Forget a subscription and its deliveries. Raises NotFound."""
         with self.records.write() as unit:
             unit.delete(_subscription(unit, subscription))
+
+    def try_out(self, subscription: int) -> None:
+        """Have one receiver told of an event that means nothing. Raises NotFound."""
+        with self.records.write() as unit:
+            told = Announcement(TRIED, facts={"webhook": _subscription(unit, subscription).id})
+            unit[StreamRepository].append(told, self.clock.now_unix_s())
+            unit.note_change()
 
     def deliveries(self, subscription: int, after: Key | None, limit: int) -> Page[Delivery]:
         """A subscription's deliveries, newest first. Raises NotFound."""

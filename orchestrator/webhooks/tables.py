@@ -7,6 +7,8 @@ from contracts.api.events import DeliveryStatus
 from orchestrator.database.base import Record, RowNumber
 
 LONGEST_ERROR = 300
+TRIED = "webhook.tried"
+"""The kind of event that goes to the one receiver that it names."""
 
 
 class Subscription(Record):

@@ -31,13 +31,13 @@ from tests.integration.orchestrator_double_rig import NO_LIMITS, ClockDouble
 class Hub:
     """The worker works only when a test says so."""
 
-    def __init__(self, world: World, folder: Path) -> None:
+    def __init__(self, world: World, folder: Path, public_url: str = AppOptions.public_url) -> None:
         self.world, reader, deployment = world, world.reader, world.deployment
         self.clock = clock = ClockDouble(reader.head().timestamp_unix_s)
         self.records = records = open_quick_records(new_database(folder))
         store = FolderArtifactStore(folder / "stored", 1 << 16)
         signers = RpcContractSigners([world.anvil.rpc_url], deployment)
-        options, rules = AppOptions(limits=NO_LIMITS), OutboxRules(confirmations=50)
+        options, rules = AppOptions(public_url, NO_LIMITS), OutboxRules(confirmations=50)
         self.app = create_app(records, store, deployment, clock, WebhookOutlet(), options, signers)
         self.client = TestClient(self.app)
         self.tokens = {role: TokenService(records, clock).issue(role, role) for role in ("admin", "auditor")}

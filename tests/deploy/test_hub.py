@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
-from orchestrator.dashboard.pages import VENDOR_FILES
+from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.consortium import WAIT_S, Consortium, consortium
 from tests.deploy.pages import Page, commands_in
 from tests.integration.flower_rig import until

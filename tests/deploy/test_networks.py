@@ -88,7 +88,9 @@ def join(whole: Consortium, folder: Path, network: str) -> str:
     prepare(node, None if network == NETWORKS[0] else whole.machines[NETWORKS[0]])
     shutil.copy(folder / CERTIFICATE, node.machine.file("/root/chain.pem"))
     said = node.step("node", COLLEGIUM_CA_FILE="/root/chain.pem")
-    council_signs(whole, hub.step("approve the enrolment", ENROLMENT=str(NETWORKS.index(network) + 1)))
+    (heard,) = re.findall(r"(?:\d{5} ){5}\d{5}", said)
+    number = str(NETWORKS.index(network) + 1)
+    council_signs(whole, hub.step("approve the enrolment", ENROLMENT=number, CHECK=heard))
     return fingerprint_in(said)
 
 

@@ -5,6 +5,7 @@ script.
 Time stands still between steps; ``Story.now_unix_s`` is the clock and the newest block's time.
 """
 
+import json
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -12,29 +13,38 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from html import unescape
 from pathlib import Path
+from typing import Any
 
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 
 from contracts import events, settlement
+from contracts.api.identity import Role
 from contracts.api.ledger import IntentStatus
 from contracts.deployment import Deployment
+from contracts.digests import sha256_digest
+from contracts.manifest import Manifest
 from contracts.messages import ZERO_ADDRESS, Attestation, Opening
 from contracts.phase import Phase
 from contracts.settlement import Fault
 from contracts.signatures import address_of
 from contracts.terms import Terms
 from orchestrator.access.principal import Principal
+from orchestrator.access.throttle import Limits
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.ports import Advance, Block, Call, IndexedEvent, RelayAttestation, RelayProposal
+from orchestrator.composition import WebhookOutlet
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.tables import EvaluationRecord
+from orchestrator.options import AppOptions
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.projection.names import NameRepository
+from orchestrator.tasks.queries import SpecRepository
 from orchestrator.worker.indexer import Indexer
 from tests.integration.databases import new_database, open_quick_records
+from tests.task_specs import task_spec
 
 TASK = 1
 TOKEN = 10**18
@@ -56,7 +66,7 @@ def address(number: int) -> str:
 
 
 AARE, BIRS, CASSARATE, DOUBS = (address(number) for number in (11, 22, 33, 44))
-NAMES = {AARE: "Aare", BIRS: "Birs", CASSARATE: "Cassarate", DOUBS: "Doubs"}
+NAMES = {AARE: "Aare Clinics", BIRS: "Birs Hospitals", CASSARATE: "Cassarate Care", DOUBS: "Doubs Health"}
 PROPOSERS = (DOUBS, AARE, CASSARATE)
 VOTERS = (BIRS, DOUBS, AARE, CASSARATE)
 PROPOSED = (AARE, CASSARATE, DOUBS)
@@ -74,8 +84,25 @@ DEPLOYMENT = Deployment(
     treasury=CONTRACT,
     block=0,
 )
+STRATA = ("breathing", "tumours", "injuries", "heart", "eyes")
+SPEC = task_spec(
+    Manifest.model_validate_json(
+        json.dumps({"tensors": [{"name": "a", "dtype": "F32", "shape": [1600, 1024]}]})
+    ),
+    name="discharge-codes",
+    purpose="Finds the chapter that a diagnosis in a discharge letter belongs to.",
+    base_model={"source": {"kind": "folder", "name": "SmolLM2-135M-Instruct"}, "digest": digest("base")},
+    genesis_digest=digest("genesis"),
+    data={"kind": "choices", "prompt": "{text}\nWhich chapter is this?", "labels": STRATA, "max_tokens": 128},
+    example={"text": "Acute bronchitis after a cold.", "answer": "breathing"},
+    training={"steps": 400, "batch_records": 16, "learning_rate": 0.001, "seed": 1},
+)
+REPORT = json.dumps(
+    {"network": "n", "sites": 2, "records": 22_150, "steps_per_site": 400}
+    | {"first_loss_nats": 1.74, "last_loss_nats": 1.38, "seconds": 290}
+).encode()
 TERMS = Terms(
-    spec_digest=digest("spec"),
+    spec_digest=SPEC.digest,
     genesis_digest=digest("genesis"),
     rounds=3,
     proposers=3,
@@ -151,6 +178,9 @@ class Story:
     def __init__(self, folder: Path, database_url: str | None = None) -> None:
         self.time_unix_s = START_UNIX_S
         self.records = open_quick_records(database_url or new_database(folder))
+        self.artifacts = FolderArtifactStore(folder / "artifacts", 1 << 20)
+        for data in (SPEC.canonical_bytes(), REPORT):
+            self.artifacts.put(sha256_digest(data), [data])
         self.chain = ScriptedChain()
         self._indexer = Indexer(self.records, self.chain, self, first_block=0, confirmations=12)
         self.parent = TERMS.genesis_digest
@@ -179,8 +209,9 @@ class Story:
         """Four networks are admitted, the task is created, and these approve it; with a pool it has money."""
         terms = TERMS.model_copy(update={**changes, "gate": ZERO_ADDRESS if pool is None else CONTRACT})
         with self.records.write() as unit:
-            for named, name in {**NAMES, TERMS.spec_digest: "icd10cm-first-letter"}.items():
+            for named, name in {**NAMES, TERMS.spec_digest: SPEC.name}.items():
                 unit[NameRepository].set_name(named, name)
+            unit[SpecRepository].note(SPEC.digest, SPEC.purpose)
         with self.at_once():
             self.seat_council()
             for group, node in enumerate(NAMES, start=1):
@@ -218,7 +249,7 @@ class Story:
 
     def propose(self, number: int, node: str) -> None:
         """One proposer's seal; the hub holds what is behind it."""
-        adapter, report = digest(f"adapter {number} {node}"), digest("report")
+        adapter, report = digest(f"adapter {number} {node}"), sha256_digest(REPORT)
         message = Opening(
             node=node,
             task=TASK,
@@ -235,7 +266,7 @@ class Story:
         self.enter(number, Phase.OPENING, TERMS.revealing_s)
         for node in nodes:
             self.happen(
-                events.Opened(TASK, number, node, digest(f"adapter {number} {node}"), digest("report"))
+                events.Opened(TASK, number, node, digest(f"adapter {number} {node}"), sha256_digest(REPORT))
             )
 
     def train(self, number: int) -> None:
@@ -336,24 +367,22 @@ class Story:
             refused = replace(intent, status=IntentStatus.REFUSED, error="WrongPhase")
             unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
 
-    def evaluate(self, number: int, correct: int, name: str = "federated", what: str | None = None) -> None:
-        """A model is tested on 300 records; round 0 is the base model."""
-        aggregate = TERMS.genesis_digest if number == 0 else digest(f"aggregate {number}")
-        accuracy = correct / 300
-        EvaluationService(self.records, self).record(
-            EvaluationRecord(
-                task=TASK,
-                round=number,
-                name=name,
-                digest=what or aggregate,
-                records=300,
-                correct=correct,
-                accuracy=accuracy,
-                interval_low=max(0.0, accuracy - 0.05),
-                interval_high=accuracy + 0.055,
-                loss_nats=2.0,
-            )
-        )
+    def evaluate(self, number: int, correct: int | None, **changes: Any) -> None:
+        """A model is tested on 300 records; round 0 is the base model. The last stratum gets the least."""
+        shares = () if correct is None else (correct // 4 if correct < 240 else 60,) * 3
+        rest = (correct or 0) - sum(shares)
+        counts = (*shares, min(60, rest), rest - min(60, rest)) if shares else ()
+        fields: dict[str, Any] = {
+            "name": "federated",
+            "digest": TERMS.genesis_digest if number == 0 else digest(f"aggregate {number}"),
+            "records": 300,
+            "loss_nats": 2.0 - (correct or number) / 200,
+            "strata": [
+                {"name": name, "records": 60, "correct": n} for name, n in zip(STRATA, counts, strict=False)
+            ],
+        }
+        record = EvaluationRecord(task=TASK, round=number, correct=correct, **fields | changes)
+        EvaluationService(self.records, self).record(record)
 
 
 def words(html: str) -> str:
@@ -361,15 +390,21 @@ def words(html: str) -> str:
     return unescape(re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", html)).strip())
 
 
-def auditors_browser(story: Story, folder: Path) -> TestClient:
-    """A browser without scripts, in which an auditor is signed in."""
-    client = TestClient(app_over(story, folder), base_url="http://hub.test", follow_redirects=False)
-    holder = Principal("an-auditor", "auditor", story.time_unix_s + SESSION_S)
-    client.cookies.set("collegium_session", SessionService(story.records, story).open(holder))
+def session_of(story: Story, role: Role, node: str | None = None) -> str:
+    """The cookie of somebody who has signed in."""
+    holder = Principal(f"an-{role}", role, story.time_unix_s + SESSION_S, node)
+    return SessionService(story.records, story).open(holder)
+
+
+def browser_of(story: Story, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
+    """A browser without scripts, in which somebody is signed in."""
+    headers = {"origin": "http://hub.test", "accept": "text/html"}
+    client = TestClient(app, base_url="http://hub.test", headers=headers)
+    client.cookies.set("collegium_session", session_of(story, role, node))
     return client
 
 
-def app_over(story: Story, folder: Path) -> FastAPI:
+def app_over(story: Story, outlet: WebhookOutlet | None = None, **options: Any) -> FastAPI:
     """The hub's real application over the story's records."""
-    artifacts = FolderArtifactStore(folder / "artifacts", 1 << 20)
-    return create_app(story.records, artifacts, DEPLOYMENT, story)
+    chosen = AppOptions(**{"limits": Limits(requests=None), **options})
+    return create_app(story.records, story.artifacts, DEPLOYMENT, story, outlet, chosen)

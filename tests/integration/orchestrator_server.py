@@ -14,11 +14,11 @@ DEADLINE_S = 60.0
 
 
 @contextmanager
-def serving(rig: Rig, connections: Connections | None = None) -> Iterator[str]:
+def serving(rig: Rig, connections: Connections | None = None, port: int = 0) -> Iterator[str]:
     """The app behind a real server, which has ended every request when this is left."""
     config = uvicorn.Config(
         rig.app,
-        port=0,
+        port=port,
         log_level="warning",
         timeout_graceful_shutdown=1,
         ws="none",

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from contracts.api.identity import Role
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.cli import app as collegium
-from orchestrator.dashboard.html_route import COOKIE
+from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE
 from orchestrator.identity.sessions import SESSION_S, TICKET_S, SessionService
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
@@ -26,8 +26,8 @@ ORIGIN = "http://hub.test"
 
 
 @pytest.fixture
-def browser(story: Story, tmp_path: Path) -> TestClient:
-    return TestClient(app_over(story, tmp_path), base_url=ORIGIN, follow_redirects=False)
+def browser(story: Story) -> TestClient:
+    return TestClient(app_over(story), base_url=ORIGIN, follow_redirects=False)
 
 
 def _token(story: Story, role: Role = "auditor", expires_unix_s: int | None = None) -> str:
@@ -54,8 +54,8 @@ def test_a_token_opens_a_session(story: Story, browser: TestClient, role: Role) 
     assert _first_page(browser).status_code == 200
 
 
-def test_the_cookie_is_secure_over_tls(story: Story, tmp_path: Path) -> None:
-    browser = TestClient(app_over(story, tmp_path), base_url="https://hub.test", follow_redirects=False)
+def test_the_cookie_is_secure_over_tls(story: Story) -> None:
+    browser = TestClient(app_over(story), base_url="https://hub.test", follow_redirects=False)
     answer = _sign_in(browser, _token(story), "https://hub.test")
     assert "; secure" in answer.headers["set-cookie"].lower()
 
@@ -100,14 +100,33 @@ def test_an_oversized_form_is_refused(browser: TestClient) -> None:
     assert _sign_in(browser, "x" * 10_000).status_code == 413
 
 
-@pytest.mark.parametrize("path", ["/", "/ledger", "/tasks/1", "/tasks/1/panels/header", "/tasks/1/stream"])
+@pytest.mark.parametrize("path", ["/", "/ledger", "/tasks/1", "/audit/log.jsonl", "/stream"])
 def test_nothing_is_shown_without_a_session(story: Story, browser: TestClient, path: str) -> None:
     story.found()
     to_a_page = browser.get(path, headers={"accept": "text/html"})
     assert (to_a_page.status_code, to_a_page.headers["location"]) == (303, "/login")
-    to_htmx = browser.get(path, headers={"hx-request": "true"})
-    assert (to_htmx.status_code, to_htmx.headers["hx-redirect"], to_htmx.text) == (401, "/login", "")
+    to_a_script = browser.get(path)
+    assert (to_a_script.status_code, to_a_script.text) == (401, "")
     assert browser.get(path, headers={"accept": "text/event-stream"}).status_code == 401
+
+
+@pytest.mark.parametrize(
+    ("wanted", "back"),
+    [
+        ("/tasks?stage=paused", "/tasks?stage=paused"),
+        ("//evil.test", "/"),
+        ("/\\evil.test", "/"),
+        ("/login", "/"),
+    ],
+)
+def test_after_signing_in_comes_the_page_that_was_wanted(
+    story: Story, browser: TestClient, wanted: str, back: str
+) -> None:
+    if wanted == back:
+        browser.get(wanted, headers={"accept": "text/html"})
+    else:
+        browser.cookies.set(BACK_COOKIE, wanted)
+    assert _sign_in(browser, _token(story)).headers["location"] == back
 
 
 def test_signing_out_ends_the_session_at_the_server(story: Story, browser: TestClient) -> None:
@@ -217,9 +236,11 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     order = ["dashboard-link", "--url", ORIGIN, "--json"]
     assert "nobody_named" in CliRunner().invoke(collegium, order).stdout
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/elsewhere.sqlite3")
-    assert "not_migrated" in CliRunner().invoke(collegium, [*order, "--admin", "ada"]).stdout
+    assert "not_migrated" in CliRunner().invoke(collegium, [*order, "--person", "ada"]).stdout
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
-    link = json.loads(CliRunner().invoke(collegium, [*order, "--admin", "ada\n" + "x" * 200]).stdout)["data"]
+    order += ["--person", "ada\n" + "x" * 200]
+    assert "--new-admin makes an admin" in CliRunner().invoke(collegium, order).stdout
+    link = json.loads(CliRunner().invoke(collegium, [*order, "--new-admin"]).stdout)["data"]
     story.time_unix_s = int(time.time())
     assert browser.get(link["url"]).status_code == 200
     session = browser.app.state.services[SessionService].holder_of(browser.cookies[COOKIE])  # type: ignore[attr-defined]
@@ -264,4 +285,6 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> No
     assert not kept("session", f"session:{first}")
     assert not kept("ticket", f"ticket:{ticket}")
     assert kept("session", f"session:{second}")
-    assert sessions.holder_of(second) == replace(holder, expires_unix_s=story.time_unix_s + SESSION_S)
+    assert sessions.holder_of(second) == replace(
+        holder, expires_unix_s=story.time_unix_s + SESSION_S, signed_in_unix_s=story.time_unix_s
+    )

@@ -15,8 +15,8 @@ from tests.integration import api_operations
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS
 
-NOT_ROUTES = {"get_unpublished_artifact", "open_dashboard"}
-"""Rights that have a row and no route of their own."""
+NOT_ROUTES = {"get_unpublished_artifact", "open_dashboard", "add_passkey"}
+"""Rights that have a row and no route in the API. A passkey is made by a browser."""
 IN_PATHS = {"digest": "0x" + "00" * 32, "node": NETWORKS[0].address}
 OF_ARTIFACTS = ("get_artifact", "get_artifact_size")
 """For all roles, once the chain has made the artifact public."""
@@ -107,6 +107,8 @@ def test_rows_that_must_never_change() -> None:
     assert auditors_write == {
         "createDashboardTicket",
         "open_dashboard",
+        "add_passkey",
+        "remove_passkey",
         # They only carry what a member of the council signed.
         "sign_order",
         "submit_order",
@@ -114,7 +116,14 @@ def test_rows_that_must_never_change() -> None:
         "revoke_token",
         "revoke_current_token",
     }
-    of_networks_alone = {"declare_policy", "declare_sites"}
+    of_networks_alone = {
+        "decline_task",
+        "explain_fault",
+        "declare_policy",
+        "declare_sites",
+        "declare_egress",
+        "declare_withdrawal",
+    }
     for role in ROLES:
         assert permissions.operations_of(role) - permissions.operations_of("admin") == (
             of_networks_alone if role == "operator" else set()

@@ -86,6 +86,7 @@ class Hub:
         answer = self.browser.post("/login/sso", headers={"origin": ORIGIN})
         assert answer.status_code == 200, answer.text
         assert self.browser.cookies[ATTEMPT_COOKIE]
+        assert "lead-to-provider" in answer.text
         found = re.search(r'id="go" href="([^"]+)"', answer.text)
         assert found is not None
         return found[1].replace("&amp;", "&")

@@ -1,4 +1,4 @@
-"""What a page shows is asked for in a bounded number of statements, however many rounds a task has."""
+"""What the API lists is asked for in a bounded number of statements, however many rounds a task has."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -10,9 +10,7 @@ from sqlalchemy.orm import Session
 
 from contracts.digests import sha256_digest
 from contracts.settlement import Fault
-from orchestrator.access.principal import Principal
 from orchestrator.database.engine import open_engine, writing
-from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.projection.state import ResultState, key_of
 from orchestrator.projection.tables import DOCUMENTS
@@ -23,8 +21,6 @@ from tests.integration.postgresql_pool import DatabasePool
 ROUNDS = 25
 MOST_STATEMENTS = 30
 PAGES = (
-    "/tasks/1",
-    "/ledger",
     "/v1/tasks/1/rounds",
     "/v1/points",
     "/v1/faults",
@@ -36,8 +32,6 @@ PAGES = (
 @pytest.fixture
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig = Rig(tmp_path, databases.new(tmp_path))
-    holder = Principal("an-auditor", "auditor", rig.clock.unix_s + SESSION_S)
-    rig.auditor.cookies.set("collegium_session", SessionService(rig.records, rig.clock).open(holder))
     yield rig
     rig.close()
 

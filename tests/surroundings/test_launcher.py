@@ -35,7 +35,7 @@ def test_the_whole_path(tmp_path: Path, s3: S3Server) -> None:
     assert done.returncode == 0, done.stdout
     rounds = json.loads((run / "report.json").read_text())["rounds"]
     assert {each["phase"] for each in rounds} == {"final"}
-    stored = {"0x" + key.rpartition("/")[2] for key in s3.keys(bucket_url)}
+    stored = {key.rpartition("/")[2] for key in s3.keys(bucket_url)}
     assert {each["aggregate"] for each in rounds} <= stored
     assert KEY not in done.stdout
     assert [log.name for log in (run / "logs").iterdir() if KEY in log.read_text(errors="replace")] == []

@@ -12,7 +12,9 @@ THE_CHAINS_OWN = ("contracts/evm/", "contracts/settlement.py", "contracts/views.
 
 def files_that_name(field: str) -> set[str]:
     folders = [file.parent for package in PACKAGES for file in (ROOT / package).rglob("__init__.py")]
-    files = [file for folder in folders for kind in ("*.py", "templates/*") for file in folder.glob(kind)]
+    files = [
+        file for folder in folders for kind in ("*.py", "templates/**/*.html") for file in folder.glob(kind)
+    ]
     found = {file.relative_to(ROOT).as_posix() for file in files if field in file.read_text()}
     return {name for name in found if not name.startswith(THE_CHAINS_OWN)}
 

@@ -149,7 +149,7 @@ def _link(client: httpx.Client, url: str, public_key: str, is_admitted: bool) ->
         is_of_proxy = answer.headers.get("Content-Type", "").startswith("text/html")
     if answer.status_code == httpx.codes.UNAUTHORIZED and is_of_proxy:
         return (failed if is_admitted else note)(
-            "Flower", "the hub does not know this node's Flower key yet; its admin can see why"
+            "Flower", "the hub does not know this node's Flower key yet; it learns it after the admission"
         )
     if is_of_proxy or answer.status_code == httpx.codes.NOT_FOUND or answer.is_server_error:
         return failed("Flower", f"no SuperLink answers at {url} ({answer.status_code}): tell the hub's admin")

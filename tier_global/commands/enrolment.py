@@ -16,10 +16,10 @@ from tier_global.node.assembly import read_deployment
 from tier_global.node.config import NodeConfig
 
 
-def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> int:
-    """Sign the statement with the node's own account, and hand it in; the enrolment's number.
+def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> tuple[int, str]:
+    """Sign the statement with the node's own account, and hand it in; its number and its check number.
 
-    The same again gives the same number. ``certificate`` is the fingerprint of the network's server.
+    The same again gives the same. ``certificate`` is the fingerprint of the network's server.
 
     Raises:
         NodeRefusal: the key is not the account's.
@@ -42,5 +42,6 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
             "invite": sha256_digest(invite.secret.encode()),
         }
     )
-    signature = statement.sign(read_deployment(config).registry_domain, account.reveal())
-    return hub_of(config, None).enrol(invite.secret, statement, signature)
+    domain = read_deployment(config).registry_domain
+    number = hub_of(config, None).enrol(invite.secret, statement, statement.sign(domain, account.reveal()))
+    return number, statement.check_number(domain)

@@ -3,14 +3,16 @@
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
 from pathlib import Path
-from typing import TypeVar
+from typing import BinaryIO, TypeVar
 
 from contracts.api.base import Answer
 from contracts.api.client import artifacts
 from contracts.api.client.errors import HubRefused
 from contracts.api.client.events import Event, Follower
 from contracts.api.client.session import Session, parsed
+from contracts.api.comparison import ComparisonAnswer
 from contracts.api.council import CouncilAnswer, OrderAnswer
+from contracts.api.drafts import OfferAnswer
 from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
 from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
 from contracts.api.identity import SessionAnswer, TicketAnswer, TokenAnswer, TokenSecretAnswer
@@ -18,7 +20,9 @@ from contracts.api.ledger import FaultAnswer, PointsAnswer
 from contracts.api.models import ModelAnswer
 from contracts.api.nodes import NodeAnswer
 from contracts.api.rounds import RoundAnswer
+from contracts.api.status import EgressSummary, NetworkStatus
 from contracts.api.tasks import TaskAnswer
+from contracts.api.withdrawals import WithdrawalAnswer
 from contracts.orders import OrderFile
 from contracts.terms import Terms
 
@@ -77,6 +81,19 @@ class Client(Session):
         """All nodes, by address."""
         return self._list(NodeAnswer, "/v1/nodes")
 
+    def declare_sites(self, node: str, status: NetworkStatus) -> None:
+        """Say how the operator's own network is."""
+        self.send("PUT", f"/v1/nodes/{node}/sites", json=status.model_dump(mode="json"))
+
+    def declare_egress(self, node: str, site: str, summary: EgressSummary) -> None:
+        """Say what left one of its sites."""
+        self.send("PUT", f"/v1/nodes/{node}/sites/{site}/egress", json=summary.model_dump(mode="json"))
+
+    def declare_withdrawal(self, node: str, *, task: int, first_round: int, records: int) -> WithdrawalAnswer:
+        """Say that records of the operator's own network were withdrawn."""
+        body = {"task": task, "first_round": first_round, "records": records}
+        return parsed(WithdrawalAnswer, self.post(f"/v1/nodes/{node}/withdrawals", body))
+
     # Tasks
 
     def tasks(self) -> Iterator[TaskAnswer]:
@@ -114,12 +131,28 @@ class Client(Session):
 
     # Models and artifacts
 
-    def models(self) -> Iterator[ModelAnswer]:
-        """The models of all final rounds."""
-        return self._list(ModelAnswer, "/v1/models")
+    def models(self, task: int | None = None) -> Iterator[ModelAnswer]:
+        """The models of final rounds, newest first; all, or a task's."""
+        return self._list(ModelAnswer, "/v1/models", task=task)
+
+    def compare_models(self, a: str, b: str) -> ComparisonAnswer:
+        """The results of b less those of a."""
+        return parsed(ComparisonAnswer, self.get("/v1/models/compare", a=a, b=b))
+
+    def offers(self) -> Iterator[OfferAnswer]:
+        """The base models that a draft can choose from."""
+        return self._list(OfferAnswer, "/v1/offers")
+
+    def offer(self, spec_digest: str) -> OfferAnswer:
+        """Offer a spec as a template; it and its genesis adapter are stored already."""
+        return parsed(OfferAnswer, self.put(f"/v1/offers/{spec_digest}"))
+
+    def withdraw_offer(self, spec_digest: str) -> None:
+        """Take an offer off the list."""
+        self.delete(f"/v1/offers/{spec_digest}")
 
     def model_card(self, digest: str) -> str:
-        """The same as a document for people."""
+        """What is known of a model, as a document for people."""
         return self.send("GET", f"/v1/models/{digest}/card").text
 
     def upload(self, digest: str, file: Path) -> None:
@@ -133,6 +166,16 @@ class Client(Session):
     def download(self, digest: str, file: Path) -> None:
         """Write an artifact to a file, which appears when it is whole and right."""
         artifacts.download(self, digest, file)
+
+    # What auditors take away
+
+    def export_evidence(self, task: int, file: BinaryIO) -> None:
+        """Write a task's evidence bundle."""
+        artifacts.copy(self, f"/v1/tasks/{task}/evidence", file)
+
+    def export_audit_log(self, file: BinaryIO) -> None:
+        """Write the whole audit log."""
+        artifacts.copy(self, "/v1/audit/export", file)
 
     # What happens
 
@@ -158,9 +201,10 @@ class Client(Session):
         body = {"network": network, "group": group, "lasts_s": lasts_s}
         return parsed(InviteAnswer, self.post("/v1/enrolments/invites", body))
 
-    def approve_enrolment(self, enrolment: int) -> EnrolmentApproval:
-        """Draft the admission of the network's node."""
-        return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval"))
+    def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentApproval:
+        """Draft the admission of the network's node; with a check number, only if it is the statement's."""
+        body = {"check_number": check_number}
+        return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval", body))
 
     def end_enrolment(self, enrolment: int) -> EnrolmentApproval:
         """End an approved enrolment, and draft the order that dismisses its node."""

@@ -57,7 +57,7 @@ class Follower:
             except HubUnavailable as error:
                 self._wait(error)
             else:
-                self._wait(HubUnavailable("the orchestrator ended the stream of events"))
+                self._wait(HubUnavailable("the hub ended the stream of events"))
 
     def _stream(self) -> Iterator[tuple[Event, ...]]:
         headers = {} if self.last_id is None else {"Last-Event-ID": str(self.last_id)}
@@ -87,7 +87,7 @@ class Follower:
                 return ()
             event = Event.model_validate_json(fields["data"]).model_copy(update={"id": number})
         except ValueError as error:
-            raise HubUnavailable("the orchestrator's stream of events cannot be read") from error
+            raise HubUnavailable("the hub's stream of events cannot be read") from error
         self.last_id = number
         return (event,)
 
@@ -116,6 +116,6 @@ def _lines(response: httpx.Response) -> Iterator[str]:
     for chunk in response.iter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > _MOST_LINE_BYTES:
-            raise HubUnavailable("the orchestrator's stream of events has a line without an end")
+            raise HubUnavailable("the hub's stream of events has a line without an end")
         for line in lines:
             yield line.decode(errors="replace").removesuffix("\r")

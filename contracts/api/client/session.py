@@ -76,6 +76,10 @@ class Session:
             self.send("POST", path, json=body, headers=key | _condition(if_match), tries=self._tries)
         )
 
+    def put(self, path: str) -> Any:
+        """The answer to a put without a body. Raises HubError."""
+        return _json(self.send("PUT", path, tries=self._tries))
+
     def delete(self, path: str, *, if_match: str | None = None) -> Any:
         """The answer to a removal; None where there is none. Raises HubError."""
         answer = self.send("DELETE", path, headers=_condition(if_match))
@@ -113,7 +117,7 @@ class Session:
             raise self._unreachable(error) from error
 
     def _unreachable(self, error: Exception) -> HubUnavailable:
-        return HubUnavailable(f"the orchestrator cannot be reached: {error}")
+        return HubUnavailable(f"the hub cannot be reached: {error}")
 
 
 def parsed(model: type[Model], data: Any) -> Model:
@@ -121,7 +125,7 @@ def parsed(model: type[Model], data: Any) -> Model:
     try:
         return model.model_validate(data)
     except ValidationError as error:
-        raise HubUnavailable(f"the orchestrator's answer cannot be read: {first_fault(error)}") from error
+        raise HubUnavailable(f"the hub's answer cannot be read: {first_fault(error)}") from error
 
 
 def _json(response: httpx.Response) -> Any:
@@ -129,7 +133,7 @@ def _json(response: httpx.Response) -> Any:
         # Not Python's own parser: what is nested deeply enough ends the process there.
         return from_json(response.content)
     except ValueError as error:
-        raise HubUnavailable(f"the orchestrator's answer is no JSON: {shown(str(error))}") from error
+        raise HubUnavailable(f"the hub's answer is no JSON: {shown(str(error))}") from error
 
 
 def accepted(response: httpx.Response) -> httpx.Response:
@@ -140,7 +144,7 @@ def accepted(response: httpx.Response) -> httpx.Response:
         body = from_json(response.content)
         code, detail, correlation_id = body["code"], body["detail"], body.get("correlation_id")
     except (ValueError, KeyError, TypeError):
-        code, detail = "unexpected_answer", f"the orchestrator answered {response.status_code}"
+        code, detail = "unexpected_answer", f"the hub answered {response.status_code}"
         correlation_id = None
     kind = HubUnavailable if response.is_server_error or response.status_code in _TRY_AGAIN else HubRefused
     raise kind(shown(str(detail)), response.status_code, shown(str(code)), correlation_id)

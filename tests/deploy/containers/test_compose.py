@@ -12,7 +12,7 @@ import pytest
 
 from contracts.digests import sha256_digest
 from deploy.local import random_llama
-from orchestrator.dashboard.pages import VENDOR_FILES
+from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
 from tests.integration.local_world import draft, write_records

@@ -8,7 +8,7 @@ from zipfile import ZipFile
 import pytest
 
 from contracts.manifest import Manifest, TensorSpec
-from orchestrator.dashboard.pages import VENDOR_FILES
+from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE
 from tests.deploy.machines import ROOT

@@ -1,0 +1,81 @@
+"""The audit log: is it whole, and who did what?"""
+
+from datetime import UTC, date, datetime, time
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Query
+from fastapi.responses import Response
+from pydantic import BaseModel, BeforeValidator, Field
+
+from contracts.messages import Address
+from contracts.terms import DAY_S
+from orchestrator.audit.export import MEDIA_TYPE
+from orchestrator.audit.queries import AuditFilter
+from orchestrator.audit.self_check import AuditSelfCheck
+from orchestrator.audit.service import AuditService
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.rendering import words_for
+from orchestrator.dashboard.visit import Visitor, form_at
+from orchestrator.papers.evidence import EvidenceService
+from orchestrator.papers.routes import download
+from orchestrator.web.bodies import WithoutNull
+
+router = APIRouter(prefix="/audit", route_class=HtmlRoute, include_in_schema=False)
+
+_ROWS = 50
+_Text = Annotated[str, Field(max_length=200), WithoutNull]
+_EMPTY_IS_NONE = BeforeValidator(lambda value: value.strip() or None if isinstance(value, str) else value)
+
+
+class Search(BaseModel):
+    """The page's filters, as its form sends them. Days are UTC's, and both belong to the period."""
+
+    text: Annotated[_Text | None, _EMPTY_IS_NONE] = None
+    role: Annotated[_Text | None, _EMPTY_IS_NONE] = None
+    outcome: Annotated[Literal["done", "refused"] | None, _EMPTY_IS_NONE] = None
+    task: Annotated[Annotated[int, Field(ge=1, lt=1 << 53)] | None, _EMPTY_IS_NONE] = None
+    node: Annotated[Address | None, _EMPTY_IS_NONE] = None
+    since: Annotated[date | None, _EMPTY_IS_NONE] = None
+    until: Annotated[date | None, _EMPTY_IS_NONE] = None
+    before: Annotated[int, Field(ge=0, lt=1 << 53)] = 0
+
+
+@router.get("", name="list_audit_rows")
+def show_audit(visit: Visitor, search: Annotated[Search, Query()]) -> Response:
+    """Newest first. A word is also looked for in what the page calls an operation."""
+    words, text = words_for(visit.request), (search.text or "").lower()
+    named = (each.removeprefix("did-") for each in words.ids if text and each.startswith("did-"))
+    wanted = AuditFilter(
+        **search.model_dump(exclude={"since", "until", "before"}),
+        since_unix_s=_begin_unix_s(search.since) if search.since else None,
+        until_unix_s=_begin_unix_s(search.until) + DAY_S if search.until else None,
+        operations_of_text=tuple(each for each in named if text in words(f"did-{each}").lower()),
+        is_newest_first=True,
+    )
+    page = visit.services[AuditService].page((search.before,) if search.before else None, _ROWS, wanted)
+    state = visit.services[AuditSelfCheck].state()
+    with visit.reading() as whole:
+        return visit.page("audit", whole=whole, page=page, state=state)
+
+
+@form_at(router, "/check", "verify_audit_log")
+def check_again(visit: Visitor) -> Response:
+    """Have the worker begin anew."""
+
+    def do() -> str:
+        visit.services[AuditSelfCheck].begin_anew()
+        return "/audit"
+
+    return visit.ask("check", "/audit", do)
+
+
+@router.get("/log.jsonl", name="export_audit_log")
+def export(visit: Visitor) -> Response:
+    """What `collegium audit verify` reads."""
+    return download(
+        visit.request, visit.session, visit.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE
+    )
+
+
+def _begin_unix_s(day: date) -> int:
+    return int(datetime.combine(day, time(), UTC).timestamp())

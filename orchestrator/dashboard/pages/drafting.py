@@ -1,0 +1,109 @@
+"""A new task, step by step. The draft travels in the form, so the hub keeps nothing until the last step."""
+
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Query
+from fastapi.responses import Response
+from pydantic import TypeAdapter
+
+from contracts.api.drafts import DraftFault, DraftPreview, TaskDraft
+from contracts.deployment import Deployment
+from contracts.digests import Digest
+from contracts.drafting import InvalidDraft, draft_in_form
+from orchestrator.common.errors import Unacceptable
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.visit import Visit, Visitor, form_at
+from orchestrator.drafts.service import DraftService
+from orchestrator.tasks.queries import SpecRepository
+
+router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+
+STEPS = {
+    "model": ("name", "purpose", "offer"),
+    "records": ("kind", "system", "prompt", "labels", "example_text", "example_answer"),
+    "training": ("steps", "batch_records", "learning_rate", "rule"),
+    "rounds": (
+        *("rounds", "proposers", "voters", "min_seats", "with_money"),
+        *("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s", "notice_s"),
+    ),
+    "networks": ("asked",),
+    "terms": (),
+}
+"""The fields of ``TaskDraft`` that each step has."""
+_NAMES = list(STEPS)
+_OF_ONE_KIND = {"chat": ("strata",), "choices": ("prompt", "labels", "shown")}
+_VALUES = TypeAdapter(dict[str, Any])
+_LISTS = ("labels", "strata", "asked")
+
+
+@form_at(router, "/tasks/new", "draft_task")
+def draft_task(
+    visit: Visitor,
+    like: Annotated[int | None, Query(ge=1, lt=1 << 63)] = None,
+    start_from: Digest | None = None,
+) -> Response:
+    """With ``like``, the draft begins as that task; with ``start_from`` it goes on from that model."""
+    drafts = visit.services[DraftService]
+    if visit.request.method == "GET":
+        begun = (
+            drafts.of_task(like, start_from)
+            if like
+            else TaskDraft.model_construct(name="", offer="", kind="choices")
+        )
+        step, go, values = _NAMES[0], "show", begun.model_dump(mode="json")
+    else:
+        step, go = visit.form.get("step", ""), visit.form.get("go", "next")
+        values = _with_step(visit, step)
+    draft, preview = _tried(drafts, values)
+    if step == "networks" and not values["asked"]:  # to the API, nobody means everybody
+        preview = DraftPreview(
+            fault=DraftFault(field="asked", code="too_few_groups", detail="nobody is asked")
+        )
+    place, fault = _NAMES.index(step), preview.fault
+    at_fault = next(
+        (n for n, own in enumerate(STEPS.values()) if fault and fault.field in own), len(STEPS) - 1
+    )
+    is_stuck = fault is not None and at_fault <= place and go in ("next", "stay", "create")
+    place = at_fault if is_stuck else min(max(place + {"next": 1, "back": -1}.get(go, 0), 0), len(STEPS) - 1)
+    with visit.reading() as whole:
+        shown = {
+            "steps": _NAMES,
+            "step": _NAMES[place],
+            "values": values,
+            "preview": preview,
+            "fault": fault if is_stuck or place == len(STEPS) - 1 else None,
+            "offers": whole.unit[SpecRepository].offers(),
+            "members": [each for each in whole.nodes.values() if each.admitted],
+            "has_treasury": visit.services[Deployment].treasury is not None,
+        }
+    if go == "create" and draft is not None and fault is None:
+        return visit.take("tasks/new", lambda: order_page(drafts.create(draft).order), **shown)
+    return visit.page("tasks/new", **shown)
+
+
+def _with_step(visit: Visit, step: str) -> dict[str, Any]:
+    """What the earlier steps said, and what this one says. Raises Unacceptable."""
+    try:
+        values, fields = _VALUES.validate_json(visit.form.get("draft", "")), STEPS[step]
+    except (ValueError, KeyError) as error:
+        raise Unacceptable("this is no form of a new task") from error
+    is_odd = any(not isinstance(values.get(name) or [], list) for name in _LISTS)
+    if is_odd or values.keys() - TaskDraft.model_fields.keys():
+        raise Unacceptable("this is no form of a new task")
+    for name in fields:
+        text = visit.form.get(name, "").replace("\r\n", "\n").strip()
+        lines = [line.strip() for line in text.split("\n") if line.strip()]
+        special = {"labels": lines, "asked": visit.form.getlist("asked"), "with_money": bool(text)}
+        values[name] = special.get(name, text.replace(",", ".") if name == "learning_rate" else text)
+    return values
+
+
+def _tried(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | None, DraftPreview]:
+    # What belongs to the other kind of records stays in the form, for who changes their mind.
+    unused = [name for kind, own in _OF_ONE_KIND.items() if kind != values.get("kind") for name in own]
+    try:
+        draft = draft_in_form({name: value for name, value in values.items() if name not in unused})
+    except InvalidDraft as error:
+        return None, DraftPreview(fault=error.fault)
+    return draft, drafts.preview(draft)

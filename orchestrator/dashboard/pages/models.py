@@ -1,0 +1,74 @@
+"""Models: which is best, better where and worse where; one's card, and its files."""
+
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Query
+from fastapi.responses import Response
+
+from contracts.digests import Digest
+from orchestrator.artifacts.service import ArtifactService
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.pages.tasks import accuracies
+from orchestrator.dashboard.visit import Visitor
+from orchestrator.members.status import privacy_spent
+from orchestrator.members.withdrawals import withdrawals_touching
+from orchestrator.models.routes import ModelInPath
+from orchestrator.models.service import compare_models, model_card, models_of, newest_models
+from orchestrator.papers.routes import download
+
+router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+
+_ROWS = 25
+_Number = Annotated[int, Query(ge=0, lt=1 << 32)]
+
+
+@router.get("/models", name="list_models")
+def show_models(
+    visit: Visitor, task: _Number = 0, after_task: _Number = 0, after_round: _Number = 0
+) -> Response:
+    """Newest first; of one task, or of all."""
+    with visit.reading() as whole:
+        page = newest_models(
+            whole.unit, task or None, (after_task, after_round) if after_task else None, _ROWS
+        )
+        tasks = [whole.tasks[number] for number in dict.fromkeys(each.task for each in page.items)][:3]
+        return visit.page("models/list", whole=whole, page=page, accuracies=accuracies(whole, tasks))
+
+
+@router.get("/models/compare", name="get_model_comparison")
+def compare(visit: Visitor, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
+    """Two models, the older one first."""
+    with visit.reading() as whole:
+        chosen = set(model)
+        pair = models_of(whole.unit, chosen) if len(chosen) == 2 else []
+        comparison = compare_models(whole.unit, pair[0].digest, pair[1].digest) if pair else None
+        return visit.page("models/compare", whole=whole, pair=pair, comparison=comparison)
+
+
+@router.get("/models/{digest}", name="get_model")
+def show_model(digest: ModelInPath, visit: Visitor) -> Response:
+    """A model's card, to be read or printed."""
+    with visit.reading() as whole:
+        card = model_card(whole.unit, visit.services[ArtifactService].store, digest)
+        return visit.page(
+            "models/card",
+            whole=whole,
+            card=card,
+            task=whole.task(card.model.task),
+            privacy=privacy_spent(whole.unit, card.model.task),
+            withdrawals=withdrawals_touching(whole.unit, digest=digest),
+        )
+
+
+@router.get("/files/{digest}/{name}", name="get_artifact")
+def download_file(
+    digest: Digest, name: Literal["adapter.safetensors", "task.json"], visit: Visitor
+) -> Response:
+    """An artifact that the chain has made public, under the name that `collegium local` expects."""
+    artifacts = visit.services[ArtifactService]
+    size_bytes = artifacts.size_bytes(digest, visit.session)
+    file = download(
+        visit.request, visit.session, artifacts.store.chunks(digest), name, "application/octet-stream"
+    )
+    file.headers["Content-Length"] = str(size_bytes)
+    return file

@@ -1,0 +1,141 @@
+"""Networks: who takes part and how they are; inviting, admitting and dismissing one."""
+
+from typing import Annotated
+
+from fastapi import APIRouter, Query
+from fastapi.responses import Response
+from sqlalchemy import func, select
+
+from contracts.api.enrolment import EnrolmentAnswer
+from contracts.deployment import Deployment
+from contracts.invite import Invite
+from contracts.orders import Dismiss
+from orchestrator.council.service import OrderService
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.visit import Visit, Visitor, form_at
+from orchestrator.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
+from orchestrator.enrolment.service import EnrolmentService
+from orchestrator.enrolment.tables import EnrolmentRecord, InviteRecord
+from orchestrator.members.status import NEVER_HEARD, egress_of, statuses
+from orchestrator.members.withdrawals import withdrawals_of_node
+from orchestrator.options import AppOptions
+from orchestrator.overview.concerns import troubles_of_network
+from orchestrator.projection.lookups import node_of_unit
+from orchestrator.web.paths import NodeInPath
+
+router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+
+_RESULTS = 10
+
+
+@router.get("/networks", name="list_nodes")
+def show_networks(visit: Visitor, name: Annotated[str, Query(max_length=100)] = "") -> Response:
+    """Can all take part?"""
+    with visit.reading() as whole:
+        heard = statuses(whole.unit, visit.session.node) if visit.may("list_sites") else {}
+        pending = select(EnrolmentRecord).filter_by(status="pending").order_by(EnrolmentRecord.id)
+        asking = whole.unit.scalars(pending).all() if visit.may("list_enrolments") else ()
+        return visit.page(
+            "networks/list",
+            whole=whole,
+            shown=[each for each in whole.nodes.values() if name.strip().lower() in str(each.name).lower()],
+            statuses=heard,
+            troubles={
+                node: troubles_of_network(node, each, whole.now_unix_s) for node, each in heard.items()
+            },
+            asking=list(map(EnrolmentAnswer.model_validate, asking)),
+        )
+
+
+@form_at(router, "/networks/invite", "invite_network")
+def invite(visit: Visitor) -> Response:
+    """Make the file that lets one network ask."""
+    options = visit.services[AppOptions]
+
+    def make() -> Response:
+        request = visit.fields(InviteRequest, group=visit.number("group") or _free_group(visit))
+        letter = Invite.without_secret(
+            request.network, options.public_url, options.hub_ca, visit.services[Deployment]
+        )
+        made = visit.services[EnrolmentService].invite(request.network, request.group, request.lasts_s)
+        return visit.page("networks/invitation", invite=made, text=letter.text_with(made.secret))
+
+    with visit.reading() as whole:
+        members = [each for each in whole.nodes.values() if each.admitted]
+    return visit.take("networks/invite", make, members=members)
+
+
+@router.get("/networks/{node}", name="get_node")
+def show_network(node: NodeInPath, visit: Visitor) -> Response:
+    """One network. Its hospitals are for the consortium's people, and for its own operators."""
+    is_open = visit.session.node in (None, node)
+    with visit.reading() as whole:
+        unit = whole.unit
+        node_of_unit(unit, node)
+        status = statuses(unit, node).get(node, NEVER_HEARD) if is_open and visit.may("list_sites") else None
+        return visit.page(
+            "networks/network",
+            whole=whole,
+            network=whole.nodes[node],
+            status=status,
+            troubles=[] if status is None else troubles_of_network(node, status, whole.now_unix_s),
+            egress=egress_of(unit, node) if is_open and visit.may("list_egress") else None,
+            withdrawals=withdrawals_of_node(unit, node) if is_open and visit.may("list_withdrawals") else (),
+            results=whole.chain.newest_results(node, _RESULTS),
+        )
+
+
+@form_at(router, "/networks/{node}/dismiss", "end_enrolment")
+def dismiss(node: NodeInPath, visit: Visitor) -> Response:
+    """Draft the order; with it ends the enrolment, if the network came by one."""
+    with visit.reading() as whole:
+        node_of_unit(whole.unit, node)
+        enrolment = whole.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
+        name = whole.name(node)
+
+    def draft() -> str:
+        if enrolment is None:
+            return order_page(visit.services[OrderService].draft_alone(Dismiss(node=node)).order)
+        return order_page(visit.services[EnrolmentService].end(enrolment).order)
+
+    return visit.ask("dismiss", f"/networks/{node}", draft, name=name)
+
+
+@router.get("/enrolments/{enrolment}", name="get_enrolment")
+def show_enrolment(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
+    """Is it really them? The check number stands nowhere on this page: it has to be heard."""
+    return visit.page("networks/enrolment", enrolment=visit.services[EnrolmentService].get(enrolment))
+
+
+@router.post("/enrolments/{enrolment}", name="approve_enrolment")
+def approve(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
+    """Compare the six groups, and draft the admission."""
+    service = visit.services[EnrolmentService]
+    # Each as long as it should be, so that one which is too short does not shift the others.
+    heard = "".join(group.strip().ljust(5, "?")[:5] for group in visit.form.getlist("group"))
+    return visit.take(
+        "networks/enrolment",
+        lambda: order_page(service.approve(enrolment, heard).order),
+        enrolment=service.get(enrolment),
+    )
+
+
+@form_at(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
+def refuse(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
+    """Say no, and why."""
+    service, back = visit.services[EnrolmentService], f"/enrolments/{enrolment}"
+
+    def do() -> str:
+        service.refuse(enrolment, visit.fields(RefusalRequest).reason)
+        return back
+
+    return visit.ask("refuse", back, do, name=service.get(enrolment).statement.network)
+
+
+def _free_group(visit: Visit) -> int:
+    with visit.reading() as whole:
+        groups = [
+            whole.unit.scalar(select(func.max(table.group))) or 0 for table in (InviteRecord, EnrolmentRecord)
+        ]
+        return max(*groups, *(each.group for each in whole.nodes.values())) + 1

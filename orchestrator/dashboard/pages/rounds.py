@@ -1,0 +1,123 @@
+"""A round: did it help, and why was an update refused? A fault, and what becomes of it."""
+
+from typing import Literal
+
+from fastapi import APIRouter
+from fastapi.responses import Response
+
+from contracts.orders import VoidRound, Waive
+from orchestrator.absences.answers import absences, notes_of_rounds
+from orchestrator.artifacts.service import ArtifactService
+from orchestrator.common.errors import NotFound
+from orchestrator.council.service import OrderService
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.pages.tasks import about
+from orchestrator.dashboard.visit import Visit, Visitor, form_at
+from orchestrator.events.queries import StreamRepository
+from orchestrator.models.service import compare_models
+from orchestrator.projection.lookups import round_of_unit
+from orchestrator.remarks.service import RemarkService, RemarkText, remarks_of
+from orchestrator.rounds.answers import round_view, rounds_of_unit
+from orchestrator.rounds.reports import read_report
+from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
+
+router = APIRouter(
+    prefix="/tasks/{task}/rounds/{round_number}", route_class=HtmlRoute, include_in_schema=False
+)
+
+_MOST_EVENTS, _MOST_FAULTS = 400, 100
+_HANDED_IN = ("round.proposed", "round.committed", "round.attested")
+
+
+@router.get("", name="get_round")
+def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> Response:
+    """One round."""
+    store = visit.services[ArtifactService].store
+    with visit.reading() as whole:
+        unit, found = whole.unit, whole.task(task)
+        state = round_of_unit(unit, task, round_number)
+        events = unit[StreamRepository].newest(_MOST_EVENTS, task, round_number, _HANDED_IN)
+        return visit.page(
+            "tasks/round",
+            whole=whole,
+            task=found,
+            **about(visit, found),
+            round=rounds_of_unit(unit, [state], visit.services.clock)[0],
+            absences=absences(state, notes_of_rounds(unit, task, round_number, round_number)),
+            reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
+            came_unix_s={(each.kind, each.node): each.created_unix_s for each in events},
+            comparison=state.aggregate_digest
+            and compare_models(unit, state.parent_digest, state.aggregate_digest),
+        )
+
+
+@form_at(router, "/void", "draft_order")
+def void(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> Response:
+    """Draft the order that takes a round's points back."""
+    return _order(visit, "void", VoidRound(task=task, round=round_number), round=round_number)
+
+
+@router.get("/faults/{node}", name="list_faults")
+def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+    """Did the network have a good reason?"""
+    with visit.reading() as whole:
+        unit = whole.unit
+        state = round_of_unit(unit, task, round_number)
+        fault = next((each for each in round_view(unit, state, {}, 0).faults if each.node == node), None)
+        if fault is None:
+            raise NotFound("this network has no fault in that round")
+        missed = absences(state, notes_of_rounds(unit, task, round_number, round_number))
+        remarks = remarks_of(unit, visit.session, [(task, round_number)])
+        faults = whole.chain.results("fault", (), _MOST_FAULTS, None, node)
+        return visit.page(
+            "tasks/fault",
+            whole=whole,
+            task=whole.task(task),
+            fault=fault,
+            absences=[each for each in missed if each.node == node],
+            remarks={each.kind: each for each in remarks if each.node == node},
+            earlier=sum((each.task, each.round) < (task, round_number) for each in faults),
+        )
+
+
+@form_at(router, "/faults/{node}/waiver", "draft_order")
+def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+    """Draft the order that gives a fine back."""
+    return _order(visit, "waive", Waive(task=task, round=round_number, node=node), name=_name(visit, node))
+
+
+@form_at(router, "/faults/{node}/ruling", "uphold_fault")
+def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+    """The admin says why the fault stands."""
+    return _remark(visit, "upheld", (task, round_number, node))
+
+
+@form_at(router, "/faults/{node}/explanation", "explain_fault")
+def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+    """The network says what kept it."""
+    return _remark(visit, "explained", (task, round_number, node))
+
+
+def _order(visit: Visit, question: str, action: VoidRound | Waive, **values: object) -> Response:
+    def draft() -> str:
+        return order_page(visit.services[OrderService].draft_alone(action).order)
+
+    return visit.ask(question, _page_above(visit), draft, **values)
+
+
+def _remark(visit: Visit, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]) -> Response:
+    def keep() -> str:
+        visit.services[RemarkService].on_fault(visit.session, kind, subject, visit.fields(RemarkText))
+        return _page_above(visit)
+
+    return visit.ask(kind, _page_above(visit), keep, name=_name(visit, subject[2]))
+
+
+def _name(visit: Visit, node: str) -> str:
+    with visit.reading() as whole:
+        return whole.name(node)
+
+
+def _page_above(visit: Visit) -> str:
+    return visit.request.url.path.rpartition("/")[0]

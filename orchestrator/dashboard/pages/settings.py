@@ -1,0 +1,211 @@
+"""Who may do what: people, access for programs, messages to other systems; one's own passkeys."""
+
+from collections.abc import Callable
+from typing import Annotated
+from urllib.parse import urljoin
+
+from fastapi import APIRouter, Path, Query
+from fastapi.responses import JSONResponse, Response
+from sqlalchemy import func, select
+
+from contracts.api.identity import PersonAnswer, TokenSecretAnswer
+from contracts.api.nodes import NodeAnswer
+from orchestrator.access.permissions import require_fresh
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.sign_in import passkeys_of
+from orchestrator.dashboard.visit import Visit, Visitor, form_at
+from orchestrator.identity.people import PeopleService, PersonOrder
+from orchestrator.identity.tables import PersonRecord
+from orchestrator.identity.tokens import TokenOrder, TokenService
+from orchestrator.options import AppOptions
+from orchestrator.webhooks.routes import WebhookRequest
+from orchestrator.webhooks.service import WebhookService
+
+router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+
+Number = Annotated[int, Path(ge=1, lt=1 << 63)]
+After = Annotated[int, Query(ge=0, lt=1 << 63)]
+_PEOPLE, _ACCESS, _MESSAGES = "/settings/people", "/settings/access", "/settings/messages"
+_ROWS = 50
+
+
+@router.get(_PEOPLE, name="list_people")
+def show_people(visit: Visitor, after: After = 0) -> Response:
+    """Who can sign in, and which group of the identity provider gives which role."""
+    page, options = visit.services[PeopleService].list((after,), _ROWS), visit.services[AppOptions]
+    groups = () if options.identity_provider is None else options.roles.grants
+    with visit.reading() as whole:
+        counts = dict(
+            whole.unit.execute(select(PersonRecord.role, func.count()).group_by(PersonRecord.role)).all()
+        )
+        return visit.page("settings/people", whole=whole, page=page, groups=groups, counts=counts)
+
+
+@form_at(router, _PEOPLE + "/new", "add_person")
+def add_person(visit: Visitor) -> Response:
+    """Add somebody, and show the link that they need."""
+    _require_fresh(visit)
+
+    def add() -> Response:
+        return _link(
+            visit, visit.services[PeopleService].add(visit.session, visit.fields(PersonOrder, **_role(visit)))
+        )
+
+    return visit.take("settings/new_person", add, members=_members(visit))
+
+
+@form_at(router, _PEOPLE + "/{person}/link", "create_person_link")
+def make_link(person: Number, visit: Visitor) -> Response:
+    """For somebody who has lost a passkey."""
+    _require_fresh(visit)
+    found = visit.services[PeopleService].get(person)
+    return visit.ask("link", _PEOPLE, lambda: _link(visit, found), name=found.name)
+
+
+@form_at(router, _PEOPLE + "/{person}/removal", "remove_person")
+def remove_person(person: Number, visit: Visitor) -> Response:
+    """And sign them out."""
+    people = visit.services[PeopleService]
+    return _ask(visit, "remove-person", _PEOPLE, lambda: people.remove(person), name=people.get(person).name)
+
+
+@form_at(router, _PEOPLE + "/{person}/passkeys/{passkey}/removal", "remove_passkey")
+def remove_passkey(person: Number, passkey: Number, visit: Visitor) -> Response:
+    """One's own, or as an admin anybody's."""
+    people, back = visit.services[PeopleService], "/account" if visit.session.person == person else _PEOPLE
+    return _ask(visit, "remove-passkey", back, lambda: people.remove_passkey(visit.session, person, passkey))
+
+
+@router.get("/account", name="open_dashboard")
+def show_account(visit: Visitor) -> Response:
+    """Who one is here, and one's passkeys."""
+    return visit.page("settings/account", **_account(visit))
+
+
+@router.get("/account/passkey", name="add_passkey")
+def begin_passkey(visit: Visitor) -> Response:
+    """What the browser makes a passkey with."""
+    return JSONResponse(passkeys_of(visit.services).begin_adding(visit.session))
+
+
+@router.post("/account/passkey", name="add_passkey")
+def add_passkey(visit: Visitor) -> Response:
+    """Keep what it has made."""
+
+    def add() -> str:
+        name = "".join(filter(str.isprintable, visit.form.get("name", ""))).strip()[:100]
+        passkeys_of(visit.services).add(visit.session, visit.form.get("answer", ""), name or "Passkey")
+        return "/account"
+
+    return visit.take("settings/account", add, **_account(visit))
+
+
+@router.get(_ACCESS, name="list_tokens")
+def show_access(visit: Visitor, after: After = 0) -> Response:
+    """The tokens."""
+    page = visit.services[TokenService].list(visit.session, (after,), _ROWS, only_made=True)
+    with visit.reading() as whole:
+        return visit.page("settings/access", whole=whole, page=page)
+
+
+@form_at(router, _ACCESS + "/new", "create_token")
+def create_token(visit: Visitor) -> Response:
+    """And show its secret, once."""
+    _require_fresh(visit)
+
+    def make() -> Response:
+        return _secret(
+            visit,
+            visit.services[TokenService].create(visit.session, visit.fields(TokenOrder, **_role(visit))),
+        )
+
+    return visit.take("settings/new_access", make, members=_members(visit))
+
+
+@form_at(router, _ACCESS + "/{token}/rotation", "rotate_token")
+def rotate_token(token: Number, visit: Visitor) -> Response:
+    """A new secret in place of the old one."""
+    _require_fresh(visit)
+    return visit.ask(
+        "rotate", _ACCESS, lambda: _secret(visit, visit.services[TokenService].rotate(visit.session, token))
+    )
+
+
+@form_at(router, _ACCESS + "/{token}/removal", "revoke_token")
+def revoke_token(token: Number, visit: Visitor) -> Response:
+    """At once."""
+    return _ask(visit, "revoke", _ACCESS, lambda: visit.services[TokenService].revoke(visit.session, token))
+
+
+@router.get(_MESSAGES, name="list_webhooks")
+def show_messages(visit: Visitor) -> Response:
+    """The webhooks, each with its newest delivery."""
+    return visit.page("settings/messages", webhooks=visit.services[WebhookService].with_newest_deliveries())
+
+
+@form_at(router, _MESSAGES + "/new", "create_webhook")
+def create_webhook(visit: Visitor) -> Response:
+    """And show its secret, once."""
+
+    def make() -> Response:
+        request = visit.fields(WebhookRequest, kinds=visit.form.get("kinds", "").split())
+        _, secret = visit.services[WebhookService].subscribe(request.url, request.kinds)
+        return visit.page("settings/secret", kind="webhook", name=request.url, secret=secret, back=_MESSAGES)
+
+    return visit.take("settings/new_message", make)
+
+
+@form_at(router, _MESSAGES + "/{webhook}/try", "try_webhook")
+def try_webhook(webhook: Number, visit: Visitor) -> Response:
+    """A message that says that it is only a try."""
+    return _ask(visit, "try", _MESSAGES, lambda: visit.services[WebhookService].try_out(webhook))
+
+
+@form_at(router, _MESSAGES + "/{webhook}/removal", "delete_webhook")
+def delete_webhook(webhook: Number, visit: Visitor) -> Response:
+    """Tell it nothing more."""
+    return _ask(visit, "remove-webhook", _MESSAGES, lambda: visit.services[WebhookService].remove(webhook))
+
+
+def _require_fresh(visit: Visit) -> None:
+    """Before anything is typed; the services ask again."""
+    require_fresh(visit.session, visit.services.clock.now_unix_s())
+
+
+def _account(visit: Visit) -> dict[str, object]:
+    session, passkeys = visit.session, passkeys_of(visit.services)
+    person = None if session.person is None else visit.services[PeopleService].get(session.person)
+    return {
+        "person": person,
+        "is_possible": passkeys.is_possible,
+        "is_fresh": session.is_fresh(visit.services.clock.now_unix_s()),
+    }
+
+
+def _ask(visit: Visit, question: str, back: str, do: Callable[[], None], **values: object) -> Response:
+    def do_and_go_back() -> str:
+        do()
+        return back
+
+    return visit.ask(question, back, do_and_go_back, **values)
+
+
+def _role(visit: Visit) -> dict[str, str | None]:
+    """One choice names both, as in the setting ``oidc_roles``: ``auditor``, or ``operator:0x…``."""
+    role, _, node = visit.form.get("role", "").partition(":")
+    return {"role": role, "node": node or None}
+
+
+def _members(visit: Visit) -> list[NodeAnswer]:
+    with visit.reading() as whole:
+        return [each for each in whole.nodes.values() if each.admitted]
+
+
+def _link(visit: Visit, person: PersonAnswer) -> Response:
+    ticket = visit.services[PeopleService].link(visit.session, person.person)
+    link = urljoin(visit.services[AppOptions].public_url, ticket.url)
+    return visit.page("settings/secret", kind="link", name=person.name, secret=link, back=_PEOPLE)
+
+
+def _secret(visit: Visit, token: TokenSecretAnswer) -> Response:
+    return visit.page("settings/secret", kind="token", name=token.name, secret=token.secret, back=_ACCESS)

@@ -1,0 +1,165 @@
+"""Tasks: what runs, what waits, and what a network is asked for; a task's papers."""
+
+from collections.abc import Sequence
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Query
+from fastapi.responses import Response
+
+from contracts.api.models import EvaluationAnswer
+from contracts.api.tasks import TaskAnswer
+from contracts.errors import ContractViolation
+from contracts.evidence import MEDIA_TYPE
+from contracts.orders import Cancel, Pause, Unpause
+from contracts.task import TaskSpec
+from contracts.task.example import example_parts
+from orchestrator.absences.answers import absences, notes_of_rounds
+from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.service import ArtifactService
+from orchestrator.common.errors import OrchestratorError
+from orchestrator.common.pages import NEWEST
+from orchestrator.council.service import OrderService
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.visit import Visit, Visitor, form_at
+from orchestrator.members.status import privacy_spent
+from orchestrator.members.withdrawals import withdrawals_touching
+from orchestrator.models.queries import EvaluationRepository
+from orchestrator.options import AppOptions
+from orchestrator.overview.consortium import Consortium
+from orchestrator.papers.evidence import EvidenceService
+from orchestrator.papers.processing import processing_record
+from orchestrator.papers.routes import download
+from orchestrator.remarks.service import RemarkService, RemarkText, remarks_of
+from orchestrator.rounds.answers import round_view
+from orchestrator.web.paths import TaskInPath
+
+router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
+
+Before = Annotated[int, Query(ge=2, lt=1 << 63)]
+_ROWS = 20
+
+
+@router.get("/tasks", name="list_tasks")
+def show_tasks(
+    visit: Visitor, stage: Annotated[str, Query(max_length=20)] = "", before: Before = NEWEST
+) -> Response:
+    """What runs, and what waits."""
+    with visit.reading() as whole:
+        found = [
+            each for each in whole.tasks.values() if each.task < before and stage in ("", whole.stage(each))
+        ]
+        shown = found[:_ROWS]
+        older = shown[-1].task if len(found) > _ROWS else None
+        return visit.page(
+            "tasks/list", whole=whole, shown=shown, older=older, accuracies=accuracies(whole, shown)
+        )
+
+
+@router.get("/tasks/{task}", name="get_task")
+def show_task(task: TaskInPath, visit: Visitor, before: Before = NEWEST) -> Response:
+    """One task, with its newest rounds or those before a number."""
+    with visit.reading() as whole:
+        unit, found = whole.unit, whole.task(task)
+        last = min(found.rounds_requested, before - 1)
+        after = max(0, last - _ROWS)
+        states = whole.chain.rounds_after(task, after, last - after)[::-1]
+        notes = notes_of_rounds(unit, task, after + 1, last)
+        return visit.page(
+            "tasks/task",
+            whole=whole,
+            task=found,
+            **about(visit, found),
+            rounds=[(round_view(unit, each, {}, whole.now_unix_s), absences(each, notes)) for each in states],
+            older=after + 1 if after else None,
+            curve=curve(whole, found),
+            approvals=whole.chain.approvals(task),
+            refusals={each.node: each for each in remarks_of(unit, visit.session, [(task, 0)])},
+        )
+
+
+@form_at(router, "/tasks/{task}/pause", "pause_task")
+def pause(task: TaskInPath, visit: Visitor) -> Response:
+    """Draft the order."""
+    return _order(visit, Pause(task=task))
+
+
+@form_at(router, "/tasks/{task}/unpause", "unpause_task")
+def unpause(task: TaskInPath, visit: Visitor) -> Response:
+    """Draft the order."""
+    return _order(visit, Unpause(task=task))
+
+
+@form_at(router, "/tasks/{task}/cancel", "cancel_task")
+def cancel(task: TaskInPath, visit: Visitor) -> Response:
+    """Draft the order."""
+    return _order(visit, Cancel(task=task))
+
+
+@form_at(router, "/tasks/{task}/approval", "decline_task")
+def decide(task: TaskInPath, visit: Visitor) -> Response:
+    """What a task would do with a network's records. Its own key approves; here it can say no."""
+    node = visit.session.node
+    assert node is not None, "only operators may"
+
+    def decline() -> str:
+        visit.services[RemarkService].decline(visit.session, task, node, visit.fields(RemarkText))
+        return f"/tasks/{task}/approval"
+
+    with visit.reading() as whole:
+        found, refusals = whole.task(task), remarks_of(whole.unit, visit.session, [(task, 0)])
+    refusal = next(iter(refusals), None)
+    return visit.take("tasks/approval", decline, task=found, refusal=refusal, **about(visit, found))
+
+
+@router.get("/tasks/{task}/record", name="get_processing_record")
+def show_record(task: TaskInPath, visit: Visitor) -> Response:
+    """The record of processing activities, to be printed."""
+    store, options = visit.services[ArtifactService].store, visit.services[AppOptions]
+    with visit.reading() as whole:
+        return visit.page(
+            "tasks/record",
+            whole=whole,
+            task=whole.task(task),
+            record=processing_record(whole.unit, store, options, task),
+            privacy=privacy_spent(whole.unit, task),
+            withdrawals=withdrawals_touching(whole.unit, task=task),
+        )
+
+
+@router.get("/tasks/{task}/evidence.zip", name="export_evidence")
+def export_evidence(task: TaskInPath, visit: Visitor) -> Response:
+    """What ``collegium verify --bundle`` checks."""
+    pieces = visit.services[EvidenceService].bundle(task)
+    return download(visit.request, visit.session, pieces, f"evidence-task-{task}.zip", MEDIA_TYPE)
+
+
+def about(visit: Visit, task: TaskAnswer) -> dict[str, Any]:
+    """A task's ``spec`` and the parts of its ``example``. One that was ordered past the hub may have none."""
+    spec: TaskSpec | None
+    try:
+        spec = stored_spec(visit.services[ArtifactService].store, task.spec_digest)
+    except (OrchestratorError, ContractViolation):
+        spec = None
+    return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}
+
+
+def curve(whole: Consortium, task: TaskAnswer) -> dict[int, EvaluationAnswer]:
+    """By round, the evaluations of a task's own models that can be compared with the newest one's."""
+    return whole.unit[EvaluationRepository].curves([task])[task.task]
+
+
+def accuracies(whole: Consortium, tasks: Sequence[TaskAnswer]) -> dict[int, list[EvaluationAnswer]]:
+    """By task, the first and the last of its curve."""
+    curves = whole.unit[EvaluationRepository].curves(tasks, only_ends=True)
+    return {task: list(points.values()) for task, points in curves.items()}
+
+
+def _order(visit: Visit, action: Pause | Unpause | Cancel) -> Response:
+    with visit.reading() as whole:
+        name = whole.task(action.task).name or action.task
+
+    def draft() -> str:
+        return order_page(visit.services[OrderService].change_task(action, None).order)
+
+    return visit.ask(action.kind, f"/tasks/{action.task}", draft, name=name)

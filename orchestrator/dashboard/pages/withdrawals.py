@@ -1,0 +1,53 @@
+"""Withdrawals of consent: a network declares one, the admin says what was done."""
+
+from typing import Annotated
+
+from fastapi import APIRouter, Path
+from fastapi.responses import Response
+
+from orchestrator.dashboard.html_route import HtmlRoute
+from orchestrator.dashboard.visit import Visitor, form_at
+from orchestrator.members.withdrawal_routes import RemedyRequest, WithdrawalRequest
+from orchestrator.members.withdrawals import WithdrawalService, withdrawal_of
+
+router = APIRouter(prefix="/withdrawals", route_class=HtmlRoute, include_in_schema=False)
+
+Number = Annotated[int, Path(ge=1, lt=1 << 63)]
+
+
+@form_at(router, "/new", "declare_withdrawal")
+def declare(visit: Visitor) -> Response:
+    """With the figures that `collegium hospital withdraw` has printed."""
+    node = visit.session.node
+    assert node is not None, "only operators may"
+
+    def do() -> str:
+        said = visit.fields(WithdrawalRequest).model_dump()
+        visit.request.state.about["task"] = said["task"]
+        return f"/withdrawals/{visit.services[WithdrawalService].declare(visit.session, node, **said).id}"
+
+    with visit.reading() as whole:
+        tasks = [each for each in whole.tasks.values() if each.rounds_requested]
+    return visit.take("networks/withdraw", do, tasks=tasks)
+
+
+@router.get("/{number}", name="get_withdrawal")
+def show_withdrawal(number: Number, visit: Visitor) -> Response:
+    """Which models follow from the records, and what was done."""
+    with visit.reading() as whole:
+        found = withdrawal_of(whole.unit, number, visit.session.node)
+        return visit.page("networks/withdrawal", whole=whole, withdrawal=found)
+
+
+@form_at(router, "/{number}/remedy", "record_remedy")
+def record_remedy(number: Number, visit: Visitor) -> Response:
+    """The admin's word."""
+
+    def do() -> str:
+        visit.services[WithdrawalService].record_remedy(number, **visit.fields(RemedyRequest).model_dump())
+        return f"/withdrawals/{number}"
+
+    with visit.reading() as whole:
+        found = withdrawal_of(whole.unit, number)
+        later = [each for each in whole.tasks.values() if each.task > found.task]
+    return visit.take("networks/remedy", do, withdrawal=found, tasks=later)

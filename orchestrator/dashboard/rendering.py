@@ -1,0 +1,45 @@
+"""Turns answers into HTML: a Jinja environment for each language."""
+
+from functools import cache
+from pathlib import Path
+
+from fastapi.responses import HTMLResponse
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from starlette.requests import Request
+
+from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
+from contracts.settlement import payout
+from orchestrator.dashboard.assets import asset_url
+from orchestrator.dashboard.words import Language, Words, language_of, words_in
+
+
+def words_for(request: Request) -> Words:
+    """In the language that the browser asks for."""
+    return words_in(language_of(request.headers.get("accept-language", "")))
+
+
+def render(request: Request, template: str, status: int = 200, /, **values: object) -> HTMLResponse:
+    """A page. In templates ``t`` is the reader's ``Words``."""
+    environment = _environment(words_for(request).language)
+    html = environment.get_template(f"{template}.html").render(values, request=request)
+    return HTMLResponse(html, status, {"Vary": "Accept-Language"})
+
+
+@cache
+def _environment(language: Language) -> Environment:
+    environment = Environment(
+        loader=FileSystemLoader(Path(__file__).with_name("templates")),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    environment.globals.update(
+        t=words_in(language),
+        asset=asset_url,
+        payout=payout,
+        BROKEN_SCORE=BROKEN_SCORE,
+        UNAVAILABLE_SCORE=UNAVAILABLE_SCORE,
+    )
+    return environment

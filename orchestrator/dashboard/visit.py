@@ -1,0 +1,115 @@
+"""A signed-in person's request for a page: who asks, what they may, and how a form is taken.
+
+A page's route is named after the operation of the API that does the same. So one table says who may
+(``permissions``), and the audit log has the same word for both.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Annotated, Any, TypeVar
+
+from fastapi import APIRouter, Depends, Request
+from fastapi.responses import RedirectResponse, Response
+from pydantic import BaseModel, ValidationError
+from starlette.datastructures import QueryParams
+
+from contracts.errors import ContractViolation
+from orchestrator.access import permissions
+from orchestrator.access.attempts import identify, note_refusal
+from orchestrator.access.principal import Principal
+from orchestrator.common.errors import (
+    Conflict,
+    NotFound,
+    OrchestratorError,
+    Unacceptable,
+    Unauthenticated,
+    Unavailable,
+)
+from orchestrator.dashboard.html_route import Problem
+from orchestrator.dashboard.rendering import render
+from orchestrator.overview.consortium import Consortium
+from orchestrator.web.access import operation_of
+from orchestrator.web.services import Services, ServicesOfApp
+
+Model = TypeVar("Model", bound=BaseModel)
+Route = TypeVar("Route", bound=Callable[..., Any])
+
+
+@dataclass(frozen=True)
+class Visit:
+    """In templates it is ``visit``."""
+
+    request: Request
+    services: Services
+    session: Principal
+
+    @property
+    def form(self) -> QueryParams:
+        """The fields that were sent; none with a GET."""
+        form: QueryParams = self.request.state.form
+        return form
+
+    def may(self, operation: str) -> bool:
+        """Whether the API would let this person."""
+        return permissions.may(self.session, operation)
+
+    @contextmanager
+    def reading(self) -> Iterator[Consortium]:
+        """One consistent state, for as long as the page is made."""
+        with self.services.records.read() as unit:
+            yield Consortium(unit, self.services.clock)
+
+    def page(self, template: str, status: int = 200, /, **values: object) -> Response:
+        """A page with the navigation."""
+        return render(self.request, template, status, visit=self, **{"problem": None, **values})
+
+    def number(self, field: str) -> int | None:
+        """A whole number of the form, if there is one."""
+        text = self.form.get(field, "")
+        return int(text) if text.isascii() and text.isdecimal() and len(text) < 19 else None
+
+    def fields(self, model: type[Model], **values: object) -> Model:
+        """The form's fields that the model has, and these. Raises ValidationError."""
+        sent = {name: text.strip() for name, text in self.form.items() if name in model.model_fields}
+        return model.model_validate(
+            {name: text for name, text in sent.items() if text} | values, strict=False
+        )
+
+    def take(self, template: str, do: Callable[[], Response | str], /, **values: object) -> Response:
+        """Show a form, or have it done, and go where that says. One that is refused keeps what was typed."""
+        if self.request.method != "POST":
+            return self.page(template, **values)
+        try:
+            done = do()
+        except (Unacceptable, NotFound, Conflict, Unavailable, ContractViolation, ValidationError) as error:
+            problem = Problem.of(error)
+            note_refusal(problem.code)
+            status = error.status if isinstance(error, OrchestratorError) else 422
+            return self.page(template, status, **values, problem=problem)
+        return RedirectResponse(done, 303) if isinstance(done, str) else done
+
+    def ask(
+        self, question: str, back: str, do: Callable[[], Response | str], /, **values: object
+    ) -> Response:
+        """A page that asks before it does. Its texts are ``ask-QUESTION`` and ``lead-ask-QUESTION``."""
+        return self.take("ask", do, question=question, back=back, values=values)
+
+
+async def _visit(request: Request, services: ServicesOfApp) -> Visit:
+    session: Principal | None = request.state.session
+    if session is None:
+        raise Unauthenticated("sign in first")
+    identify(session.name, session.role, session.account)
+    request.state.about = {"node": session.node}
+    permissions.require(session, operation_of(request.scope))
+    return Visit(request, services, session)
+
+
+Visitor = Annotated[Visit, Depends(_visit)]
+"""Raises Unauthenticated, NotAllowed."""
+
+
+def form_at(router: APIRouter, path: str, operation: str) -> Callable[[Route], Route]:
+    """The route of a form, which shows it and takes it."""
+    return router.api_route(path, methods=["GET", "POST"], name=operation)

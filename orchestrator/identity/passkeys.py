@@ -1,0 +1,188 @@
+"""Passkeys (W3C Web Authentication, Level 3). The library py_webauthn checks what browsers send.
+
+What is preserved:
+
+* A passkey is for the host of ``public_url``, whatever a request's Host header says.
+* A challenge is met once. Until then nothing is kept of it, so strangers fill no table.
+* Only a fresh session of a person adds one, who came by their link or by another passkey.
+"""
+
+import json
+from dataclasses import dataclass
+from functools import cached_property
+from ipaddress import ip_address
+from typing import Any
+from urllib.parse import urlsplit
+
+import webauthn
+from eth_utils.address import to_checksum_address
+from sqlalchemy import select
+from webauthn.helpers import (
+    parse_authentication_credential_json,
+    parse_client_data_json,
+    parse_registration_credential_json,
+    structs,
+)
+from webauthn.helpers.exceptions import WebAuthnException
+
+from orchestrator.access.attempts import identify
+from orchestrator.access.principal import Principal
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import Conflict, NotAllowed, Unacceptable, Unauthenticated
+from orchestrator.database import Records, Unit
+from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
+from orchestrator.identity.sessions import SESSION_S, find_session, keep_session
+from orchestrator.identity.tables import PasskeyRecord, PersonRecord
+
+CHALLENGE_S = 300
+MOST_PASSKEYS = 10
+_MOST_ID_BYTES = 1023
+_ANYBODY = 0
+# The library lets these through for JSON, CBOR and keys that are malformed.
+_MALFORMED = (WebAuthnException, ValueError, TypeError, LookupError, AttributeError, RecursionError)
+
+
+@dataclass(frozen=True)
+class PasskeyService:
+    """Begins and finishes both ceremonies. Options and answers are JSON, as browsers have it."""
+
+    records: Records
+    clock: Clock
+    public_url: str
+
+    @property
+    def is_possible(self) -> bool:
+        """Browsers make passkeys for a name only, and over TLS unless that name is localhost."""
+        try:
+            ip_address(self._host)
+        except ValueError:
+            return self._host == "localhost" or self._origin.startswith("https:")
+        return False
+
+    def begin_adding(self, session: Principal) -> Any:
+        """What a browser makes a passkey with. Raises NotAllowed."""
+        with self.records.read() as unit:
+            person = self._owner(unit, session)
+        options = webauthn.generate_registration_options(
+            rp_id=self._host,
+            rp_name="Collegium",
+            user_name=person.name,
+            user_id=str(person.id).encode(),
+            challenge=self._challenge(person.id),
+            authenticator_selection=structs.AuthenticatorSelectionCriteria(
+                resident_key=structs.ResidentKeyRequirement.REQUIRED,
+                user_verification=structs.UserVerificationRequirement.REQUIRED,
+            ),
+            exclude_credentials=[
+                structs.PublicKeyCredentialDescriptor(id=each.credential) for each in person.passkeys
+            ],
+        )
+        return json.loads(webauthn.options_to_json(options))
+
+    def add(self, session: Principal, answer: str, name: str) -> None:
+        """Keep the passkey that a browser has made. Raises NotAllowed, Unacceptable, Conflict."""
+        try:
+            credential = parse_registration_credential_json(answer)
+            challenge = self._met(credential.response.client_data_json, session.person or _ANYBODY)
+            made = webauthn.verify_registration_response(credential=credential, **self._expected(challenge))
+        except _MALFORMED as error:
+            raise Unacceptable(
+                "the browser's answer is no passkey for this hub", code="bad_passkey"
+            ) from error
+        with self.records.write() as unit:
+            person = self._owner(unit, session)
+            if len(person.passkeys) >= MOST_PASSKEYS or len(made.credential_id) > _MOST_ID_BYTES:
+                raise Conflict(f"you have {MOST_PASSKEYS} passkeys, or this one's id is too long")
+            self._use_up(unit, challenge, session)
+            key, now_unix_s = made.credential_public_key, self.clock.now_unix_s()
+            unit.add(PasskeyRecord(person.id, name, made.credential_id, key, made.sign_count, now_unix_s))
+
+    def begin_signing_in(self) -> Any:
+        """What a browser signs with any passkey that it has for this hub."""
+        options = webauthn.generate_authentication_options(
+            rp_id=self._host,
+            challenge=self._challenge(_ANYBODY),
+            user_verification=structs.UserVerificationRequirement.REQUIRED,
+        )
+        return json.loads(webauthn.options_to_json(options))
+
+    def holder_of(self, answer: str) -> Principal:
+        """Whoever signed the challenge. Raises Unauthenticated."""
+        refusal = Unauthenticated("this passkey is not known here, or took too long", code="bad_passkey")
+        try:
+            credential = parse_authentication_credential_json(answer)
+            challenge = self._met(credential.response.client_data_json, _ANYBODY)
+            with self.records.read() as unit:
+                known = unit.scalar(select(PasskeyRecord).filter_by(credential=credential.raw_id))
+            if known is None:
+                raise refusal
+            proved = webauthn.verify_authentication_response(
+                credential=credential,
+                credential_public_key=known.public_key,
+                credential_current_sign_count=known.sign_count,
+                **self._expected(challenge),
+            )
+        except _MALFORMED as error:
+            raise refusal from error
+        with self.records.write() as unit:
+            passkey, person = unit.get(PasskeyRecord, known.id), unit.get(PersonRecord, known.person)
+            if passkey is None or person is None:
+                raise refusal
+            person.seen_unix_s = passkey.used_unix_s = self.clock.now_unix_s()
+            passkey.sign_count = proved.new_sign_count
+            holder = person.holder("passkey", person.seen_unix_s + SESSION_S)
+            self._use_up(unit, challenge, holder)
+            identify(holder.name, holder.role, holder.account)
+        return holder
+
+    def _owner(self, unit: Unit, session: Principal) -> PersonRecord:
+        person = None if session.person is None else unit.get(PersonRecord, session.person)
+        if person is None or person.way != "passkey" or not session.is_fresh(self.clock.now_unix_s()):
+            raise NotAllowed("a passkey is added soon after signing in by a person's link or passkey")
+        return person
+
+    def _challenge(self, person: int) -> bytes:
+        made = Challenge(_as_address(person), self.clock.now_unix_s() + CHALLENGE_S)
+        return new_nonce(self._key, made).encode()
+
+    def _met(self, client_data: bytes, person: int) -> bytes:
+        """The challenge that a browser has answered. Raises ValueError unless it is a good one of ours."""
+        challenge = parse_client_data_json(client_data).challenge
+        made = read_nonce(self._key, challenge.decode()[:100])
+        if made is None or made.node != _as_address(person) or self.clock.now_unix_s() >= made.expires_unix_s:
+            raise ValueError("another challenge")
+        return challenge
+
+    def _use_up(self, unit: Unit, challenge: bytes, holder: Principal) -> None:
+        if find_session(unit, "challenge", challenge.decode()) is not None:
+            raise Unauthenticated("this answer of a passkey was used already", code="bad_passkey")
+        now_unix_s = self.clock.now_unix_s()
+        met = Principal(holder.name, holder.role, now_unix_s + CHALLENGE_S)
+        keep_session(unit, "challenge", challenge.decode(), met, now_unix_s)
+
+    def _expected(self, challenge: bytes) -> dict[str, Any]:
+        return {
+            "expected_challenge": challenge,
+            "expected_rp_id": self._host,
+            "expected_origin": self._origin,
+            "require_user_verification": True,
+        }
+
+    @property
+    def _host(self) -> str:
+        return urlsplit(self.public_url).hostname or ""
+
+    @property
+    def _origin(self) -> str:
+        url = urlsplit(self.public_url.lower())
+        return f"{url.scheme}://{url.netloc}".removesuffix({"https": ":443"}.get(url.scheme, ":80"))
+
+    @cached_property
+    def _key(self) -> str:
+        # Another than the nodes': neither's challenge passes for the other's.
+        return f"passkey:{challenge_key(self.records)}"
+
+
+def _as_address(person: int) -> str:
+    """A challenge has room for whom it is for in the form of an address."""
+    return to_checksum_address(person.to_bytes(20, "big"))

@@ -1,0 +1,144 @@
+"""The people who come to the dashboard under their own name: by the identity provider, or by a passkey."""
+
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from sqlalchemy import delete, select
+
+from contracts.api.base import Name
+from contracts.api.identity import PersonAnswer, TicketAnswer
+from contracts.messages import Address
+from orchestrator.access import permissions
+from orchestrator.access.principal import Principal
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable
+from orchestrator.common.pages import Key, Page
+from orchestrator.database import Records, Unit
+from orchestrator.identity.sessions import SESSION_S, SessionService
+from orchestrator.identity.single_sign_on import Person, RoleGrant
+from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord
+from orchestrator.projection.lookups import node_of_unit
+from orchestrator.web.bodies import Body
+
+MOST_PEOPLE = 1_000
+"""With passkeys. The identity provider's are as many as it lets in."""
+
+
+class PersonOrder(Body):
+    """Somebody who is to sign in with a passkey. An operator names a node, and nobody else does."""
+
+    name: Name
+    role: Literal["admin", "operator", "auditor"]
+    node: Address | None = None
+
+
+@dataclass(frozen=True)
+class PeopleService:
+    """Adds, lists and removes people, and makes the links by which they get a passkey."""
+
+    records: Records
+    clock: Clock
+
+    def add(self, caller: Principal, order: PersonOrder) -> PersonAnswer:
+        """A new person without a passkey. Raises NotAllowed, Unacceptable, NotFound, Conflict."""
+        self._require_trust(caller)
+        if (order.role == "operator") != (order.node is not None):
+            raise Unacceptable("an operator names a node, and nobody else names one")
+        with self.records.write() as unit:
+            if order.node is not None:
+                node_of_unit(unit, order.node)
+            if _named(unit, order.name) is not None:
+                raise Conflict(f"somebody is named {order.name!r} already", code="name_taken")
+            if unit.count(PersonRecord, PersonRecord.way == "passkey") >= MOST_PEOPLE:
+                raise Conflict(f"the hub keeps {MOST_PEOPLE} people; remove some, or use single sign-on")
+            unit.add(record := PersonRecord("passkey", order.name, order.name, order.role, order.node))
+            unit.flush()
+            unit.refresh(record)
+            return _answer(record)
+
+    def list(self, after: Key | None, limit: int) -> Page[PersonAnswer]:
+        """Everybody, oldest first."""
+        with self.records.read() as unit:
+            return unit.page(select(PersonRecord), PersonRecord.id, after, limit).shown_as(_answer)
+
+    def get(self, person: int) -> PersonAnswer:
+        """One person. Raises NotFound."""
+        with self.records.read() as unit:
+            return _answer(_person(unit, person))
+
+    def remove(self, person: int) -> None:
+        """Forget somebody, with their passkeys, links and sessions. Raises NotFound."""
+        with self.records.write() as unit:
+            unit.delete(_person(unit, person))
+
+    def remove_passkey(self, caller: Principal, person: int, passkey: int) -> None:
+        """Forget a passkey: one's own, or as an admin anybody's. Raises NotFound.
+
+        Whoever found it may have signed in, so all of that person's sessions end, but the caller's.
+        """
+        with self.records.write() as unit:
+            record = unit.get(PasskeyRecord, passkey)
+            is_meant = record is not None and record.person == person
+            if not is_meant or (caller.role != "admin" and caller.person != person):
+                raise NotFound(f"there is no passkey {passkey}")
+            unit.delete(record)
+            own = caller.signed_in_unix_s if caller.person == person else None
+            sessions = delete(SessionRecord).filter_by(person=person)
+            unit.execute(sessions if own is None else sessions.where(SessionRecord.opened_unix_s != own))
+
+    def link(self, caller: Principal, person: int) -> TicketAnswer:
+        """A link that signs somebody in once, to make a passkey. Raises NotAllowed, NotFound, Conflict."""
+        self._require_trust(caller)
+        with self.records.read() as unit:
+            record = _person(unit, person)
+        if record.way != "passkey":
+            raise Conflict(f"{record.name} signs in at the identity provider, which says who may")
+        return self._link(record, caller.token)
+
+    def link_from_here(self, name: str, *, is_new_admin: bool) -> TicketAnswer:
+        """The same for whoever holds the database itself. Raises NotFound, Conflict."""
+        with self.records.write() as unit:
+            record = _named(unit, name)
+            if record is None and is_new_admin:
+                unit.add(record := PersonRecord("passkey", name, name, "admin", None))
+            if record is None:
+                raise NotFound(f"nobody is named {name!r}; --new-admin makes an admin")
+            if is_new_admin and record.role != "admin":
+                raise Conflict(f"{name!r} is an {record.role} already")
+        return self._link(record, None)
+
+    def came_by_provider(self, person: Person, grant: RoleGrant) -> Principal:
+        """Note somebody whom the identity provider has just vouched for; who they are for a session."""
+        name = "".join(filter(str.isprintable, person.name))[:80]
+        with self.records.write() as unit:
+            record = unit.scalar(select(PersonRecord).filter_by(way="provider", subject=person.subject))
+            record = record or PersonRecord("provider", person.subject, name, grant.role, grant.node)
+            record.name, record.role, record.node = name, grant.role, grant.node
+            record.seen_unix_s = self.clock.now_unix_s()
+            unit.add(record)
+        return record.holder("SSO", self.clock.now_unix_s() + SESSION_S)
+
+    def _require_trust(self, caller: Principal) -> None:
+        permissions.require_fresh(caller, self.clock.now_unix_s())
+        if caller.operations is not None:
+            raise NotAllowed("a person has all rights of a role, so a token that was narrowed lets nobody in")
+
+    def _link(self, record: PersonRecord, token: int | None) -> TicketAnswer:
+        """It ends with the token that asked for it, and so does its session."""
+        holder = replace(record.holder("link", self.clock.now_unix_s() + SESSION_S), token=token)
+        return SessionService(self.records, self.clock).link(holder)
+
+
+def _named(unit: Unit, name: str) -> PersonRecord | None:
+    return unit.scalar(select(PersonRecord).filter_by(way="passkey", subject=name))
+
+
+def _person(unit: Unit, person: int) -> PersonRecord:
+    if (record := unit.get(PersonRecord, person)) is None:
+        raise NotFound(f"there is no person {person}")
+    return record
+
+
+def _answer(record: PersonRecord) -> PersonAnswer:
+    passkeys = [{"passkey": each.id, **vars(each)} for each in record.passkeys]
+    return PersonAnswer.of(record, person=record.id, passkeys=passkeys)

@@ -1,0 +1,49 @@
+"""People with a name at the hub, their passkeys, and the links by which they get one."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter, Depends, Path
+
+from contracts.api.base import ListPage
+from contracts.api.identity import PersonAnswer, TicketAnswer
+from orchestrator.identity.people import PeopleService, PersonOrder
+from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.idempotency import holds_a_secret
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/people", tags=["people"], route_class=TokenFirst)
+
+_PEOPLE = Listing("people", (int,))
+Number = Annotated[int, Path(ge=1, lt=1 << 63, description="its number, as listed")]
+
+
+@router.get("")
+def list_people(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[PersonAnswer]:
+    """Who may sign in with a passkey, and who has come by the identity provider; oldest first."""
+    return _PEOPLE.answer(services[PeopleService].list(paging.after(_PEOPLE), paging.limit))
+
+
+@router.post("", status_code=HTTPStatus.CREATED)
+def add_person(order: PersonOrder, services: ServicesOfApp, caller: Caller) -> PersonAnswer:
+    """Add somebody who is to sign in with a passkey. They need a link to make it."""
+    return services[PeopleService].add(caller, order)
+
+
+@router.post("/{person}/links", status_code=HTTPStatus.CREATED, dependencies=[Depends(holds_a_secret)])
+def create_person_link(person: Number, services: ServicesOfApp, caller: Caller) -> TicketAnswer:
+    """Make a single-use link that signs somebody in, so that they can make a passkey."""
+    return services[PeopleService].link(caller, person)
+
+
+@router.delete("/{person}", status_code=HTTPStatus.NO_CONTENT)
+def remove_person(person: Number, services: ServicesOfApp, _: Caller) -> None:
+    """Forget somebody, and sign them out. Whom the identity provider still knows can come again."""
+    services[PeopleService].remove(person)
+
+
+@router.delete("/{person}/passkeys/{passkey}", status_code=HTTPStatus.NO_CONTENT)
+def remove_passkey(person: Number, passkey: Number, services: ServicesOfApp, caller: Caller) -> None:
+    """Make a passkey worthless. Only an admin removes other people's."""
+    services[PeopleService].remove_passkey(caller, person, passkey)

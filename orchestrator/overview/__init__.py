@@ -1,0 +1,1 @@
+"""The consortium at a glance: what waits for a decision, and what is degraded."""

@@ -1,0 +1,138 @@
+"""Every page of the dashboard, for 40 networks, 200 rounds and 100,000 rows of the audit log; on SQLite.
+
+A round has 4 proposers and 8 voters. The time is that of a request within this process, the median of some.
+"""
+
+import statistics
+import tempfile
+import time
+from dataclasses import replace
+from pathlib import Path
+
+from fastapi.testclient import TestClient
+from sqlalchemy import insert
+
+from contracts import events
+from contracts.audit import AuditEntry, AuditRow
+from contracts.settlement import Fault
+from contracts.signatures import address_of
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.tables import AuditRowRow
+from orchestrator.projection.names import NameRepository
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.state import ResultState
+from orchestrator.web.services import Services
+from tests.bench._rows import Row
+from tests.integration.dashboard_showcase import PAGES, Shown, declare, tell
+from tests.integration.dashboard_story import BIRS, NAMES, TASK, Story, app_over, browser_of, digest
+from tests.integration.databases import statements
+
+NETWORKS, ROUNDS, AUDIT_ROWS = 40, 200, 100_000
+PROPOSERS, VOTERS = 4, 8
+REQUESTS = 9
+MOST_STATEMENTS, MOST_MS = 15, 100
+AT_SCALE = (
+    Shown("newest model", f"/models/{digest(f'aggregate {ROUNDS}')}"),
+    Shown("newest round", f"/tasks/1/rounds/{ROUNDS}"),
+    Shown("a word that no row has", "/audit?text=nowhere", "auditor"),
+    Shown("a day that no row has", "/audit?until=2001-01-01", "auditor"),
+)
+
+
+def run() -> list[Row]:
+    """The rows of ``pages``."""
+    with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
+        story = Story(Path(folder))
+        app = app_over(story)
+        order = tell(story, app)
+        _grow(story, app.state.services)
+        counts, times_ms = {}, {}
+        for shown in (*PAGES, *AT_SCALE):
+            path = shown.path.format(order=order)
+            with browser_of(story, app, shown.role, BIRS if shown.role == "operator" else None) as browser:
+                with statements(story.records) as sent:
+                    browser.get(path).raise_for_status()
+                counts[shown.name] = sum(each.text != "BEGIN" for each in sent)
+                times_ms[shown.name] = statistics.median(_time_ms(browser, path) for _ in range(REQUESTS))
+        story.records.close()
+    slowest = ", ".join(
+        f"{name} {ms:.0f}" for name, ms in sorted(times_ms.items(), key=lambda pair: -pair[1])[:6]
+    )
+    dearest = max(counts, key=counts.__getitem__)
+    return [
+        Row.at_most(
+            "pages.statements",
+            counts[dearest],
+            "",
+            MOST_STATEMENTS,
+            f"most of {len(counts)} pages: {dearest}",
+        ),
+        Row.at_most("pages.server_ms", max(times_ms.values()), "ms", MOST_MS, f"the slowest: {slowest}"),
+    ]
+
+
+def _time_ms(browser: TestClient, path: str) -> float:
+    began_s = time.perf_counter()
+    browser.get(path)
+    return 1000 * (time.perf_counter() - began_s)
+
+
+def _grow(story: Story, services: Services) -> None:
+    more = [address_of(bytes([20 + number]) * 32) for number in range(NETWORKS - len(NAMES))]
+    story.happen(*(events.NodeAdmitted(node, node, 10 + place, 0) for place, node in enumerate(more)))
+    story.happen(*(events.Approved(TASK, node, digest("policy"), 0, 0, "0x") for node in more))
+    nodes = [*NAMES, *more]
+    for node in more:
+        declare(services, node)
+    with story.records.write() as unit:
+        for place, node in enumerate(more):
+            unit[NameRepository].set_name(node, f"Network {place}")
+        _more_rounds(unit[ProjectionRepository], nodes)
+        rows, last = [], unit[AuditRepository].last()
+        for number in range(AUDIT_ROWS):
+            said = {
+                "principal": f"conductor {number % 7}",
+                "role": "conductor",
+                "correlation_id": f"{number:032}",
+            }
+            entry = AuditEntry(
+                time_unix_s=story.time_unix_s, operation="commit", outcome="done", task=TASK, **said
+            )
+            rows.append((last := AuditRow.after(last, entry)).model_dump())
+        unit.execute(insert(AuditRowRow), rows)
+    for number in range(4, ROUNDS + 1):
+        story.evaluate(number, min(number + 100, 239))
+
+
+def _more_rounds(chain: ProjectionRepository, nodes: list[str]) -> None:
+    """Like the first, among others each time; the last is followed by an open one."""
+    first, opened, task = chain.round(TASK, 1), chain.round(TASK, 4), chain.task(TASK)
+    assert first is not None and opened is not None and task is not None  # noqa: PT018
+    block = {"changed_block": opened.changed_block + 1_000}
+    for number in range(4, ROUNDS + 1):
+        voters = sorted((nodes[(5 * number + place) % len(nodes)] for place in range(VOTERS)), key=str.lower)
+        results = tuple(ResultState(TASK, number, node, 1, 1_000, Fault.NONE, **block) for node in voters)
+        state = replace(
+            first,
+            round=number,
+            parent_digest=digest(f"aggregate {number - 1}"),
+            aggregate_digest=digest(f"aggregate {number}"),
+            seats=tuple(nodes),
+            proposers=tuple(voters[:PROPOSERS]),
+            voters=tuple(voters),
+            seals=dict.fromkeys(voters[:PROPOSERS], digest("seal")),
+            proposals=tuple(replace(first.proposals[0], node=node) for node in voters[:PROPOSERS]),
+            votes=tuple(
+                replace(first.votes[0], node=node, scores_micronats=(9_000,) * PROPOSERS) for node in voters
+            ),
+            attestations=tuple(replace(first.attestations[0], node=node) for node in voters),
+            results=results,
+            **block,
+        )
+        chain.save(state, *results)
+    counted = {"rounds_requested": ROUNDS + 1, "rounds_closed": ROUNDS, "rounds_played": ROUNDS}
+    terms = task.terms.model_copy(update={"rounds": 2 * ROUNDS})
+    chain.save(
+        replace(opened, round=ROUNDS + 1, **block),
+        replace(task, terms=terms, parent_digest=digest(f"aggregate {ROUNDS}"), **counted, **block),
+    )

@@ -1,0 +1,116 @@
+"""Debian's Chromium, a hub for it to look at, and what every page is held to."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from fastapi import FastAPI
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from deploy.local.ports import free_ports
+from orchestrator.dashboard.assets import MODULES_FOLDER
+from tests.integration import dashboard_showcase
+from tests.integration.dashboard_story import BIRS, Story, app_over, session_of
+from tests.integration.orchestrator_server import serving
+
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+WIDE, NARROW = {"width": 1440, "height": 900}, {"width": 390, "height": 844}
+PATIENCE_MS = 60_000
+"""Busy machines are slow; a page that never changes still fails."""
+expect.set_options(timeout=PATIENCE_MS)
+
+
+@contextmanager
+def running_chromium() -> Iterator[Browser]:
+    """Headless."""
+    arguments = ["--disable-gpu", "--disable-background-networking", *["--no-sandbox"] * (os.geteuid() == 0)]
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=arguments)
+        yield browser
+        browser.close()
+
+
+@contextmanager
+def served(app: FastAPI, port: int) -> Iterator[None]:
+    """At ``http://localhost:PORT``: browsers make no passkeys for an address in numbers."""
+    with serving(SimpleNamespace(app=app), port=port):  # type: ignore[arg-type]
+        yield
+
+
+@dataclass
+class Tabs:
+    """Opens pages, each in a browser of its own. None may have a script error, or break its policy."""
+
+    browser: Browser
+    pages: list[Page] = field(default_factory=list)
+    complaints: list[str] = field(default_factory=list)
+
+    def open(self, url: str, cookie: str | None = None, **options: Any) -> Page:
+        """An empty page whose paths are those of the hub at ``url``."""
+        usual = {"viewport": WIDE, "locale": "en-GB", "timezone_id": "UTC", "color_scheme": "light"}
+        context = self.browser.new_context(base_url=url, **usual | options)
+        context.set_default_timeout(PATIENCE_MS)
+        if cookie is not None:
+            context.add_cookies([{"name": "collegium_session", "value": cookie, "url": url}])
+        page = context.new_page()
+        page.on("pageerror", lambda error: self.complaints.append(str(error)))
+        page.on("console", lambda said: self.complaints.append(said.text) if said.type == "error" else None)
+        self.pages.append(page)
+        return page
+
+    def close(self) -> None:
+        """An answer that refuses, or a hub that is away, is the test's own doing."""
+        for page in self.pages:
+            page.context.close()
+        assert [each for each in self.complaints if "Failed to load resource" not in each] == []
+
+
+@dataclass
+class Showcase:
+    """The made-up consortium, being served."""
+
+    url: str
+    order: str
+    cookies: dict[str, str]
+
+    def show(self, page: Page, shown: dashboard_showcase.Shown) -> None:
+        """Go to a page as who looks at it."""
+        page.context.add_cookies(
+            [{"name": "collegium_session", "value": self.cookies[shown.role], "url": self.url}]
+        )
+        answer = page.goto(shown.path.format(order=self.order))
+        assert answer is not None
+        assert answer.ok, shown
+
+
+@contextmanager
+def showcase(folder: Path) -> Iterator[Showcase]:
+    """On a port of its own."""
+    story, (port,) = Story(folder), free_ports(1)
+    app = app_over(story, public_url=f"http://localhost:{port}")
+    order = dashboard_showcase.tell(story, app)
+    cookies = {"admin": session_of(story, "admin"), "auditor": session_of(story, "auditor")}
+    with served(app, port):
+        yield Showcase(
+            f"http://localhost:{port}", order, cookies | {"operator": session_of(story, "operator", BIRS)}
+        )
+    story.records.close()
+
+
+def violations(page: Page, only: str | None = None) -> list[str]:
+    """What axe-core finds, by all its rules or by one; contrast of 4.5 : 1 is among them."""
+    # Not as a script of the page, whose policy would refuse it.
+    if not page.evaluate("'axe' in window"):
+        page.evaluate((MODULES_FOLDER / "axe-core" / "axe.min.js").read_text() + ";0")
+    options = {"resultTypes": ["violations"], "preload": False} | ({"runOnly": [only]} if only else {})
+    found = page.evaluate("options => axe.run(options).then(result => result.violations)", options)
+    return [
+        f"{each['id']}: {node['html'][:160]} {node['failureSummary']}"
+        for each in found
+        for node in each["nodes"]
+    ]

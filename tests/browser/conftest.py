@@ -1,0 +1,25 @@
+"""One Chromium for a file of tests."""
+
+import os
+from collections.abc import Iterator
+
+import pytest
+from playwright.sync_api import Browser
+
+from tests.browser.chromium import CHROMIUM, Tabs, running_chromium
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    # Where nothing may be skipped, a missing browser is a missing install step and fails.
+    if CHROMIUM is None and "COLLEGIUM_NO_SKIPS" not in os.environ:
+        pytest.skip("Chromium is not installed (Debian's package chromium)")
+    with running_chromium() as running:
+        yield running
+
+
+@pytest.fixture
+def tabs(browser: Browser) -> Iterator[Tabs]:
+    tabs = Tabs(browser)
+    yield tabs
+    tabs.close()

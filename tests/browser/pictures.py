@@ -1,0 +1,62 @@
+"""``make pictures``: a picture of every page of the made-up consortium, into ``docs/pictures``."""
+
+import hashlib
+import sys
+import tempfile
+from pathlib import Path
+
+from playwright.sync_api import expect
+
+from tests.browser.chromium import NARROW, Tabs, running_chromium, showcase
+from tests.integration.dashboard_showcase import PAGES
+
+ROOT = Path(__file__).parents[2]
+FOLDER = ROOT / "docs" / "pictures"
+MADE_FROM = FOLDER / "made-from.sha256"
+VARIANTS = {
+    "": {},
+    "-390": {"viewport": NARROW},
+    "-dark": {"color_scheme": "dark"},
+    "-de": {"locale": "de-DE"},
+}
+IN_ALL_VARIANTS = ("overview", "round")
+
+
+def sources_digest() -> str:
+    """Of what decides how the pages look."""
+    dashboard = ROOT / "orchestrator" / "dashboard"
+    files = sorted(
+        file for part in ("templates", "texts", "static") for file in (dashboard / part).rglob("*.*")
+    )
+    return hashlib.sha256(b"".join(map(Path.read_bytes, files))).hexdigest()
+
+
+def take(folder: Path, *, is_complete: bool) -> None:
+    """With ``is_complete``, every page in every variant: to be looked at, and too many to be kept."""
+    folder.mkdir(parents=True, exist_ok=True)
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        showcase(Path(scratch)) as hub,
+        running_chromium() as browser,
+    ):
+        tabs = Tabs(browser)
+        for ending, options in VARIANTS.items():
+            page = tabs.open(hub.url, **options)
+            for shown in (
+                each for each in PAGES if is_complete or not ending or each.name in IN_ALL_VARIANTS
+            ):
+                hub.show(page, shown)
+                expect(page.locator("[data-live=opening]")).to_have_count(0)
+                page.screenshot(path=folder / f"{shown.name}{ending}.png", full_page=True)
+            page.goto("about:blank")
+        tabs.close()
+
+
+if __name__ == "__main__":
+    if sys.argv[1:]:
+        take(Path(sys.argv[1]), is_complete=True)
+    else:
+        for old in FOLDER.glob("*.png"):
+            old.unlink()
+        take(FOLDER, is_complete=False)
+        MADE_FROM.write_text(sources_digest() + "\n")
