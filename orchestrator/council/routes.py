@@ -1,10 +1,11 @@
 """The council, and its orders: they wait here for signatures, and go to the chain with enough."""
 
+import json
 from http import HTTPStatus
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query
-from pydantic import Field
+from pydantic import Field, TypeAdapter, field_validator
 
 from contracts.api.base import ListPage
 from contracts.api.council import CouncilAnswer, OrderAnswer
@@ -21,6 +22,7 @@ router = APIRouter(prefix="/v1", tags=["council"], route_class=TokenFirst)
 
 OrderInPath = Annotated[Digest, Path(description="the order's EIP-712 digest")]
 StatusInQuery = Annotated[Literal["waiting"] | None, Query(description="only those that lack signatures")]
+_ActionOfItsKind = Annotated[Action, Field(discriminator="kind")]
 
 
 class OrderSignatureRequest(Body):
@@ -33,7 +35,13 @@ class OrderSignatureRequest(Body):
 class DraftRequest(Body):
     """What the council is to order."""
 
-    action: Annotated[Action, Field(discriminator="kind")]
+    action: _ActionOfItsKind
+
+    @field_validator("action", mode="before")
+    @classmethod
+    def _converts_nothing(cls, given: object) -> Action:
+        # An action takes texts for numbers and truth values, as the command line has no others. JSON has.
+        return TypeAdapter[Action](_ActionOfItsKind).validate_json(json.dumps(given), strict=True)
 
 
 @router.get("/council", operation_id="get_council")
@@ -60,7 +68,7 @@ def submit_order(file: OrderFile, services: ServicesOfApp, caller: Caller) -> Or
     return services[OrderService].submit(file, is_admin=caller.role == "admin")
 
 
-@router.post("/order-drafts", status_code=HTTPStatus.ACCEPTED)
+@router.post("/order-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
 def draft_order(request: DraftRequest, services: ServicesOfApp, _: Caller) -> OrderAnswer:
     """Draft any order, such as one that waives a fine. The same request again changes nothing."""
     return services[OrderService].draft_alone(request.action)

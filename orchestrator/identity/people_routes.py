@@ -25,7 +25,7 @@ def list_people(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> 
     return _PEOPLE.answer(services[PeopleService].list(paging.after(_PEOPLE), paging.limit))
 
 
-@router.post("", status_code=HTTPStatus.CREATED)
+@router.post("", status_code=HTTPStatus.CREATED, responses={404: {}})
 def add_person(order: PersonOrder, services: ServicesOfApp, caller: Caller) -> PersonAnswer:
     """Add somebody who is to sign in with a passkey. They need a link to make it."""
     return services[PeopleService].add(caller, order)

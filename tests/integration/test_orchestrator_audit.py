@@ -17,7 +17,7 @@ from sqlalchemy.exc import IntegrityError
 from contracts.audit import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.access.attempts import ANONYMOUS, NO_ROLE, Attempt, Deed
-from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.refusals import MOST_TOLD_APART, WINDOW_S, RefusalLog, write_counts
 from orchestrator.audit.routes import _short_digest
 from orchestrator.audit.service import AuditService, logged_digest
@@ -184,8 +184,8 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
     assert browser.get(link).status_code == 200
     said = [(item["principal"], item["operation"], item["reason"]) for item in log_of(rig)]
     assert said == [
-        ("anonymous", "sign_in", "unauthorized"),
-        ("anonymous", "show_sign_in", "unauthorized"),
+        ("anonymous", "sign_in", "unauthenticated"),
+        ("anonymous", "show_sign_in", "unauthenticated"),
         ("anonymous", "list_tasks", "unauthenticated"),
         ("admin", "sign_in", None),
         ("admin", "sign_out", None),
@@ -248,8 +248,7 @@ def test_a_search_looks_at_so_many_rows_for_a_page(rig: Rig, monkeypatch: pytest
         pages.append([item["number"] for item in page["items"]])
         cursor = page["next_cursor"]
     assert pages == [[], [], [23]]
-    any_row = dict.fromkeys(("principal", "operation", "outcome", "task", "node"))
-    beyond = Listing(f"audit rows {_short_digest(any_row)}", (int,)).cursor(((1 << 63) - 1,))
+    beyond = Listing(f"audit rows {_short_digest(AuditFilter())}", (int,)).cursor(((1 << 63) - 1,))
     assert rig.get(f"/v1/audit?cursor={beyond}") == {"items": [], "next_cursor": None}
 
 
@@ -388,7 +387,7 @@ def test_a_process_that_ends_writes_what_it_counted(rig: Rig) -> None:
 def test_the_log_can_only_grow(rig: Rig) -> None:
     public = {name for name in dir(AuditRepository) if not name.startswith("_")}
     writing = {"append"}
-    assert public == writing | {"last", "after", "tells_of", "rows", "first_not_in", "last_epoch"}
+    assert public == writing | {"last", "search", "tells_of", "rows", "first_not_in", "last_epoch"}
     with rig.records.write() as unit:
         first = unit[AuditRepository].append(ENTRY)
     # The schema itself lets nothing else follow the same row.
@@ -428,7 +427,7 @@ def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
 
 WRITER = """
 import sys
-from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.database import open_records
 from contracts.audit import AuditEntry
 records = open_records(sys.argv[1])

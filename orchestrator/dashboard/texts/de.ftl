@@ -1106,7 +1106,7 @@ void = Die Punkte zurücknehmen …
 lead-record = <strong>{ $n ->
         [one] Ein Verbund nimmt
        *[other] { $n } Verbünde nehmen
-    } an dieser Aufgabe teil. Kein Patientendatensatz hat die Zentrale erreicht.</strong> Das weiß die Zentrale für Artikel 30 DSGVO, Stand { $time }.
+    } an dieser Aufgabe teil. Die Patientendaten bleiben in den Kliniken.</strong> Das weiß die Zentrale für Artikel 30 DSGVO, Stand { $time }.
 processing = Die Verarbeitung
 what-is-done = Was geschieht
 what-is-done-is = Kliniken trainieren auf ihren eigenen Rechnern einen Zusatz ({ $method }) zum Sprachmodell { $model }. Die Updates der Verbünde werden bewertet und zusammengeführt.

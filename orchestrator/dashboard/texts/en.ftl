@@ -1104,7 +1104,7 @@ void = Take the points back …
 lead-record = <strong>{ $n ->
         [one] One network takes
        *[other] { $n } networks take
-    } part in this task. No patient record has reached the hub.</strong> This is what the hub knows for Article 30 of the GDPR, as of { $time }.
+    } part in this task. Their patient records stay in their hospitals.</strong> This is what the hub knows for Article 30 of the GDPR, as of { $time }.
 processing = The processing
 what-is-done = What is done
 what-is-done-is = Hospitals train an add-on ({ $method }) to the language model { $model } on their own machines. The networks' updates are scored and combined.

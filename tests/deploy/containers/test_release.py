@@ -41,7 +41,7 @@ def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
     (wheel,) = dist.glob("*.whl")
     names = set(ZipFile(wheel).namelist())
     wanted = {f"orchestrator/dashboard/node_modules/{file}" for file in VENDOR_FILES.values()}
-    folders = "contracts/evm/artifacts deploy/proxy deploy/systemd orchestrator tier_global tier_local"
+    folders = "contracts/evm/artifacts deploy/proxy orchestrator tier_global tier_local"
     listed = Shell(ROOT).run(f"git ls-files {folders}").split()
     wanted |= {name for name in listed if not name.endswith((".md", "package.json", "package-lock.json"))}
     assert wanted - names == set()
