@@ -7,11 +7,12 @@ goes out. It ends with its input, so that whoever asks leaves nothing behind, ho
 import io
 import json
 import os
+import selectors
 import subprocess
 import sys
 import threading
 from collections.abc import Sequence
-from contextlib import redirect_stderr, redirect_stdout
+from contextlib import redirect_stderr, redirect_stdout, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO
@@ -29,8 +30,8 @@ class Done:
     errors: str
 
 
-def run(home: Path, arguments: Sequence[str]) -> Done:
-    """Run ``nvflare`` with these arguments; its home folder is ``home``."""
+def run(home: Path, arguments: Sequence[str], deadline_s: float = 120.0) -> Done:
+    """Run ``nvflare`` with these arguments; its home folder is ``home``. A command takes about a second."""
     global _worker
     with _turn:
         if _worker is None or _worker.poll() is not None:
@@ -39,17 +40,20 @@ def run(home: Path, arguments: Sequence[str]) -> Done:
             )
         assert _worker.stdin is not None
         assert _worker.stdout is not None
+        said = ""
         try:
-            _worker.stdin.write(json.dumps([str(home.resolve()), *arguments]) + "\n")
-            _worker.stdin.flush()
-            said = _worker.stdout.readline()
-        except BrokenPipeError:
-            said = ""
-        if not said:
-            # It was killed; the next command gets a new one.
-            _worker.kill()
-            _worker.wait()
-    return Done(**json.loads(said)) if said else Done(1, "", "the command was killed")
+            with suppress(BrokenPipeError):
+                _worker.stdin.write(json.dumps([str(home.resolve()), *arguments]) + "\n")
+                _worker.stdin.flush()
+            with selectors.DefaultSelector() as answer:
+                answer.register(_worker.stdout, selectors.EVENT_READ)
+                said = _worker.stdout.readline() if answer.select(deadline_s) else ""
+        finally:
+            if not said:
+                # The next command gets a new one, and so not the late answer to this one.
+                _worker.kill()
+                _worker.wait()
+    return Done(**json.loads(said)) if said else Done(1, "", "it was killed, or did not end; try again")
 
 
 def _work(asked: IO[str], answers: IO[str]) -> None:

@@ -1,7 +1,7 @@
 """People's jobs from signing in to the last click: Chromium, the hub, and the real contracts on Anvil.
 
 The networks sign what real ones would, over a tiny adapter; they do not train. The tests go on from one
-another, as a consortium's life does.
+another, as a consortium's life does. ``test_real_networks.py`` has networks that train.
 """
 
 import json
@@ -28,6 +28,7 @@ from orchestrator.chain.ports import Book
 from orchestrator.cli import app as collegium
 from orchestrator.identity.people import PeopleService
 from tests.browser.chromium import Tabs, served, violations
+from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub
 from tests.chain.world import (
@@ -83,16 +84,8 @@ class Consortium:
         return page
 
     def council_signs(self, page: Page) -> None:
-        """The order on this page goes to two members as a file, and comes back."""
-        file = saved(page, "Save the file", self.folder)
-        for key in COUNCIL_KEYS[:2]:
-            options = ("--key-file", str(write_key(self.folder / "member.key", key)), "--yes")
-            done = CliRunner().invoke(collegium, ["council", "sign", str(file), *options, *self.deployment])
-            assert done.exit_code == 0, done.output
-        follow(page, "Hand in a signed file")
-        page.get_by_label("The file").set_input_files(file)
-        expect(page.get_by_label("Or its text")).to_have_value(re.compile("signatures"))
-        press(page, "Hand it in")
+        keys = [write_key(self.folder / f"member-{n}.key", COUNCIL_KEYS[n]) for n in range(2)]
+        hand_in_signed(page, keys, self.folder / "deployment.json", self.folder)
         says(page, "Enough members have signed")
         self.catch_up()
         says(page, "it is in force")
@@ -110,28 +103,6 @@ class Consortium:
         body = {"name": "test", "digest": digest, "records": 200, "correct": correct + 50, "loss_nats": 1.0}
         answer = self.hub.ask("POST", f"/v1/tasks/1/rounds/{number}/evaluations", body | {"strata": strata})
         assert answer.is_success, answer.text
-
-
-def press(page: Page, button: str) -> None:
-    """By the keyboard, as everything here."""
-    page.get_by_role("button", name=button, exact=True).press("Enter")
-
-
-def follow(page: Page, *links: str) -> None:
-    for link in links:
-        with page.expect_navigation():
-            page.get_by_role("link", name=link, exact=True).first.press("Enter")
-
-
-def says(page: Page, text: str) -> None:
-    expect(page.get_by_role("main")).to_contain_text(text)
-
-
-def saved(page: Page, link: str | re.Pattern[str], folder: Path) -> Path:
-    with page.expect_download() as download:
-        page.get_by_role("link", name=link).press("Enter")
-    download.value.save_as(file := folder / download.value.suggested_filename)
-    return file
 
 
 @pytest.fixture(scope="module")
@@ -219,34 +190,31 @@ def test_an_admin_invites_a_network_checks_its_keys_and_has_it_admitted(
 
 
 def test_an_admin_drafts_a_task(whole: Consortium, admin: Page) -> None:
-    def fill(**fields: str) -> None:
-        for name, text in fields.items():
-            admin.locator(f"#{name}").fill(text)
-
-    def go_on(step: str) -> None:
-        press(admin, "Next")
-        expect(admin.locator("[aria-current=step]")).to_contain_text(step)
-        assert violations(admin) == []
-
     follow(admin, "Tasks", "New task")
-    fill(name="wards", purpose="Suggests a ward for a referral.")
-    go_on("Records")
-    fill(prompt="{text}\nWhich ward?", labels="skin\neyes", example_text="A rash.", example_answer="heart")
+    fill(admin, name="wards", purpose="Suggests a ward for a referral.")
+    go_on(admin, "Records")
+    fill(
+        admin,
+        prompt="{text}\nWhich ward?",
+        labels="skin\neyes",
+        example_text="A rash.",
+        example_answer="heart",
+    )
     press(admin, "Next")
     expect(admin.get_by_label("Its right answer")).to_have_attribute("aria-invalid", "true")
-    fill(example_answer="skin")
+    fill(admin, example_answer="skin")
     press(admin, "Show what it learns")
     expect(admin.locator("mark")).to_have_text("skin")
-    go_on("Training")
-    fill(steps="7")
-    go_on("Rounds")
-    fill(rounds="5", proposers="4", voters="4")
+    go_on(admin, "Training")
+    fill(admin, steps="7")
+    go_on(admin, "Rounds")
+    fill(admin, rounds="5", proposers="4", voters="4")
     admin.get_by_label("With money").check()
     admin.get_by_text("Finer settings").click()
     for name in ("training_s", "committing_s", "revealing_s", "attesting_s"):
         admin.locator(f"#{name}").select_option("600")
-    go_on("Networks")
-    go_on("Terms")
+    go_on(admin, "Networks")
+    go_on(admin, "Terms")
     says(admin, "In each of 5 rounds, up to 4 networks are drawn")
     press(admin, "Send it to the council")
     whole.council_signs(admin)
@@ -356,8 +324,7 @@ def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(whole: Consorti
     says(page, "2 models follow from the withdrawn records")
     follow(admin, "Overview", "Decide", "Draft the sequel")
     for step in ("Records", "Training", "Rounds", "Networks", "Terms"):
-        press(admin, "Next")
-        expect(admin.locator("[aria-current=step]")).to_contain_text(step)
+        go_on(admin, step)
     press(admin, "Send it to the council")
     whole.council_signs(admin)
     assert whole.world.views.task(2).terms.genesis_digest == whole.world.views.round(1, 1).aggregate_digest

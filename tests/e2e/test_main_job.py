@@ -5,11 +5,10 @@ import random
 import re
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
-from typing import IO
 
 import psutil
 import pytest
@@ -20,7 +19,7 @@ from contracts.task import TaskSpec
 from deploy.local import random_llama
 from deploy.local.layout import Layout
 from tests.hostile.attack import OVER_HTTP, attack
-from tests.hostile.running_copy import wait_for_hub
+from tests.hostile.running_copy import launched, read_until, wait_for_hub
 from tier_local.processes import MARK_VARIABLE
 
 PROPOSERS = 2
@@ -28,29 +27,9 @@ PROPOSERS = 2
 
 @pytest.fixture
 def launch(tmp_path: Path) -> Iterator[Callable[..., "subprocess.Popen[bytes]"]]:
-    """Starts launchers below a temporary folder; kills what a failed test left."""
-    started: list[subprocess.Popen[bytes]] = []
-
-    def start(*options: str) -> "subprocess.Popen[bytes]":
-        command = [
-            sys.executable,
-            "-m",
-            "deploy.local",
-            "--profile",
-            "tiny",
-            "--folder",
-            str(tmp_path / "run"),
-        ]
-        command += ["--model-cache", str(tmp_path / "models"), *options]
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-        started.append(process)
-        return process
-
-    yield start
-    for process in started:
-        if process.poll() is None:
-            process.kill()
-        process.wait()
+    """Starts launchers below a temporary folder; stops what a failed test left."""
+    with ExitStack() as started:
+        yield lambda *options: started.enter_context(launched(tmp_path, *options))
 
 
 def wait_until(condition: Callable[[], bool], what: str, timeout_s: float = 450.0) -> None:
@@ -58,16 +37,6 @@ def wait_until(condition: Callable[[], bool], what: str, timeout_s: float = 450.
     while not condition():
         assert time.monotonic() < deadline_s, f"waited {timeout_s:.0f} s in vain: {what}"
         time.sleep(0.1)
-
-
-def read_until(output: IO[bytes], words: str) -> str:
-    """All that is said up to the line with these words, or to the end."""
-    said = []
-    for line in output:
-        said.append(line.decode())
-        if words in said[-1]:
-            break
-    return "".join(said)
 
 
 def write_letters(file: Path) -> None:

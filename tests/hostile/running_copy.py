@@ -2,7 +2,10 @@
 
 import json
 import sqlite3
-from collections.abc import Iterable
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -110,11 +113,29 @@ class RunningCopy:
         return found
 
 
+@contextmanager
+def launched(folder: Path, *options: str) -> Iterator["subprocess.Popen[bytes]"]:
+    """The launcher with its tiny task, in ``folder / "run"``; it is stopped at the end."""
+    command = [sys.executable, "-m", "deploy.local", "--profile", "tiny", *options]
+    command += ["--folder", str(folder / "run"), "--model-cache", str(folder / "models")]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def read_until(output: Iterable[bytes], words: str) -> str:
+    """All that is said up to the line with these words."""
+    said = ""
+    for line in output:
+        said += line.decode()
+        if words in line.decode():
+            return said
+    raise AssertionError(f"the launcher ended: {said}")
+
+
 def wait_for_hub(layout: Layout, output: Iterable[bytes]) -> RunningCopy:
     """The copy, once its hub has let all networks in and the launcher says where the dashboard is."""
-    said = b""
-    for line in output:
-        said += line
-        if b" later: " in line:
-            return RunningCopy(layout, line.split(b" later: ")[1].split()[0].decode(), said.decode())
-    raise AssertionError(f"the launcher ended: {said.decode()}")
+    said = read_until(output, " later: ")
+    return RunningCopy(layout, said.split(" later: ")[1].split()[0], said)

@@ -14,7 +14,7 @@ import pytest
 
 from deploy.local.layout import Layout
 from tests.hostile.attack import EVERYBODY, attack
-from tests.hostile.running_copy import wait_for_hub
+from tests.hostile.running_copy import launched, wait_for_hub
 
 TIMES = 3
 MOST_MEMORY_MB, MOST_ROWS, MOST_GAS = 100, 2_000, 3_000_000
@@ -23,11 +23,8 @@ MOST_MEMORY_MB, MOST_ROWS, MOST_GAS = 100, 2_000, 3_000_000
 
 @pytest.fixture
 def launcher(tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
-    command = [sys.executable, "-m", "deploy.local", "--profile", "tiny", "--inner", "deployed"]
-    command += ["--folder", str(tmp_path / "run"), "--model-cache", str(tmp_path / "models")]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+    with launched(tmp_path, "--inner", "deployed") as process:
         yield process
-        process.terminate()
 
 
 @pytest.mark.timeout(1_500)

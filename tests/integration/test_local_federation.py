@@ -213,7 +213,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
 
 @pytest.mark.fault
 def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
-    network = federation.network_file("patient.json", least_sites=1, answer_seconds=40)
+    network = federation.network_file("patient.json", least_sites=1, answer_seconds=90)
     process_file = federation.site_file("hospital-2").process_file
     process_file.unlink(missing_ok=True)
     job = start(arguments(federation, tmp_path / "without", "round-3", network))

@@ -237,7 +237,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     (fault,) = collegium("rounds", "faults")[1]["items"]
     assert (fault["node"], fault["fault"], fault["fine"]) == (silent, "silent", None)
     with rig.records.read() as unit:
-        told = [event.announcement for event in unit[StreamRepository].newest(80)]
+        told = unit[StreamRepository].newest(80)
     assert [each.node for each in told if each.kind == "fault.recorded"] == [silent]
 
 

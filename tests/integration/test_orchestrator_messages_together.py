@@ -10,6 +10,7 @@ import pytest
 from contracts.api.ledger import IntentStatus
 from contracts.messages import Commit
 from orchestrator.access.attempts import Attempt, Deed, attempting
+from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.service import AuditService
 from orchestrator.chain.ports import RelayCommit
 from orchestrator.common.errors import BadSignature, Conflict, NotAllowed
@@ -80,7 +81,7 @@ def commits(rig: Rig) -> list[RelayCommit]:
 
 def rows(rig: Rig) -> list[tuple[str, str]]:
     """Who committed, by the audit log: principals and correlation ids."""
-    found = rig.app.state.services[AuditService].page(None, 1000, {}).items
+    found = rig.app.state.services[AuditService].page(None, 1000, AuditFilter()).items
     return [(row.principal, row.correlation_id) for row in found if row.operation == "commit"]
 
 

@@ -279,8 +279,8 @@ def test_a_refused_call_is_recorded_with_its_reason_and_uses_no_nonce(setting: S
     assert (mined.status, mined.nonce) == (IntentStatus.MINED, 0)
     with setting.records.read() as unit:
         (event,) = unit[StreamRepository].newest(1)
-    assert event.announcement.kind == "intent.refused"
-    assert event.announcement.facts["reason"] == "TaskUnknown"
+    assert event.kind == "intent.refused"
+    assert event.facts["reason"] == "TaskUnknown"
 
 
 def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(setting: Setting) -> None:

@@ -274,7 +274,7 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
         rig.chain.mine()
     worker.run_once()
     with rig.records.read() as unit:
-        kinds = [each.announcement.kind for each in unit[StreamRepository].newest(100)]
+        kinds = [each.kind for each in unit[StreamRepository].newest(100)]
     assert kinds.count("task.created") == 1
     assert kinds.count("node.admitted") == len(NETWORKS)
     assert "chain.reorganised" not in kinds

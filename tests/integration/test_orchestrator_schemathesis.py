@@ -68,6 +68,7 @@ KNOWN = {
     "webhook": 1,
     "delivery": 1,
     "enrolment": 1,
+    "withdrawal": 1,
 }
 """What exists in the hub."""
 ALONE = settings(
@@ -90,6 +91,8 @@ def rig() -> Rig:
     made.post("/v1/webhooks", {"url": "http://127.0.0.1:9/nobody"})
     made.start_task()
     made.play_round(1)
+    withdrawn = {"task": 1, "first_round": 1, "records": 1}
+    made.operator(NETWORKS[0].address).post(f"/v1/nodes/{NETWORKS[0].address}/withdrawals", json=withdrawn)
     assert enrol(made, statement(invite(made, "zephyr"), network="zephyr")).is_success
     return made
 

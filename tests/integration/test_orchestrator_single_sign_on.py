@@ -1,10 +1,8 @@
 """Single sign-on against a real OpenID provider (npm's oidc-provider), and against one that lies."""
 
 import json
-import os
 import re
 import secrets
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -21,7 +19,6 @@ from fastapi.testclient import TestClient
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
-from deploy.local.ports import free_ports
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock
@@ -34,46 +31,17 @@ from orchestrator.identity.single_sign_on import Attempt, RoleMap
 from orchestrator.options import AppOptions
 from tests.integration.databases import Databases, new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import DEPLOYMENT
+from tests.oidc.provider import CLIENT_SECRET, NODE, ROLES, provider_at, running_provider
 
 ORIGIN = "http://hub.test"
 DONE = f"{ORIGIN}/login/sso/done"
-CLIENT_SECRET = "a secret of the tests' own provider"
-PROVIDER = Path("tests/oidc/provider.js")
-NODE = "0x" + "11" * 20
-GROUPS = {"ada": ["staff", "consortium-admins"], "olga": ["aare-it"], "carl": ["staff"]}
-ROLES = RoleMap.parse({"consortium-admins": "admin", "aare-it": f"operator:{NODE}"})
-DEADLINE_S = 60.0
 SUBMIT = re.compile(r'<form[^>]*action="([^"]+)"')
-
-
-def provider_at(issuer: str) -> OidcProvider:
-    return OidcProvider(issuer, "collegium", CLIENT_SECRET, "groups", allows_http=True)
 
 
 @pytest.fixture(scope="module")
 def issuer() -> Iterator[str]:
-    port = free_ports(1)[0]
-    process = subprocess.Popen(
-        ["node", str(PROVIDER), str(port), DONE, CLIENT_SECRET],
-        env=os.environ | {"GROUPS": json.dumps(GROUPS)},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-    )
-    url = f"http://127.0.0.1:{port}"
-    try:
-        deadline_s = time.monotonic() + DEADLINE_S
-        while True:
-            assert process.poll() is None, process.stdout.read().decode()  # type: ignore[union-attr]
-            assert time.monotonic() < deadline_s, "the provider does not answer"
-            try:
-                httpx.get(f"{url}/.well-known/openid-configuration").raise_for_status()
-                break
-            except httpx.HTTPError:
-                time.sleep(0.05)
+    with running_provider(ORIGIN) as url:
         yield url
-    finally:
-        process.terminate()
-        process.wait(timeout=DEADLINE_S)
 
 
 @dataclass

@@ -1,5 +1,6 @@
 """Processes load no library that they do not need: it would be most of their time."""
 
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -42,3 +43,11 @@ def test_after_nvflares_process_was_killed_the_next_command_has_a_new_one(tmp_pa
     nvflare_commands._worker.kill()
     answers = [nvflare_commands.run(tmp_path, ["--version"]) for _ in range(2)]
     assert "NVFlare version" in answers[-1].output
+
+
+def test_a_command_that_hangs_ends_and_holds_up_no_other(tmp_path: Path) -> None:
+    nvflare_commands.run(tmp_path, ["--version"])
+    assert nvflare_commands._worker is not None
+    nvflare_commands._worker.send_signal(signal.SIGSTOP)
+    assert "did not end" in nvflare_commands.run(tmp_path, ["--help"], deadline_s=0.1).errors
+    assert nvflare_commands.run(tmp_path, ["--version"]).output.startswith("NVFlare version")

@@ -14,7 +14,7 @@ from tier_local.errors import BadInput, ExitCode
 from tier_local.hospital import Hospital
 
 HOSPITAL = Hospital(name="one", network="north", authority="ab" * 32, data_folder=Path("/Süd's records"))
-MADE = Made("north", 1, "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
+MADE = Made("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
 
 
 @pytest.fixture(autouse=True)

@@ -1,0 +1,58 @@
+"""What a person does on a page."""
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from playwright.sync_api import Page, expect
+from typer.testing import CliRunner
+
+from orchestrator.cli import app as collegium
+from tests.browser.chromium import violations
+
+
+def press(page: Page, button: str) -> None:
+    """By the keyboard, as everything here."""
+    page.get_by_role("button", name=button, exact=True).press("Enter")
+
+
+def follow(page: Page, *links: str) -> None:
+    for link in links:
+        with page.expect_navigation():
+            page.get_by_role("link", name=link, exact=True).first.press("Enter")
+
+
+def says(page: Page, text: str) -> None:
+    expect(page.get_by_role("main")).to_contain_text(text)
+
+
+def saved(page: Page, link: str | re.Pattern[str], folder: Path) -> Path:
+    with page.expect_download() as download:
+        page.get_by_role("link", name=link).press("Enter")
+    download.value.save_as(file := folder / download.value.suggested_filename)
+    return file
+
+
+def fill(page: Page, **fields: str) -> None:
+    for name, text in fields.items():
+        page.locator(f"#{name}").fill(text)
+
+
+def go_on(page: Page, step: str) -> None:
+    """To this step of a task's draft."""
+    press(page, "Next")
+    expect(page.locator("[aria-current=step]")).to_contain_text(step)
+    assert violations(page) == []
+
+
+def hand_in_signed(page: Page, key_files: Iterable[Path], deployment: Path, folder: Path) -> None:
+    """The order on this page goes to members of the council as a file, and comes back."""
+    file = saved(page, "Save the file", folder)
+    for key_file in key_files:
+        options = ("--key-file", str(key_file), "--deployment", str(deployment), "--yes")
+        done = CliRunner().invoke(collegium, ["council", "sign", str(file), *options])
+        assert done.exit_code == 0, done.output
+    follow(page, "Hand in a signed file")
+    page.get_by_label("The file").set_input_files(file)
+    expect(page.get_by_label("Or its text")).to_have_value(re.compile("signatures"))
+    press(page, "Hand it in")

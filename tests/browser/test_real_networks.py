@@ -1,0 +1,114 @@
+"""The dashboard of a whole run: `make demo` with its tiny task, whose networks train and score on NVFlare.
+
+A visitor follows the link that the launcher prints. Then an admin has a task of her own trained.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from contracts.digests import file_digest
+from deploy.local.council import MEMBERS, THRESHOLD
+from deploy.local.layout import Layout
+from deploy.local.profile import NETWORK_NAMES
+from deploy.local.system import orchestrator_environment
+from tests.browser.chromium import Tabs, violations
+from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says
+from tests.hostile.running_copy import RunningCopy, launched, read_until, wait_for_hub
+
+ROUND_MS = 900_000
+
+pytestmark = pytest.mark.timeout(1_800)
+
+
+@dataclass
+class Run:
+    copy: RunningCopy
+    output: Iterator[bytes]
+
+    def collegium(self, *arguments: str | Path) -> str:
+        done = subprocess.run(
+            [Path(sys.executable).with_name("collegium"), *arguments],
+            env=os.environ | orchestrator_environment(self.copy.layout),
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
+    folder = tmp_path_factory.mktemp("real")
+    with launched(folder, "--keep") as launcher:
+        assert launcher.stdout is not None
+        yield Run(wait_for_hub(Layout(folder / "run"), launcher.stdout), launcher.stdout)
+
+
+def comes_to_say(page: Page, text: str) -> None:
+    """Without anybody reloading it."""
+    expect(page.get_by_role("main")).to_contain_text(text, timeout=ROUND_MS)
+
+
+def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs: Tabs) -> None:
+    (link,) = re.findall(r"dashboard: (\S+)", run.copy.said)
+    page = tabs.open(run.copy.hub_url)
+    page.goto(link)
+    comes_to_say(page, "4 hospital networks are teaching a language model together")
+    says(page, "Tells a label from the last letter of a text")
+    comes_to_say(page, "Round 1 made a new model")
+    read_until(run.output, "everything stays up")
+    says(page, "Nothing waits for a decision, and nothing is degraded")
+    follow(page, "last-letter")
+    says(page, "before training it got")
+    follow(page, "Round 1")
+    says(page, "updates were taken in")
+    follow(page, "Networks", NETWORK_NAMES[0])
+    says(page, "hospital-2")
+    assert violations(page) == []
+
+
+def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_taken_home(
+    run: Run, tabs: Tabs, tmp_path: Path
+) -> None:
+    layout, admin = run.copy.layout, tabs.open(run.copy.hub_url)
+    link = run.collegium("dashboard-link", "--token-file", layout.tokens / "admin", "--json")
+    admin.goto(json.loads(link)["data"]["url"])
+    follow(admin, "Tasks", "New task")
+    fill(admin, name="by-hand", purpose="The same, drafted in a form.")
+    go_on(admin, "Records")
+    fill(admin, labels="a\nb\nc\nd", example_text="box", example_answer="b")
+    go_on(admin, "Training")
+    go_on(admin, "Rounds")
+    fill(admin, rounds="1", proposers="2", voters="3", min_seats="4")
+    go_on(admin, "Networks")
+    go_on(admin, "Terms")
+    press(admin, "Send it to the council")
+    keys = [layout.council_key(member) for member in MEMBERS[:THRESHOLD]]
+    hand_in_signed(admin, keys, layout.deployment, tmp_path)
+    says(admin, "it is in force")
+    follow(admin, "Open the task")
+    for network in NETWORK_NAMES:
+        settings = layout.node_settings(network)
+        run.collegium("node", "approve", "--yes", "--no-doctor", "--config", settings, "--task", "2")
+    comes_to_say(admin, "Its round is done")
+
+    follow(admin, "Models", "by-hand, round 1")
+    with run.copy.admin() as api:
+        final = api.get("/v1/tasks/2/rounds/1").json()
+    assert file_digest(saved(admin, re.compile("The add-on"), tmp_path)) == final["aggregate_digest"]
+    follow(admin, "by-hand")
+    run.collegium(
+        *("verify", "--bundle", saved(admin, "Evidence, with its proofs", tmp_path), "--task", "2"),
+        *("--signers", layout.pinned_council, "--deployment", layout.deployment),
+        *("--rpc-url", re.findall(r'rpc_url = "(.+)"', layout.hub_settings.read_text())[0]),
+    )

@@ -1,0 +1,42 @@
+"""Signing in at an organisation's provider, under a browser's rules for cookies and policies."""
+
+from pathlib import Path
+
+from playwright.sync_api import Page
+
+from deploy.local.ports import free_ports
+from tests.browser.chromium import Tabs, served
+from tests.browser.hands import follow, press, says
+from tests.integration.dashboard_story import Story, app_over
+from tests.oidc.provider import ROLES, provider_at, running_provider
+
+
+def sign_in(page: Page, name: str) -> None:
+    # The provider's own pages ask for a font from the internet.
+    page.route("https://**", lambda route: route.abort())
+    page.goto("/tasks")
+    press(page, "Sign in with your organisation")
+    page.locator("[name=login]").fill(name)
+    page.locator("[name=password]").fill("any")
+    press(page, "Sign-in")
+    press(page, "Continue")
+
+
+def test_the_groups_of_a_person_say_what_they_may(tabs: Tabs, tmp_path: Path) -> None:
+    story, (port,) = Story(tmp_path), free_ports(1)
+    # Another site than the provider's 127.0.0.1, as in real life.
+    url = f"http://localhost:{port}"
+    with running_provider(url) as issuer:
+        app = app_over(story, public_url=url, identity_provider=provider_at(issuer), roles=ROLES)
+        with served(app, port):
+            sign_in(admin := tabs.open(url), "ada")
+            says(admin, "There is no task yet")
+            follow(admin, "Settings")
+            says(admin, "ada")
+            press(admin, "Sign out")
+            says(admin, "Sign in with your organisation")
+
+            sign_in(stranger := tabs.open(url), "carl")
+            says(stranger, "Your account has no role at this hub")
+            assert stranger.request.get("/tasks").status == 401
+    story.records.close()

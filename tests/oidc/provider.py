@@ -1,0 +1,53 @@
+"""A real OpenID provider (npm's oidc-provider), and the people that it knows."""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import httpx
+
+from deploy.local.ports import free_ports
+from orchestrator.identity.oidc import OidcProvider
+from orchestrator.identity.single_sign_on import RoleMap
+
+CLIENT_SECRET = "a secret of the tests' own provider"
+PROVIDER = Path(__file__).with_suffix(".js")
+NODE = "0x" + "11" * 20
+GROUPS = {"ada": ["staff", "consortium-admins"], "olga": ["aare-it"], "carl": ["staff"]}
+ROLES = RoleMap.parse({"consortium-admins": "admin", "aare-it": f"operator:{NODE}"})
+DEADLINE_S = 60.0
+
+
+def provider_at(issuer: str) -> OidcProvider:
+    return OidcProvider(issuer, "collegium", CLIENT_SECRET, "groups", allows_http=True)
+
+
+@contextmanager
+def running_provider(hub_url: str) -> Iterator[str]:
+    """Its issuer; it sends browsers back to this hub."""
+    port = free_ports(1)[0]
+    process = subprocess.Popen(
+        ["node", str(PROVIDER), str(port), f"{hub_url}/login/sso/done", CLIENT_SECRET],
+        env=os.environ | {"GROUPS": json.dumps(GROUPS)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
+    url = f"http://127.0.0.1:{port}"
+    try:
+        deadline_s = time.monotonic() + DEADLINE_S
+        while True:
+            assert process.poll() is None, process.stdout.read().decode()  # type: ignore[union-attr]
+            assert time.monotonic() < deadline_s, "the provider does not answer"
+            try:
+                httpx.get(f"{url}/.well-known/openid-configuration").raise_for_status()
+                break
+            except httpx.HTTPError:
+                time.sleep(0.05)
+        yield url
+    finally:
+        process.terminate()
+        process.wait(timeout=DEADLINE_S)
