@@ -9,10 +9,9 @@ from anyio.to_thread import current_default_thread_limiter
 from fastapi import APIRouter, FastAPI, Response
 from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
-from starlette.types import Lifespan
+from starlette.types import Lifespan, Receive, Scope, Send
 
 from contracts.deployment import Deployment
-from orchestrator import dashboard
 from orchestrator.absences import routes as absences
 from orchestrator.access.throttle import Throttle
 from orchestrator.access.turns import THREADS
@@ -131,9 +130,10 @@ def create_app(
     app.state.metrics = Metrics(HubCollector(records, artifacts, services[EventFeed], clock))
     problems.install(app)
     app.openapi = cache(describe_app)  # type: ignore[method-assign]
-    for router in (*_ROUTERS, _own_router, *dashboard.ROUTERS):
+    for router in (*_ROUTERS, _own_router):
         # Not ``include_router``: it would describe every route a second time, in the first requests.
         app.router.routes.extend(router.routes)
+    _add_dashboard_on_demand(app)
     app.add_middleware(ResponseCache, records=records, clock=clock, throttle=throttle)
     app.add_middleware(DeadlineMiddleware, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(AuditMiddleware, audit=audit_log, streamed_prefix=artifact_router.PREFIX)
@@ -162,6 +162,20 @@ def create_app_from_environment() -> FastAPI:
     if provider is not None:
         trace_requests(app, provider)
     return app
+
+
+def _add_dashboard_on_demand(app: FastAPI) -> None:
+    """At the first request that is not for the API: loading the pages is a seventh of the time to start."""
+    not_found = app.router.default
+
+    async def add_and_look_again(scope: Scope, receive: Receive, send: Send) -> None:
+        from orchestrator.dashboard import ROUTERS
+
+        app.router.routes.extend(route for router in ROUTERS for route in router.routes)
+        app.router.default = not_found
+        await app.router(scope, receive, send)
+
+    app.router.default = add_and_look_again
 
 
 def _running(audit_log: AuditService) -> Lifespan[FastAPI]:
