@@ -18,10 +18,10 @@ from deploy.hub.certificates import key_of
 from deploy.hub.database_copy import copy_name, save_database
 from deploy.hub.folders import PRIVATE, PUBLIC, put, require_no_restore
 from deploy.hub.settings_file import AUTHORITY
-from deploy.hub.users import User, user_of
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.commands.output import bad_input
+from orchestrator.commands.users import User, user_of
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings

@@ -23,7 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from contracts.checks import RENEW_DAYS
 from deploy.hub.folders import PRIVATE, PUBLIC, put
-from deploy.hub.users import User
+from orchestrator.commands.users import User
 
 _CLOCK_SKEW = timedelta(days=1)
 _LONG = timedelta(days=3650)

@@ -137,8 +137,8 @@ def start(
     from deploy.hub.ports import is_taken
     from deploy.hub.proxy import find_nginx
     from deploy.hub.supervisor import supervise
-    from deploy.hub.users import acting_as, user_of
     from orchestrator.commands.server import require_strength
+    from orchestrator.commands.users import acting_as, user_of
     from orchestrator.monitoring.logs import configure_logs
 
     if only in (Part.SUPERLINK, Part.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
@@ -171,7 +171,7 @@ def backup(
 ) -> Answer:
     """Save the hub, while it runs. Keep the keys elsewhere than the data."""
     from deploy.hub.backup import require_new, save_data, save_keys
-    from deploy.hub.users import acting_as, user_of
+    from orchestrator.commands.users import acting_as, user_of
 
     settings, config = _hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]

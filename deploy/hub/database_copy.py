@@ -13,8 +13,8 @@ from sqlalchemy import MetaData, make_url
 
 from contracts.files import written_whole
 from deploy.hub.folders import sqlite_file
-from deploy.hub.users import acting_as, become, user_of
 from orchestrator.commands.output import CommandError
+from orchestrator.commands.users import acting_as, become, user_of
 from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings
 

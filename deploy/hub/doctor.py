@@ -28,9 +28,9 @@ from deploy.hub.parts import Part, addresses, superlink_environment
 from deploy.hub.ports import is_taken
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.units import units
-from deploy.hub.users import PROXY, SUPERLINK, acting_as, become, user_of
 from orchestrator.commands.output import CommandError
 from orchestrator.commands.server import require_schema
+from orchestrator.commands.users import PROXY, SUPERLINK, acting_as, become, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files

@@ -7,8 +7,8 @@ from typing import TypeVar
 from sqlalchemy import make_url
 
 from contracts.files import written_whole
-from deploy.hub.users import SUPERLINK, User, user_of
 from orchestrator.commands.output import bad_input
+from orchestrator.commands.users import SUPERLINK, User, user_of
 from orchestrator.settings import Settings
 
 PUBLIC, PRIVATE = 0o644, 0o600

@@ -8,8 +8,8 @@ from pathlib import Path
 from string import Template
 
 from deploy.hub.folders import PUBLIC, proxy_folder, put, registered_nodes_folder, required
-from deploy.hub.users import PROXY, user_of
 from orchestrator.commands.output import CommandError, bad_input
+from orchestrator.commands.users import PROXY, user_of
 from orchestrator.settings import Settings
 
 TEMPLATE = Path(__file__).parents[1] / "proxy" / "nginx.conf.template"

@@ -20,12 +20,12 @@ from deploy.hub.doctor import worker_runs
 from deploy.hub.folders import PUBLIC, make_folders, put, restore_marker, sqlite_file
 from deploy.hub.init import alone
 from deploy.hub.ports import is_taken
-from deploy.hub.users import acting_as, user_of
 from orchestrator.access.attempts import attempt_here
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
 from orchestrator.commands.server import trusting
+from orchestrator.commands.users import acting_as, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
 from orchestrator.composition import open_artifacts, open_database

@@ -18,11 +18,12 @@ from deploy.hub.parts import flower_connection_file, write_flower_connection
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.settings_file import AUTHORITY, CERTIFICATE
 from deploy.hub.units import units
-from deploy.hub.users import SUPERLINK, User, acting_as, make_users, user_of
+from deploy.system import make_user
 from orchestrator.access.attempts import attempt_here, attempting
 from orchestrator.audit.service import AuditedRecords
 from orchestrator.commands.output import bad_input
 from orchestrator.commands.server import record_here, require_schema
+from orchestrator.commands.users import HUB, PROXY, SUPERLINK, User, acting_as, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
 from orchestrator.database.engine import open_engine
@@ -38,7 +39,7 @@ Made = Iterator[str]
 
 def write_settings(config: Path, text: bytes, settings: Settings) -> Made:
     """The users, and hub.toml. It may hold passwords: root writes it, and the hub's own user reads it."""
-    for name in make_users(settings):
+    for name in _make_users(settings):
         yield f"the user {name}"
     if not config.exists():
         if settings.user is None:
@@ -174,3 +175,9 @@ def make_contracts(settings: Settings, config: Path, existing: Deployment | None
                 record_here(settings, "deploy_contracts")
         yield f"where the contracts are, for the council's members to keep: {file}"
     plan.unlink(missing_ok=True)
+
+
+def _make_users(settings: Settings) -> list[str]:
+    """Make those that are missing; their names. Raises SystemRefuses."""
+    names = [] if settings.user is None else [settings.user + ending for ending in (HUB, SUPERLINK, PROXY)]
+    return [name for name in names if make_user(name)]

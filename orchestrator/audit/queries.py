@@ -19,7 +19,7 @@ class AuditFilter:
     """Which rows are looked for; None means any.
 
     ``text`` is a part of who asked, of an operation of the API or of a reason; or a whole operation or
-    correlation id. A row of one of the ``operations_of_text`` has it too: pages have other words for them.
+    correlation id. Pages call operations, nodes and tasks by names: ``…_of_text`` are those that have it.
     """
 
     principal: str | None = None
@@ -32,6 +32,8 @@ class AuditFilter:
     until_unix_s: int | None = None
     text: str | None = None
     operations_of_text: tuple[str, ...] = ()
+    nodes_of_text: tuple[str, ...] = ()
+    tasks_of_text: tuple[int, ...] = ()
     is_newest_first: bool = False
 
 
@@ -74,21 +76,26 @@ class AuditRepository(Repository):
         if wanted.until_unix_s is not None:
             query = query.where(time < wanted.until_unix_s)
         if wanted.text is not None:
-            query = query.where(self._has_text(wanted.text, wanted.operations_of_text))
+            query = query.where(self._has_text(wanted.text, wanted))
         query = query.order_by(number.desc() if wanted.is_newest_first else number).limit(limit)
         return list(map(_audit_row, self._session.scalars(query)))
 
-    def _has_text(self, text: str, operations: tuple[str, ...]) -> ColumnElement[bool]:
+    def _has_text(self, text: str, wanted: AuditFilter) -> ColumnElement[bool]:
         # SQLite's LIKE does not tell capitals apart; lower() of each value would take three times as long.
         is_sqlite = self._session.get_bind().dialect.name == "sqlite"
         pattern = "%" + text.replace("/", "//").replace("%", "/%").replace("_", "/_") + "%"
         pattern = pattern.replace(" ", "_")  # any character: pages write a code's words apart
         # Operations are few: to compare them here saves a pattern for each of many rows.
         part = text.lower().replace(" ", "_")
-        operations += (text, *(each for each in (*ALLOWED, *OPEN_OPERATIONS) if part in each.lower()))
+        operations = (each for each in (*ALLOWED, *OPEN_OPERATIONS) if part in each.lower())
+        named = (
+            AuditRowRow.operation.in_((text, *operations, *wanted.operations_of_text)),
+            *([AuditRowRow.node.in_(wanted.nodes_of_text)] if wanted.nodes_of_text else []),
+            *([AuditRowRow.task.in_(wanted.tasks_of_text)] if wanted.tasks_of_text else []),
+        )
         columns = (AuditRowRow.principal, AuditRowRow.reason)
         parts = ((column.like if is_sqlite else column.ilike)(pattern, escape="/") for column in columns)
-        return or_(*parts, AuditRowRow.correlation_id == text, AuditRowRow.operation.in_(operations))
+        return or_(*parts, AuditRowRow.correlation_id == text, *named)
 
     def tells_of(self, operation: str, body_digest: str) -> bool:
         """Whether a row says that an operation with that body was done."""

@@ -12,7 +12,7 @@ from contracts.audit import AuditOutcome, AuditRow
 from contracts.messages import Address
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.audit.service import AuditService
+from orchestrator.audit.service import page_of_log
 from orchestrator.web.access import Caller, TokenFirst
 from orchestrator.web.bodies import WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
@@ -56,7 +56,8 @@ def list_audit_rows(
         principal, role, operation, outcome, task, node, since, until, text, is_newest_first=first == "newest"
     )
     listing = Listing(f"audit rows {_short_digest(wanted)}", (int,))
-    return listing.answer(services[AuditService].page(paging.after(listing), paging.limit, wanted))
+    with services.records.read() as unit:
+        return listing.answer(page_of_log(unit, paging.after(listing), paging.limit, wanted))
 
 
 @router.get("/state")

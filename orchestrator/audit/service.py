@@ -90,22 +90,22 @@ class AuditService:
         except OrchestratorError as error:
             logger.error("the last refusals are not in the audit log: %s", error)
 
-    def page(self, after: Key | None, limit: int, wanted: AuditFilter) -> Page[AuditRow]:
-        """The rows that are wanted. A page may have few or none, and others follow."""
-        with self.records.read() as unit:
-            newest = unit[AuditRepository].last()
-            last = 0 if newest is None else newest.number
-            if wanted.is_newest_first:
-                until = last if after is None else min(last, int(after[0]) - 1)
-                begin = max(0, until - MOST_SEARCHED)
-                rest = (begin + 1,) if begin else None
-            else:
-                begin = 0 if after is None else int(after[0])
-                until = min(begin + MOST_SEARCHED, MOST_EXACT)
-                rest = (until,) if last > until else None
-            found = unit[AuditRepository].search(begin, until, limit + 1, wanted)
-        page = Page.of(found, limit, lambda row: (row.number,))
-        return Page(page.items, page.next_key or rest)
+
+def page_of_log(unit: Unit, after: Key | None, limit: int, wanted: AuditFilter) -> Page[AuditRow]:
+    """The rows that are wanted. A page may have few or none, and others follow."""
+    newest = unit[AuditRepository].last()
+    last = 0 if newest is None else newest.number
+    if wanted.is_newest_first:
+        until = last if after is None else min(last, int(after[0]) - 1)
+        begin = max(0, until - MOST_SEARCHED)
+        rest = (begin + 1,) if begin else None
+    else:
+        begin = 0 if after is None else int(after[0])
+        until = min(begin + MOST_SEARCHED, MOST_EXACT)
+        rest = (until,) if last > until else None
+    found = unit[AuditRepository].search(begin, until, limit + 1, wanted)
+    page = Page.of(found, limit, lambda row: (row.number,))
+    return Page(page.items, page.next_key or rest)
 
 
 def logged_digest(digest: str) -> str:

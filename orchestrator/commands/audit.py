@@ -18,7 +18,7 @@ from orchestrator.commands.output import (
     bad_input,
     say,
 )
-from orchestrator.commands.server import ConfigOption, settings_or_error
+from orchestrator.commands.server import ConfigOption, as_hub, settings_or_error
 
 if TYPE_CHECKING:
     from contracts.audit import AuditRow
@@ -126,7 +126,8 @@ def _write_log(file: BinaryIO, url: str | None, token_file: Path | None, from_da
         from orchestrator.audit.export import log_pieces
         from orchestrator.composition import open_database
 
-        with closing(open_database(settings_or_error())) as records:
+        settings = settings_or_error()
+        with as_hub(settings), closing(open_database(settings)) as records:
             file.writelines(log_pieces(records))
     elif url is None and own_hub() is None:
         raise bad_input("say where the log is: a file, --from-database, or --url and --token-file", "no_log")

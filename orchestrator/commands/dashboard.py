@@ -1,5 +1,6 @@
 """``collegium dashboard-link``: a link that signs one browser in."""
 
+from contextlib import closing
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urljoin
 
@@ -7,7 +8,7 @@ import typer
 
 from orchestrator.commands.client import TokenFileOption, UrlOption, open_hub, own_hub
 from orchestrator.commands.output import Answer, answering, bad_input
-from orchestrator.commands.server import ConfigOption, require_schema, settings_or_error
+from orchestrator.commands.server import ConfigOption, as_hub, settings_or_error
 
 if TYPE_CHECKING:
     from contracts.api.identity import TicketAnswer
@@ -44,11 +45,14 @@ def _ticket_for(person: str, is_new_admin: bool) -> "TicketAnswer":
     from orchestrator.identity.people import PeopleService
 
     settings, clock = settings_or_error(), SystemClock()
-    require_schema(settings)
     name = "".join(filter(str.isprintable, person))[:80]
-    people = PeopleService(AuditedRecords(open_database(settings), clock), clock)
     try:
-        with attempting(attempt_here("dashboard_link")):
+        with (
+            as_hub(settings),
+            closing(open_database(settings)) as records,
+            attempting(attempt_here("dashboard_link")),
+        ):
+            people = PeopleService(AuditedRecords(records, clock), clock)
             return people.link_from_here(name, is_new_admin=is_new_admin)
     except (NotFound, Conflict) as error:
         raise bad_input(str(error), error.code) from error

@@ -1,5 +1,6 @@
 """``collegium projection …``: hold the projection against the chain, build it again; on the hub's machine."""
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -8,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.commands.output import Answer, CommandError, Commands, ExitCode
-from orchestrator.commands.server import HubSettings, checked, record_here, require_schema
+from orchestrator.commands.output import Answer, CommandError, Commands, ExitCode, bad_input
+from orchestrator.commands.server import HubSettings, as_hub, checked, record_here
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
@@ -28,7 +29,11 @@ def check(settings: HubSettings) -> Answer:
     The worker may run meanwhile. Exit code 1: a row differs.
     """
 
-    with TemporaryDirectory() as folder, _repair(settings, Path(folder) / "replica.sqlite3") as repair:
+    with (
+        as_hub(settings),
+        TemporaryDirectory() as folder,
+        _repair(settings, Path(folder) / "replica.sqlite3") as repair,
+    ):
         difference, last = repair.first_difference()
         record_here(settings, "check_projection")
     if difference is not None:
@@ -55,7 +60,7 @@ def rebuild(
     from orchestrator.lease.service import LeaseLost, WorkerLease
 
     replica_file = scratch / _replica_name(settings)
-    with _repair(settings, replica_file) as repair:
+    with as_hub(settings), _repair(settings, replica_file) as repair:
         clock, records = SystemClock(), repair.records
         lease = WorkerLease(records, clock, _HOLDER, max(settings.lease_s, _LONGEST_SWAP_S))
         try:
@@ -82,7 +87,11 @@ def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRep
     from orchestrator.migrations.migrate import migrate
     from orchestrator.worker.projection_repair import ProjectionRepair, Replica
 
-    require_schema(settings)
+    if not os.access(replica_file.parent, os.W_OK, effective_ids=True):
+        raise bad_input(
+            f"the hub's user cannot write to {replica_file.parent}: name a folder with --scratch",
+            "no_scratch",
+        )
     deployment = checked(settings.deployment)
     reader = open_reader(Endpoints(checked(settings.chain_rpc_urls)), deployment)
     replica_url = f"sqlite:///{replica_file.absolute()}"

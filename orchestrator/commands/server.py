@@ -92,6 +92,16 @@ def _allow_many_connections() -> int:
     return sys.maxsize if most == resource.RLIM_INFINITY else most
 
 
+@contextmanager
+def as_hub(settings: "Settings") -> Iterator[None]:
+    """For a command that opens the database: to that, root is the hub's user. Raises CommandError."""
+    from orchestrator.commands.users import acting_as, user_of
+
+    with acting_as(user_of(settings)):
+        require_schema(settings)
+        yield
+
+
 def record_here(settings: "Settings", operation: str) -> None:
     """Put into the audit log what this command did to something else than the records."""
     from orchestrator.access.attempts import attempt_here

@@ -1,11 +1,11 @@
 """The people who come to the dashboard under their own name: by the identity provider, or by a passkey."""
 
 from dataclasses import dataclass, replace
-from typing import Literal
+from typing import Annotated, Literal
 
+from pydantic import Field
 from sqlalchemy import delete, select
 
-from contracts.api.base import Name
 from contracts.api.identity import PersonAnswer, TicketAnswer
 from contracts.messages import Address
 from orchestrator.access import permissions
@@ -22,12 +22,15 @@ from orchestrator.web.bodies import Body
 
 MOST_PEOPLE = 1_000
 """With passkeys. The identity provider's are as many as it lets in."""
+_LETTERS = "A-Za-z0-9À-ÖØ-öø-ž"
+PersonName = Annotated[str, Field(pattern=rf"^[{_LETTERS}][{_LETTERS} ._'\-]{{0,79}}$")]
+"""Latin letters only: in the audit log, another script's could look like somebody else's name."""
 
 
 class PersonOrder(Body):
     """Somebody who is to sign in with a passkey. An operator names a node, and nobody else does."""
 
-    name: Name
+    name: PersonName
     role: Literal["admin", "operator", "auditor"]
     node: Address | None = None
 

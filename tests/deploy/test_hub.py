@@ -64,6 +64,13 @@ def test_four_commands_make_a_hub_that_its_doctor_finds_well(whole: Consortium) 
         assert whole.ask("GET", f"/static/vendor/{name}").is_success, name
 
 
+def test_root_opens_the_database_as_the_hubs_user(whole: Consortium) -> None:
+    assert whole.answer("audit verify --from-database")["rows"] > 0
+    code, said = whole.hub.attempt("collegium projection rebuild --scratch /root")
+    assert (code, "name a folder with --scratch" in said) == (2, True), said
+    assert whole.answer("projection rebuild --scratch /tmp")["block"] > 0
+
+
 def test_who_talks_to_strangers_reads_no_key(whole: Consortium) -> None:
     secrets = ["/etc/collegium/keys/relayer", "/etc/collegium/hub.toml", "/var/lib/collegium/tokens/admin"]
     for user in ("collegium-superlink", "collegium-proxy"):

@@ -177,6 +177,8 @@ def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
         ("text=OFFICE+(passkey", 5),
         ("text=declared+its+hosp", 4),
         ("text=%25", 0),
+        ("text=birs+hosp&outcome=done", 2),
+        ("text=radiology&outcome=done", 2),
         (f"node={BIRS}&role=operator&outcome=done", 2),
         ("task=2&text=&outcome=done", 2),
         ("since=2026-11-18&until=2026-11-18&outcome=done", 12),

@@ -11,7 +11,7 @@ from contracts.api.ledger import IntentStatus
 from contracts.messages import Commit
 from orchestrator.access.attempts import Attempt, Deed, attempting
 from orchestrator.audit.queries import AuditFilter
-from orchestrator.audit.service import AuditService
+from orchestrator.audit.service import page_of_log
 from orchestrator.chain.ports import RelayCommit
 from orchestrator.common.errors import BadSignature, Conflict, NotAllowed
 from orchestrator.messages.service import MessageService
@@ -81,7 +81,8 @@ def commits(rig: Rig) -> list[RelayCommit]:
 
 def rows(rig: Rig) -> list[tuple[str, str]]:
     """Who committed, by the audit log: principals and correlation ids."""
-    found = rig.app.state.services[AuditService].page(None, 1000, AuditFilter()).items
+    with rig.records.read() as unit:
+        found = page_of_log(unit, None, 1000, AuditFilter()).items
     return [(row.principal, row.correlation_id) for row in found if row.operation == "commit"]
 
 

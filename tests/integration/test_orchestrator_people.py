@@ -62,12 +62,13 @@ def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
 def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(people, "MOST_PEOPLE", 2)
     bodies = [("a", "admin", None), ("a", "auditor", None), ("b", "operator", None), ("b", "operator", ONE)]
-    bodies += [("b", "conductor", None), ("b", "auditor", None), ("c", "auditor", None)]
+    bodies += [("b", "conductor", None), ("\u0430", "auditor", None)]
+    bodies += [("Jürg D'Aragón", "auditor", None), ("c", "auditor", None)]
     answers = [
         rig.admin.post("/v1/people", json=dict(zip(("name", "role", "node"), each, strict=True)))
         for each in bodies
     ]
-    assert [each.status_code for each in answers] == [201, 409, 422, 404, 422, 201, 409]
+    assert [each.status_code for each in answers] == [201, 409, 422, 404, 422, 422, 201, 409]
 
 
 def test_a_narrowed_token_lets_nobody_in(rig: Rig) -> None:

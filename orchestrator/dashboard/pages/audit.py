@@ -12,7 +12,7 @@ from contracts.terms import DAY_S
 from orchestrator.audit.export import MEDIA_TYPE
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.audit.service import AuditService
+from orchestrator.audit.service import page_of_log
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import words_for
 from orchestrator.dashboard.visit import Visitor, form_at
@@ -42,19 +42,22 @@ class Search(BaseModel):
 
 @router.get("", name="list_audit_rows")
 def show_audit(visit: Visitor, search: Annotated[Search, Query()]) -> Response:
-    """Newest first. A word is also looked for in what the page calls an operation."""
+    """Newest first. A word is also looked for in what the page calls an operation, a node or a task."""
     words, text = words_for(visit.request), (search.text or "").lower()
     named = (each.removeprefix("did-") for each in words.ids if text and each.startswith("did-"))
-    wanted = AuditFilter(
-        **search.model_dump(exclude={"since", "until", "before"}),
-        since_unix_s=_begin_unix_s(search.since) if search.since else None,
-        until_unix_s=_begin_unix_s(search.until) + DAY_S if search.until else None,
-        operations_of_text=tuple(each for each in named if text in words(f"did-{each}").lower()),
-        is_newest_first=True,
-    )
-    page = visit.services[AuditService].page((search.before,) if search.before else None, _ROWS, wanted)
     state = visit.services[AuditSelfCheck].state()
     with visit.reading() as whole:
+        nodes, tasks = whole.nodes.values(), whole.tasks.values()
+        wanted = AuditFilter(
+            **search.model_dump(exclude={"since", "until", "before"}),
+            since_unix_s=_begin_unix_s(search.since) if search.since else None,
+            until_unix_s=_begin_unix_s(search.until) + DAY_S if search.until else None,
+            operations_of_text=tuple(each for each in named if text in words(f"did-{each}").lower()),
+            nodes_of_text=tuple(each.node for each in nodes if text in (each.name or "").lower()),
+            tasks_of_text=tuple(each.task for each in tasks if text in (each.name or "").lower()),
+            is_newest_first=True,
+        )
+        page = page_of_log(whole.unit, (search.before,) if search.before else None, _ROWS, wanted)
         return visit.page("audit", whole=whole, page=page, state=state)
 
 

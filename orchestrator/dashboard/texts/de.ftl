@@ -801,6 +801,7 @@ of-rounds = Runden, die enden
 
 lead-new-person = Sie erhalten einen Link, mit dem die Person einen Passkey anlegt. Wer über den Anmeldedienst Ihrer Organisation kommt, muss nicht hinzugefügt werden.
 add = Hinzufügen
+person-name = In lateinischen Buchstaben, so wie er im Prüfprotokoll stehen soll.
 
 ## settings/parts.html
 

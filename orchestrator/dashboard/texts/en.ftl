@@ -802,6 +802,7 @@ of-rounds = Rounds that end
 
 lead-new-person = You get a link by which they make a passkey. Who comes by your organisation's sign-in service need not be added.
 add = Add
+person-name = In Latin letters, as it shall stand in the audit log.
 
 ## settings/parts.html
 

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from deploy.system import make_user
 from orchestrator.commands.output import bad_input
 from orchestrator.settings import Settings
 
@@ -34,12 +33,6 @@ def user_of(settings: Settings, ending: str = HUB) -> User | None:
         message = f"this machine has no user {settings.user}{ending}: run `collegium hub init` as root"
         raise bad_input(message, "no_user") from None
     return User(entry.pw_name, entry.pw_uid, entry.pw_gid)
-
-
-def make_users(settings: Settings) -> list[str]:
-    """Make those that are missing; their names. Raises SystemRefuses."""
-    names = [] if settings.user is None else [settings.user + ending for ending in (HUB, SUPERLINK, PROXY)]
-    return [name for name in names if make_user(name)]
 
 
 @contextmanager
