@@ -1,5 +1,6 @@
 """The ``collegium`` command; other packages add theirs by entry points (``commands.plugins``)."""
 
+import sys
 from importlib.metadata import version
 
 import typer
@@ -29,7 +30,7 @@ app = typer.Typer(
     cls=RootGroup,
     no_args_is_help=True,
     add_completion=False,
-    pretty_exceptions_show_locals=False,
+    pretty_exceptions_enable=False,
     help="Federated fine-tuning among hospital networks that do not trust one central party.\n\n"
     "Exit codes: 0 done, 1 failed, 2 bad usage or input, 3 refused or not allowed, 4 timed out.",
 )
@@ -65,4 +66,21 @@ def _root(_: bool = typer.Option(False, "--version", callback=_say_version, help
 def main() -> None:
     """Run the command line."""
     spare_imports()
-    app()
+    try:
+        app()
+    except Exception as error:
+        if sys.flags.dev_mode:
+            raise
+        sys.exit(_unforeseen(error))
+
+
+def _unforeseen(error: Exception) -> str:
+    import traceback
+
+    from orchestrator.monitoring.logs import without_secrets
+
+    said, place = str(error).strip().partition("\n")[0], traceback.extract_tb(error.__traceback__)[-1]
+    return without_secrets(
+        f"error: nobody has foreseen this {type(error).__name__} in {place.name}: {said}\n"
+        "To report it, run the command again with PYTHONDEVMODE=1: that shows where it came from."
+    )

@@ -4,15 +4,13 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
-
 from contracts.errors import ContractViolation
 from contracts.key_file import ChainKeyError
 from deploy.system import SystemRefuses
 from orchestrator.chain.ports import CallRefused, ChainError
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
-from orchestrator.common.errors import OrchestratorError, RecordsUnavailable
-from orchestrator.migrations.revision import UnknownSchema
+from orchestrator.commands.server import database_in_words
+from orchestrator.common.errors import OrchestratorError
 from orchestrator.settings import SettingsError
 
 
@@ -20,9 +18,8 @@ from orchestrator.settings import SettingsError
 def in_words() -> Iterator[None]:
     """Turn what goes wrong on a hub's machine into a CommandError."""
     try:
-        yield
-    except UnknownSchema as error:
-        raise bad_input(str(error), "unknown_schema") from error
+        with database_in_words():
+            yield
     except SystemRefuses as error:
         raise CommandError(str(error)) from error
     except (SettingsError, ContractViolation, ChainKeyError) as error:
@@ -31,16 +28,6 @@ def in_words() -> Iterator[None]:
         raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
     except ChainError as error:
         raise CommandError(f"the chain: {error}; check rpc_url in hub.toml", code="chain_error") from error
-    except ArgumentError as error:
-        raise bad_input(
-            "database_url is neither sqlite:///FILE nor postgresql://…", "bad_settings"
-        ) from error
-    except (SQLAlchemyError, RecordsUnavailable) as error:
-        cause = error if isinstance(error, DBAPIError) else error.__cause__
-        said = str(cause.orig if isinstance(cause, DBAPIError) else error).strip().partition("\n")[0]
-        raise CommandError(
-            f"the database: {said}; check database_url in hub.toml", code="database"
-        ) from error
     except OSError as error:
         said = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         raise CommandError(said, code="bad_file") from error

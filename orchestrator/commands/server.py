@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import click
 import typer
 
-from orchestrator.commands.output import bad_input, reporting
+from orchestrator.commands.output import CommandError, bad_input, reporting
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
@@ -97,7 +97,7 @@ def as_hub(settings: "Settings") -> Iterator[None]:
     """For a command that opens the database: to that, root is the hub's user. Raises CommandError."""
     from orchestrator.commands.users import acting_as, user_of
 
-    with acting_as(user_of(settings)):
+    with database_in_words(), acting_as(user_of(settings)):
         require_schema(settings)
         yield
 
@@ -137,7 +137,7 @@ def require_strength(settings: "Settings") -> None:
 def require_schema(settings: "Settings") -> None:
     from orchestrator.migrations.revision import is_migrated
 
-    with _known_schema():
+    with database_in_words():
         has_schema = is_migrated(settings.database_url)
     if not has_schema:
         message = "the database does not have the schema of this version; run `collegium hub upgrade`"
@@ -145,13 +145,27 @@ def require_schema(settings: "Settings") -> None:
 
 
 @contextmanager
-def _known_schema() -> Iterator[None]:
+def database_in_words() -> Iterator[None]:
+    """Turn what goes wrong with the hub's database into a CommandError."""
+    from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
+
+    from orchestrator.common.errors import RecordsUnavailable
     from orchestrator.migrations.revision import UnknownSchema
 
     try:
         yield
     except UnknownSchema as error:
         raise bad_input(str(error), "unknown_schema") from error
+    except ArgumentError as error:
+        raise bad_input(
+            "database_url is neither sqlite:///FILE nor postgresql://…", "bad_settings"
+        ) from error
+    except (SQLAlchemyError, RecordsUnavailable) as error:
+        cause = error if isinstance(error, DBAPIError) else error.__cause__
+        said = str(cause.orig if isinstance(cause, DBAPIError) else error).strip().partition("\n")[0]
+        raise CommandError(
+            f"the database: {said}; check database_url in hub.toml", code="database"
+        ) from error
 
 
 def checked(work: Callable[[], Result]) -> Result:

@@ -81,5 +81,10 @@ def _without_long_words(_: WrappedLogger, __: str, line: EventDict) -> EventDict
 
 
 def _without_secrets(_: WrappedLogger, __: str, line: EventDict) -> ProcessorReturnValue:
-    """The rendered line with everything blotted out that looks like a secret: it is the last to see it."""
-    return _SECRETS.sub(BLOT, str(line))
+    """Of the rendered line: it is the last to see it."""
+    return without_secrets(str(line))
+
+
+def without_secrets(text: str) -> str:
+    """With everything blotted out that looks like a secret."""
+    return _SECRETS.sub(BLOT, text)

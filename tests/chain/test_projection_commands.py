@@ -99,5 +99,8 @@ def test_a_chain_that_does_not_answer_is_no_verdict(hub: Hub) -> None:
 def test_what_is_not_set_up_is_said(hub: Hub, tmp_path: Path) -> None:
     code, envelope = hub.run("check", COLLEGIUM_DATABASE_URL=f"sqlite:///{tmp_path}/other.sqlite3")
     assert (code, envelope["error"]["code"]) == (2, "not_migrated")
+    code, envelope = hub.run("check", COLLEGIUM_DATABASE_URL="postgresql://ada:secret@127.0.0.1:1/hub")
+    assert (code, envelope["error"]["code"]) == (1, "database")
+    assert "secret" not in envelope["error"]["message"]
     code, envelope = hub.run("check", COLLEGIUM_DEPLOYMENT_FILE=str(tmp_path / "none.json"))
     assert (code, envelope["error"]["code"]) == (2, "bad_settings")

@@ -11,6 +11,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+from orchestrator import cli
 from orchestrator.cli import app
 from orchestrator.commands import plugins
 from orchestrator.commands.output import ExitCode
@@ -178,3 +179,14 @@ def test_help_imports_nothing_heavy() -> None:
         [sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True
     )
     assert done.stdout == "[]\n"
+
+
+@pytest.mark.skipif(sys.flags.dev_mode, reason="that shows the traceback")
+def test_what_nobody_foresaw_is_a_sentence_without_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+    def failing() -> None:
+        raise RuntimeError("postgresql://ada:secret@db is odd\nand more")
+
+    monkeypatch.setattr(cli, "app", failing)
+    monkeypatch.setattr(cli, "spare_imports", lambda: None)
+    with pytest.raises(SystemExit, match=r"RuntimeError in failing: postgresql://\[redacted\]@db is odd\nTo"):
+        cli.main()
