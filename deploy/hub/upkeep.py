@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -28,7 +28,15 @@ from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.projection.state import TaskState
 from orchestrator.settings import Settings
 
-_EVERY_S = {"conductor": 2, "nodes": 2, "gas": 30, "tokens": 600, "certificates": 60, "disk": 3600}
+_EVERY_S = {
+    "conductor": 2,
+    "nodes": 2,
+    "approvals": 2,
+    "gas": 30,
+    "tokens": 600,
+    "certificates": 60,
+    "disk": 3600,
+}
 _REGISTER_AGAIN_S = 60
 _HOLDS_ROUNDS = "no round is requested"
 
@@ -90,7 +98,12 @@ class Upkeep:
             case "conductor":
                 return self._conductor()
             case "nodes":
-                return self._nodes_missing(tasks)
+                if self._nodes is None or self.settings.flower_home is None:
+                    return None
+                self._keep_keys(self.settings.flower_home, self._nodes, tasks)
+                return self._nodes_missing(task for task in tasks if _is_approved(task))
+            case "approvals":
+                return self._nodes_missing(task for task in tasks if not _is_approved(task))
             case "gas":
                 rounds = endings.rounds_of_gas(self.chain, self.relayer)
                 self._has_gas = rounds > 0
@@ -113,10 +126,9 @@ class Upkeep:
             None if nodes else f"{_HOLDS_ROUNDS}: the SuperLink does not answer; run `collegium hub doctor`"
         )
 
-    def _nodes_missing(self, tasks: list[TaskState]) -> str | None:
-        if self._nodes is None or self.settings.flower_home is None:
+    def _nodes_missing(self, tasks: Iterable[TaskState]) -> str | None:
+        if self._nodes is None:
             return None
-        self._keep_keys(self.settings.flower_home, self._nodes, tasks)
         waiting = (task for task in tasks if task.may_open_rounds and not task.has_open_round)
         short = [
             f"{_HOLDS_ROUNDS} for task {task.task}: it needs {task.terms.min_seats} nodes, "
@@ -174,3 +186,7 @@ class Upkeep:
         with self.records.write() as unit:
             unit.execute(delete(Notice).filter_by(subject=subject))
             unit.add_all([Notice(subject, sentence)] if sentence else [])
+
+
+def _is_approved(task: TaskState) -> bool:
+    return len(task.approved) >= task.terms.min_seats

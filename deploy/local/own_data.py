@@ -27,6 +27,7 @@ from tier_local.errors import BadInput, ExitCode, InnerRoundError
 from tier_local.files import make_output_folder
 from tier_local.learning import model_cache as models
 from tier_local.learning.encoding import Encoder, load_tokenizer
+from tier_local.learning.records import TRAINING_FILE
 from tier_local.preparing import drafts
 from tier_local.preparing.check import Checked, Checker, text_of
 from tier_local.preparing.columns import named_columns
@@ -44,6 +45,8 @@ _DATA: TypeAdapter[ChatData | ChoicesData] = TypeAdapter(Data)
 
 _MOST_ROWS = 4000
 """More than eight hospitals learn from in three rounds."""
+_MOST_EPOCHS = 2
+"""In a round, without a warning."""
 _CHAT_TOKENS = 256
 _LEAST_BLOCKS = 8
 
@@ -107,13 +110,21 @@ def prepare(
         rows_measured=len(answers) if max(map(len, answers), default=1) > 1 else 1,
     )
     write_json(draft, _fitted(document, sizes, folder))
-    for name, places_R in deal(np.array(checked.strata)[taken], sizes, seed).items():
+    files = deal(np.array(checked.strata)[taken], sizes, seed)
+    for name, places_R in files.items():
         make_output_folder((data / name).parent)
         lines = b"".join(checked.lines[taken[place]] + b"\n" for place in places_R)
         write_whole(data / name, lines, is_private=True)
+    fewest = min(len(places_R) for name, places_R in files.items() if name.endswith(TRAINING_FILE))
+    epochs = sizes.steps * sizes.batch_records // fewest
+    warning = (
+        f". These are few records: a hospital reads each of its {fewest} about {epochs} times in a round. "
+        "The model may learn them by heart, and then the voters refuse it"
+    )
     return (
         f"{len(taken)} records of {path.name} are dealt to eight hospitals and a test file; so that a laptop "
-        f"can do it, each hospital learns from {sizes.steps} times {sizes.batch_records} in a round"
+        f"can do it, each hospital does {sizes.steps} steps of {sizes.batch_records} records in a round"
+        f"{warning if epochs > _MOST_EPOCHS else ''}"
     )
 
 

@@ -132,7 +132,10 @@ def what_happened(resource: RoundAnswer) -> str:
         case Phase.FINAL if resource.aggregate_digest:
             return f": next parent {resource.aggregate_digest[:18]}…"
         case Phase.REJECTED:
-            return f": {_counts(resource)}; the parent is kept"
+            why = (
+                "the aggregate is worse than the parent" if resource.attestations else "nothing was accepted"
+            )
+            return f": {why} ({_counts(resource)}); the parent is kept"
         case Phase.ABORTED:
             return f": no quorum ({_counts(resource)}); it is played again"
     return ""

@@ -135,8 +135,13 @@ def require_strength(settings: "Settings") -> None:
 
 
 def require_schema(settings: "Settings") -> None:
+    """Raises CommandError unless there is a hub's database with the schema of this version."""
+    from orchestrator.common.settings_file import USUAL_FILE, settings_file
     from orchestrator.migrations.revision import is_migrated
 
+    if settings_file() is None and "database_url" not in settings.model_fields_set:
+        message = f"this machine has no {USUAL_FILE}: name the hub's settings with --config FILE"
+        raise bad_input(message, "no_settings")
     with database_in_words():
         has_schema = is_migrated(settings.database_url)
     if not has_schema:

@@ -142,7 +142,10 @@ def _contributors(
 
 
 def _limits(networks: Sequence[ContributorAnswer], results: Sequence[ResultsAnswer]) -> Iterator[Limit]:
-    yield from ("reports_unchecked", "evaluated_by_admin", "scores_are_not_care", "privacy_not_stated")
+    yield "reports_unchecked"
+    if results:
+        yield "evaluated_by_admin"
+    yield from ("scores_are_not_care", "privacy_not_stated")
     if any(each.rounds_accepted and each.report is None for each in networks):
         yield "reports_missing"
     if not any(each.strata for each in results):

@@ -165,7 +165,8 @@ def _noted(whole: Consortium) -> Iterator[Concern]:
         ),
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
         _row("endpoint", detail=Verdict.fault).where(Verdict.fault.is_not(None)),
-        _row("notice", subject=Notice.subject, detail=Notice.sentence),
+        # A task that waits for approvals is among the decisions; the hub is not ill of it.
+        _row("notice", subject=Notice.subject, detail=Notice.sentence).where(Notice.subject != "approvals"),
     )
     for row in whole.unit.execute(query).mappings():
         if row["kind"] != "conductor" or whole.open_rounds[row["task"]].round == row["round"]:

@@ -22,7 +22,9 @@ _ABOUT = (
     "The orchestrator of Collegium: federated fine-tuning among hospital networks that do not trust one "
     "central party. Errors are problem documents (RFC 9457) with a stable `code` and a correlation id. "
     "Lists are read page by page: `next_cursor` of one page is `cursor` of the next. Digests are `0x` and 64 "
-    "lower-case hex digits, amounts of token decimal strings in base units, times unix seconds."
+    "lower-case hex digits, amounts of token decimal strings in base units, times unix seconds. "
+    "All that the dashboard does is an operation here. Its pages say network for node, hospital for site, "
+    "update for proposal, add-on for adapter, gain for effect, resolution for order, and access for token."
 )
 _PROBLEMS = {
     400: ("bad_request", "The body cannot be read."),

@@ -297,7 +297,7 @@ def test_an_admin_compares_models_takes_one_home_and_prints_the_report(
     follow(admin, "Models")
     admin.get_by_label("Compare: wards, round 3").uncheck()
     admin.get_by_label("Compare: wards, round 1").check()
-    press(admin, "Compare the two that are ticked")
+    press(admin, "Compare what is ticked")
     says(admin, "Round 2 is better, by 30.0 percentage points")
     expect(admin.get_by_role("row", name="skin")).to_contain_text("Better")
     follow(admin, "Round 2")

@@ -34,6 +34,7 @@ from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import Person, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
+from orchestrator.notices.tables import Notice
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey
@@ -126,6 +127,9 @@ def test_an_empty_hub(story: Story, hub: Hub) -> None:
     hub.opens("/audit", "audit-empty")
     story.happen(events.NodeAdmitted(AARE, AARE, 1, story.time_unix_s))
     hub.opens("/", "no-task", "calm")
+    with story.records.write() as unit:
+        unit.add(Notice("nodes", "no round is requested"))
+    hub.opens("/", "no-task", "troubles", says="The hub needs care")
 
 
 def test_a_network_from_its_invitation_to_its_dismissal(story: Story, hub: Hub) -> None:
@@ -230,6 +234,14 @@ def test_a_task_whose_first_adapter_was_not_measured(story: Story, hub: Hub) -> 
     hub.opens("/tasks/1", "task-measured", "task-running", says="after round 1 it got 20.0 %")
 
 
+def test_a_round_says_why_points_were_lost(story: Story, hub: Hub) -> None:
+    story.found()
+    story.play_round(1)
+    story.play_round(2, POISONED)
+    pages = [hub.browser().get(f"/tasks/1/rounds/{number}").text for number in (1, 2)]
+    assert ["Points are lost by" in page for page in pages] == [False, True]
+
+
 def test_rounds_and_their_models(story: Story, hub: Hub) -> None:
     def round_opens(number: int, *wanted: str, says: str = "") -> None:
         hub.opens(f"/tasks/1/rounds/{number}", *wanted, says=says)
@@ -250,6 +262,7 @@ def test_rounds_and_their_models(story: Story, hub: Hub) -> None:
     round_opens(1, "round-final", "round-updates", says="The middle of the others' scores is −2.210")
     hub.opens("/models", "models")
     hub.opens(f"/models/{digest('aggregate 1')}", "model-unmeasured")
+    assert "Results were measured" not in hub.browser().get(f"/models/{digest('aggregate 1')}").text
     for number, correct in ((1, 150), (2, 153), (3, 60), (4, None), (5, None)):
         if number > 1:
             story.play_round(number)
@@ -264,6 +277,8 @@ def test_rounds_and_their_models(story: Story, hub: Hub) -> None:
     hub.opens("/models/compare", "compare-choose")
     hub.opens(compare(3, 1), "compare-differs", says="Round 1 is better, by 30.0 percentage points")
     hub.opens(compare(1, 2), "compare-alike")
+    alone = f"/models/compare?model={digest('aggregate 1')}"
+    hub.opens(alone, "compare-differs", says="Round 1 is better, by 43.0 percentage points")
     hub.opens(compare(4, 5), "compare-same_test_set")
     story.play_round(6)
     hub.opens(compare(1, 6), "compare-not_evaluated")

@@ -163,6 +163,13 @@ def test_each_route_is_an_operation_of_the_api_and_obeys_its_row(showcase: Showc
             )
 
 
+def test_who_signs_in_by_a_nodes_key_is_called_by_the_network(showcase: Showcase) -> None:
+    story, browser = showcase.story, showcase.browser("admin")
+    operator = Principal(f"operator of {BIRS}", "operator", 1 << 40, BIRS)
+    browser.cookies.set("collegium_session", SessionService(story.records, story).open(operator))
+    assert f"The key of {NAMES[BIRS]}" in words(browser.get("/").text)
+
+
 def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
     token = TokenService(showcase.story.records, showcase.story).issue("admin", "a program")
     found = showcase.browser("admin").get("/v1/overview", headers={"authorization": f"Bearer {token}"}).json()

@@ -235,6 +235,10 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     monkeypatch.delenv("COLLEGIUM_TOKEN_FILE", raising=False)
     order = ["dashboard-link", "--url", ORIGIN, "--json"]
     assert "nobody_named" in CliRunner().invoke(collegium, order).stdout
+    (empty := tmp_path / "empty").mkdir()
+    monkeypatch.chdir(empty)
+    assert "--config FILE" in CliRunner().invoke(collegium, [*order, "--person", "ada"]).stdout
+    assert list(empty.iterdir()) == []
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/elsewhere.sqlite3")
     assert "not_migrated" in CliRunner().invoke(collegium, [*order, "--person", "ada"]).stdout
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")

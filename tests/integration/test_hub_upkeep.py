@@ -122,6 +122,18 @@ def test_a_round_waits_for_conductor_gas_and_nodes_and_says_which(around: Around
     rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
 
 
+def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(around: Around) -> None:
+    rig = around.rig
+    rig.admit_networks()
+    rig.order_task()
+    rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
+    (warning,) = around.look()
+    assert "0 have approved it" in warning
+    found = rig.get("/v1/overview")
+    assert "approvals" in [each["kind"] for each in found["decisions"]]
+    assert "notice" not in [each["kind"] for each in found["troubles"]]
+
+
 def test_what_ends_is_said_weeks_before(
     around: Around, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

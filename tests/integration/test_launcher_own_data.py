@@ -43,7 +43,9 @@ def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
     layout = Layout(tmp_path / "run")
     layout.make()
     write_questions(tmp_path / "questions.json", 150)
-    assert "150 records of questions.json" in prepare(layout, tmp_path / "questions.json")
+    dealt = prepare(layout, tmp_path / "questions.json")
+    assert "150 records of questions.json" in dealt
+    assert "These are few records" in dealt
     spec = genesis(layout.folder / "draft.json", layout.folder / "models", layout.task)
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17

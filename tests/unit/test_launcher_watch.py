@@ -41,7 +41,7 @@ CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
             "aborted",
             f": no quorum ({CAME_IN}); it is played again",
         ),
-        ("rejected", f": {CAME_IN}; the parent is kept"),
+        ("rejected", f": the aggregate is worse than the parent ({CAME_IN}); the parent is kept"),
     ],
 )
 def test_a_round_that_ends_without_a_new_parent_says_what_came_in(phase: str, said: str) -> None:

@@ -39,7 +39,8 @@ def show_overview(visit: Visitor) -> Response:
         raise Unavailable(f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`")
     with visit.reading() as whole:
         living = [task for task in whole.tasks.values() if task.ended_unix_s is None]
-        shown = sorted(living or list(whole.tasks.values())[:1], key=lambda task: task.open_round is None)[:5]
+        ended = [task for task in whole.tasks.values() if task.ended_unix_s is not None]
+        shown = sorted(living + ended[:1], key=lambda task: task.open_round is None)[:5]
         return visit.page(
             "overview",
             whole=whole,

@@ -40,6 +40,7 @@ list-none = niemand
 ## ui.html
 
 print = Drucken oder als PDF sichern
+key-of = Der Schlüssel von { $network }
 task-n = Aufgabe { $n }
 task-round = { $task }, Runde { $round }
 round-n = Runde { $n }
@@ -336,7 +337,7 @@ lead-training = { $n ->
         [one] Ein Klinikverbund lehrt
        *[other] { $n } Klinikverbünde lehren gemeinsam
     } ein Sprachmodell; ihre Daten bleiben im Haus.
-lead-resting = Gerade läuft keine Runde.
+lead-resting = Hier lehren Klinikverbünde gemeinsam ein Sprachmodell; ihre Daten bleiben im Haus. Gerade läuft keine Runde.
 lead-no-task = Es gibt noch keine Aufgabe.
 lead-no-network = Noch ist kein Verbund beigetreten.
 lead-troubles = { $n ->
@@ -348,7 +349,7 @@ invite = Verbund einladen
 new-task = Neue Aufgabe
 waits-for-you = Wartet auf Sie
 waits = Wartet auf eine Entscheidung
-ends-first = was zuerst endet, zuerst
+ends-first = das Dringendste zuerst
 round-of = Runde { $n } von { $all }
 rounds-done = { $n } von { $all ->
         [one] 1 Runde
@@ -501,6 +502,7 @@ lead-model-unmeasured = <strong>Es wurde nicht an Testdaten gemessen.</strong>
 lead-model-withdrawn = Es geht auf Daten zurück, deren Einwilligung widerrufen wurde.
 not-for-care = Es dient der Forschung, nicht der Versorgung.
 compare-before = Mit dem vorigen vergleichen
+compare-start = Mit dem Ausgangsmodell vergleichen
 model-card = Modellkarte
 what-it-does = Was es tut
 made-of = Besteht aus
@@ -513,12 +515,13 @@ rounds-of-task = { $n ->
 combined-by = Vereint durch
 known-limits = Bekannte Grenzen
 who-added = Was jeder Verbund beigetragen hat
+who-added-hint = in den Runden, aus denen es stammt; Kliniken und Datensätze nach eigener Angabe
 gain-sum = Gewinn insgesamt
 by-stratum = Ergebnisse je Gruppe von Datensätzen
 take-home = Mitnehmen
 download-adapter = Der Zusatz, { $size }
 download-spec = Das Aufgabendokument
-how-to-use = Mit beiden Dateien befragt <code>collegium local</code> das Modell oder exportiert es für andere Programme.
+how-to-use = Mit beiden Dateien fragen Sie so das Modell. <code>collegium local export</code> schreibt es für andere Programme.
 same-copy = Ihre Kopie ist dieselbe, wenn <code>sha256sum</code> das zeigt:
 digest-of-base = Fingerabdruck des Basismodells
 lineage = Woher es kommt
@@ -531,8 +534,9 @@ limit-no_results_by_stratum = Es wurde nicht je Gruppe von Datensätzen gemessen
 
 ## models/compare.html
 
+starting-model = Ausgangsmodell
 against = { $b } gegen { $a }
-lead-compare-choose = Kreuzen Sie in der Liste genau zwei Modelle an.
+lead-compare-choose = Haken Sie in der Liste zwei Modelle an, oder eines, um es mit dem Ausgangsmodell seiner Aufgabe zu vergleichen.
 lead-compare-differs = <strong>{ $name } ist besser, um { $points } Prozentpunkte; das ist mehr als Zufall.</strong>
 lead-compare-alike = <strong>Keines ist eindeutig besser.</strong> Sie unterscheiden sich um { $points } Prozentpunkte, und das kann Zufall sein.
 only-differences = Nur was sich unterscheidet
@@ -558,7 +562,7 @@ lead-models = Jede abgeschlossene Runde hinterlässt ein Modell, das Sie mitnehm
 lead-models-none = Es gibt noch kein Modell. Die erste abgeschlossene Runde ergibt eines.
 show = Anzeigen
 all-models = Alle Modelle
-compare-two = Die zwei angekreuzten vergleichen
+compare-two = Angehakte vergleichen
 model = Modell
 certain = Zu 95 % sicher zwischen
 trained-by = Trainiert von
@@ -640,7 +644,7 @@ with-noise = { $n } mit Rauschen
 last-on = zuletzt am { $time }
 no-bound = keine Schranke
 budget-of-year = { $used } von { $most } im Jahr
-no-summary = Keine Klinik teilt eine Zusammenfassung. Jede führt das volle Protokoll im Haus; <code>summary_may_leave</code> in ihren Regeln teilt eine Zusammenfassung.
+no-summary = Noch hat keine Klinik eine Zusammenfassung geteilt. Jede führt das volle Protokoll im Haus; <code>summary_may_leave</code> in ihren Regeln teilt eine Zusammenfassung.
 last-rounds = Seine letzten Runden
 tasks-and-points = Aufgaben und Punkte
 in-all = insgesamt { $points }
@@ -821,7 +825,7 @@ lead-people = <strong>Die Zentrale kennt { $n ->
 lead-people-none = <strong>Die Zentrale kennt noch niemanden mit Namen.</strong> Fügen Sie Personen hinzu, damit das Prüfprotokoll sagt, wer was tat.
 add-somebody = Jemanden hinzufügen
 signs-in-with = Meldet sich an mit
-last-here = Zuletzt hier
+last-here = Zuletzt benutzt
 the-organisation = Dem Dienst der Organisation
 passkey-named = Passkey „{ $name }“
 no-passkey = Noch kein Passkey
@@ -1029,7 +1033,7 @@ terms-start = Keine beginnt vor dem { $time }.
 terms-notice = Wartezeit für Verbünde, die später beitreten: { $time }
 terms-time = Es gibt höchstens { $training } zum Trainieren, { $scoring } zum Bewerten, je { $revealing } zum Abgeben und Entsiegeln und { $attesting } zum Bestätigen.
 terms-tolerance = Ein Update wird angenommen, außer die Bewertenden finden, dass es die Antworten deutlich verschlechtert (ein Gewinn unter { $limit }).
-terms-points = Eine Runde hat 1.000 Punkte: 600 für die Trainierenden, je nach ihrem Beitrag, und 400 für die Bewertenden. Schaden kostet Punkte.
+terms-points = Eine Runde, die ein neues Modell ergibt, hat bis zu 1.000 Punkte: 600 für die Trainierenden, je nach ihrem Beitrag, und 400 für die Bewertenden. Schaden kostet Punkte, ebenso, das schlechteste Update über das beste zu stellen.
 terms-money = Punkte werden aus einem Budget bezahlt. Jeder Verbund hinterlegt eine Kaution und verliert davon 1 % für Schweigen, 5 % für nicht entsiegelte Bewertungen und 20 % für eine defekte Datei.
 terms-no-money = Es fließt kein Geld: Niemand zahlt, wird bezahlt oder bestraft.
 terms-council = Der Rat kann die Aufgabe anhalten oder beenden. Nach einer Runde hat er { $time } Zeit, ihre Punkte zurückzunehmen. Ein Verbund kann jederzeit aussteigen.
@@ -1100,6 +1104,7 @@ fault-broken = { $name } hat eine defekte Datei gesendet
 lead-round-voided = Der Rat hat ihre Punkte zurückgenommen.
 points-for-it = Punkte dafür
 voided = zurückgenommen
+points-lost = Jede Zahl gilt für Training und Bewerten zusammen. Punkte verliert, wessen Update einen Gewinn unter 0 hat, und wer beim Bewerten das schlechteste Update über das beste stellt.
 void = Die Punkte zurücknehmen …
 
 ## tasks/record.html
@@ -1166,7 +1171,7 @@ fill-organisational_measures = Organisatorische Maßnahmen
 ## tasks/round.html
 
 lead-round-final = <strong>Sie hat ein neues Modell ergeben.</strong>
-lead-round-no-better = <strong>Zusammen waren die Updates nicht besser; das Modell bleibt, wie es war.</strong>
+lead-round-no-better = <strong>Das Modell bleibt, wie es war.</strong> Nicht jedes Update wurde abgelehnt. Doch die Bewertenden haben dann das Modell geprüft, das diese zusammen ergeben, und es war schlechter als das vorige.
 lead-round-none = <strong>Kein Update wurde angenommen; das Modell bleibt, wie es war.</strong>
 lead-round-aborted = <strong>Sie wurde abgebrochen und zählt nicht.</strong> Zu wenige haben geantwortet oder zugestimmt, oder die Aufgabe wurde angehalten.
 lead-round-open = <strong>Sie läuft.</strong>

@@ -41,6 +41,7 @@ list-none = nobody
 ## ui.html
 
 print = Print, or save as PDF
+key-of = The key of { $network }
 task-n = Task { $n }
 task-round = { $task }, round { $round }
 round-n = Round { $n }
@@ -337,7 +338,7 @@ lead-training = { $n ->
         [one] One hospital network is
        *[other] { $n } hospital networks are
     } teaching a language model together; their records stay at home.
-lead-resting = No round is running now.
+lead-resting = Here hospital networks teach a language model together; their records stay at home. No round is running now.
 lead-no-task = There is no task yet.
 lead-no-network = No network has joined yet.
 lead-troubles = { $n ->
@@ -349,7 +350,7 @@ invite = Invite a network
 new-task = New task
 waits-for-you = Waits for you
 waits = Waits for a decision
-ends-first = what ends first, first
+ends-first = the most urgent first
 round-of = Round { $n } of { $all }
 rounds-done = { $n } of { $all ->
         [one] 1 round
@@ -502,6 +503,7 @@ lead-model-unmeasured = <strong>It has not been measured on test records.</stron
 lead-model-withdrawn = It follows from records whose consent was withdrawn.
 not-for-care = It is for research, not for care.
 compare-before = Compare with the one before
+compare-start = Compare with the starting model
 model-card = Model card
 what-it-does = What it does
 made-of = Made of
@@ -514,12 +516,13 @@ rounds-of-task = { $n ->
 combined-by = Combined by
 known-limits = Known limits
 who-added = What each network added
+who-added-hint = in the rounds that made it; hospitals and records by each network's own word
 gain-sum = Gain, in all
 by-stratum = Results by group of records
 take-home = Take it home
 download-adapter = The add-on, { $size }
 download-spec = The task's document
-how-to-use = With both files, <code>collegium local</code> asks the model, or exports it for other programs.
+how-to-use = With both files, this asks the model. <code>collegium local export</code> writes it for other programs.
 same-copy = Your copy is the same if <code>sha256sum</code> shows:
 digest-of-base = Fingerprint of the base model
 lineage = Where it comes from
@@ -532,8 +535,9 @@ limit-no_results_by_stratum = It was not measured for each group of records.
 
 ## models/compare.html
 
+starting-model = Starting model
 against = { $b } against { $a }
-lead-compare-choose = Tick exactly two models in the list.
+lead-compare-choose = Tick two models in the list, or one to compare it with the model that its task started from.
 lead-compare-differs = <strong>{ $name } is better, by { $points } percentage points; that is more than chance.</strong>
 lead-compare-alike = <strong>Neither is clearly better.</strong> They differ by { $points } percentage points, and that may be chance.
 only-differences = Only what differs
@@ -559,7 +563,7 @@ lead-models = Every final round leaves a model that you can take home.
 lead-models-none = There is no model yet. The first final round makes one.
 show = Show
 all-models = All models
-compare-two = Compare the two that are ticked
+compare-two = Compare what is ticked
 model = Model
 certain = 95 % certain between
 trained-by = Trained by
@@ -641,7 +645,7 @@ with-noise = { $n } with noise
 last-on = last on { $time }
 no-bound = no bound
 budget-of-year = { $used } of { $most } in a year
-no-summary = No hospital shares a summary. Each keeps the full log at home; <code>summary_may_leave</code> in its rules shares a summary.
+no-summary = No hospital has shared a summary yet. Each keeps the full log at home; <code>summary_may_leave</code> in its rules shares a summary.
 last-rounds = Its last rounds
 tasks-and-points = Tasks and points
 in-all = { $points } in all
@@ -819,7 +823,7 @@ lead-people = <strong>The hub knows { $n ->
 lead-people-none = <strong>The hub knows nobody by name yet.</strong> Add people, so that the audit log says who did what.
 add-somebody = Add somebody
 signs-in-with = Signs in with
-last-here = Last here
+last-here = Last used
 the-organisation = The organisation's service
 passkey-named = Passkey “{ $name }”
 no-passkey = No passkey yet
@@ -1027,7 +1031,7 @@ terms-start = None begins before { $time }.
 terms-notice = A network that joins the consortium later waits: { $time }.
 terms-time = There is at most { $training } to train, { $scoring } to score, { $revealing } each to hand in and to unseal, and { $attesting } to confirm.
 terms-tolerance = An update is taken in unless the scorers find that it makes the answers clearly worse (a gain below { $limit }).
-terms-points = A round has 1,000 points: 600 for those who trained, by what they added, and 400 for those who scored. Harm costs points.
+terms-points = A round that makes a new model has up to 1,000 points: 600 for those who trained, by what they added, and 400 for those who scored. Harm costs points, and so does ranking the worst update above the best.
 terms-money = Points are paid from a budget. Each network makes a deposit, and loses 1 % of it for silence, 5 % for scores left sealed, and 20 % for a broken file.
 terms-no-money = There is no money in it: nobody pays, is paid or is fined.
 terms-council = The council can pause or end the task. After a round it has { $time } to take its points back. A network can leave at any time.
@@ -1098,6 +1102,7 @@ fault-broken = { $name } sent a broken file
 lead-round-voided = The council has taken its points back.
 points-for-it = Points for it
 voided = taken back
+points-lost = Each figure is for training and scoring together. Points are lost by an update with a gain below 0, and by a scorer who ranks the worst update above the best.
 void = Take the points back …
 
 ## tasks/record.html
@@ -1164,7 +1169,7 @@ fill-organisational_measures = Organisational measures
 ## tasks/round.html
 
 lead-round-final = <strong>It made a new model.</strong>
-lead-round-no-better = <strong>Together the updates were no better, so the model stays as it was.</strong>
+lead-round-no-better = <strong>The model stays as it was.</strong> Not every update was refused. But the scorers then tried the model that those make together, and it was worse than the one before.
 lead-round-none = <strong>No update was taken in, so the model stays as it was.</strong>
 lead-round-aborted = <strong>It was broken off, and does not count.</strong> Too few answered or agreed, or the task was paused.
 lead-round-open = <strong>It is under way.</strong>
