@@ -18,6 +18,7 @@ from types import FrameType
 from contracts.api.status import STATUS_FILE
 from contracts.files import write_whole
 from contracts.owner import NotForThisUser, become_owner_of
+from contracts.terms import MAX_ROUNDS
 from tier_local import commands
 from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, Refused, RefusedBySite
 from tier_local.exchange import PARENT
@@ -157,8 +158,8 @@ def _job_options(options: argparse.Namespace) -> commands.JobOptions:
     purpose = secrets.token_hex(16) if options.purpose is None else options.purpose
     if _PURPOSE.fullmatch(purpose) is None:
         raise BadInput(f"--purpose {purpose!r}: at most 96 letters, digits, '.', '_', ':' and '-'")
-    if options.round < 1:
-        raise BadInput(f"--round {options.round}: rounds count from 1")
+    if not 1 <= options.round <= MAX_ROUNDS:
+        raise BadInput(f"--round {options.round}: rounds count from 1 to {MAX_ROUNDS}")
     asked_unix_s, deadline_unix_s = time.time(), options.deadline_unix_s
     return commands.JobOptions(
         spec_file=options.spec,

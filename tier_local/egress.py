@@ -34,6 +34,7 @@ from contracts.hash_chain import (
 )
 from contracts.hostile_text import first_fault
 from tier_local.errors import Refused
+from tier_local.files import sync_folder
 from tier_local.rules import Rule
 
 LOG_FILE = "egress.jsonl"
@@ -72,7 +73,7 @@ class Release(BaseModel):
     clip_norm: _Positive
     noise_multiplier: _Positive
     mu_squared: Annotated[float, Field(ge=0, allow_inf_nan=False)]
-    """Squared parameter of Gaussian differential privacy; these add up. 0 when the same bytes left before."""
+    """Squared parameter of Gaussian differential privacy; these add up. 0 when stored bytes are resent."""
     delta: _Positive
     epsilon_of_year: Annotated[float, Field(ge=0, allow_inf_nan=False)]
     """Spent in the 365 days up to this row, with it."""
@@ -225,15 +226,7 @@ def _forget_torn_line(folder: Path, descriptor: int, data: bytes) -> None:
         os.ftruncate(descriptor, whole_bytes)
     if whole_bytes == 0:
         # A new file's name must outlive the machine's next failure too.
-        _sync_folder(folder)
-
-
-def _sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_folder(folder)
 
 
 def _rows(data: bytes) -> Iterator[EgressRow]:

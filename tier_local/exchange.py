@@ -18,6 +18,7 @@ from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.status import Ailment, SiteNews
 from contracts.digests import Digest
 from contracts.hostile_text import first_fault
+from contracts.terms import MAX_ROUNDS
 from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, ModelMissing, Refused
 from tier_local.learning.scoring import StratumSums
 from tier_local.network import SiteName
@@ -87,7 +88,7 @@ class Assignment(_Part):
     spec: str
     """The task spec's canonical JSON."""
     parent_digest: Digest
-    round_number: Annotated[int, Field(ge=1)]
+    round_number: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """The round of the task, by which its learning rate goes."""
     adapters: Annotated[dict[str, OfferedFile], Field(max_length=MAX_CONTRIBUTIONS + 1)]
     """By the names that they have in the ``JobFile``: canonical files of the task's manifest."""
@@ -184,9 +185,6 @@ class SiteFile(_File):
 
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
 """Environment variable of a hospital's processes: the folder in which ``NAME.json`` is its ``SiteFile``."""
-
-ASKED_TASK_FILE = "asked-task.json"
-"""In a hospital's state folder: the task that its network last rehearsed, for the hospital's own doctor."""
 
 JOB_FILE = "job.json"
 OUTCOME_FILE = "outcome.json"

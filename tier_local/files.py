@@ -1,11 +1,14 @@
 """Input and output files: with a clear error where they can't be read or made."""
 
+import fcntl
 import mmap
+import os
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from contracts.files import partial
+from contracts.files import PARTIAL, partial
 from contracts.text_file import MOST_BYTES, read_text
 from tier_local.errors import BadInput
 
@@ -76,3 +79,39 @@ def make_output_folder(path: Path) -> None:
         path.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise BadInput(f"cannot create the output folder {path}: {error.strerror}") from error
+
+
+@contextmanager
+def locked_folder(folder: Path) -> Iterator[None]:
+    """Hold an exclusive lock on a folder for a short change. The kernel releases it if the process dies."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def sync_folder(folder: Path) -> None:
+    """Flush a folder's entries to disk, so that a new or renamed file survives a power failure."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def newest_first(folder: Path) -> list[Path]:
+    """List the complete files of a folder by modification time, newest first."""
+    files = [file for file in folder.iterdir() if not file.name.startswith(PARTIAL)]
+    return sorted(files, key=lambda file: file.lstat().st_mtime_ns, reverse=True)
+
+
+def keep_newest(file: Path, max_files: int) -> None:
+    """Keep `file` and the newest files beside it, `max_files` in all, and delete the rest.
+
+    This includes partial files of killed writers, so the caller must hold the lock that writers take.
+    """
+    others = [other for other in newest_first(file.parent) if other != file]
+    for other in set(file.parent.iterdir()) - {file, *others[: max_files - 1]}:
+        other.unlink()

@@ -11,7 +11,7 @@ import hashlib
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -21,7 +21,7 @@ from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST, digest_text, sha256_digest
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
-from tier_local import budgets, consent, privacy, resources
+from tier_local import budgets, consent, privacy, resources, stored_updates
 from tier_local.egress import Departure, EgressLog, Part, Release, Work, locked
 from tier_local.errors import BadInput, InnerRoundError, JobFailed, ModelMissing, Refused
 from tier_local.learning.records import Record
@@ -49,6 +49,7 @@ class Errand:
     """To whom the answer goes."""
     approved_policy_digest: str | None
     """The policy that the network approved the task with, as far as the network says one."""
+    round_number: int = 1
 
 
 @dataclass(frozen=True)
@@ -169,6 +170,7 @@ class PolicyGuard:
         self._now_unix_s, self._any_hour = now_unix_s, any_hour
         self._spec: TaskSpec | None = None
         self._records = 0
+        self._withdrawn: set[bytes] = set()
         self._next_check_s = 0.0
 
     def admit(self, spec: TaskSpec) -> None:
@@ -178,14 +180,15 @@ class PolicyGuard:
             now_unix_s = self._time_after(log)
             if self._errand.use == "train":
                 _require_steps(policy, spec, log, now_unix_s)
-                # A job that is run again may give bytes that are paid for; that shows when they are there.
+                # A retry may resend bytes that are paid for; that shows when the parent is here.
                 if not budgets.may_repeat(log.rows, spec.digest, self._errand.parent_digest):
-                    self._release(policy.privacy, log, now_unix_s, part=None)
+                    self._release(policy.privacy, log, now_unix_s, is_paid=False)
         resources.limit_memory(policy.resources)
 
     def consented(self, records: Sequence[Record]) -> Sequence[Record]:
         with consent.opened(self._state_folder) as book:
             left = book.without_withdrawn(records)
+            self._withdrawn = book.withdrawn()
         if not left:
             raise Refused(Rule.LEAST_RECORDS, f"all {len(records)} records were withdrawn")
         return left
@@ -245,6 +248,8 @@ class PolicyGuard:
         if not policy.summary_may_leave:
             return None
         self._require_in_force(policy)
+        if not policy.approves(ZERO_DIGEST if self._spec is None else self._spec.digest):
+            raise Refused(Rule.TASKS, "a summary goes only with a reply about an approved task")
         with locked(self._state_folder) as log:
             now_unix_s = self._time_after(log)
             summary = summary_of(log.rows, policy.privacy, now_unix_s)
@@ -256,15 +261,15 @@ class PolicyGuard:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         _require_records(policy, spec, self._errand.use == "train", self._records)
-        if policy.privacy is not None:
-            answer = self._made_private(policy.privacy, parent, answer)
-        parts = tuple(_parts(spec, answer))
+        if policy.privacy is not None and policy.privacy.figures == "withheld":
+            answer = replace(answer, figures={})
         with locked(self._state_folder) as log:
             now_unix_s = self._time_after(log)
             release = None
-            if answer.adapter is not None:
-                release = self._release(policy.privacy, log, now_unix_s, parts[0])
-            log.append(self._departure(policy.digest, now_unix_s, parts, release))
+            if policy.privacy is not None and answer.adapter is not None:
+                noised, release = self._noised(policy.privacy, parent, answer.adapter, log, now_unix_s)
+                answer = replace(answer, adapter=noised)
+            log.append(self._departure(policy.digest, now_unix_s, tuple(_parts(spec, answer)), release))
         return answer
 
     def words_for(self, error: InnerRoundError) -> InnerRoundError:
@@ -323,26 +328,39 @@ class PolicyGuard:
             )
         return max(now_unix_s, log.newest_unix_s)
 
-    def _made_private(self, floor: PrivacyFloor, parent: Tensors, answer: Answer) -> Answer:
-        adapter = answer.adapter
-        if adapter is not None:
-            context = f"{self._admitted().digest}\n{self._errand.parent_digest}\n{self._errand.site}".encode()
-            key = privacy.noise_key(self._state_folder)
-            adapter = privacy.clipped_and_noised(parent, adapter, floor, key, context)
-        figures = answer.figures if floor.figures == "exact" else {}
-        return Answer(adapter=adapter, figures=figures, sums=answer.sums)
+    def _noised(
+        self, floor: PrivacyFloor, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
+    ) -> tuple[Tensors, Release | None]:
+        """Return this assignment's stored update, or else store one with fresh noise; and its cost."""
+        spec = self._admitted()
+        path = stored_updates.build_update_path(
+            self._state_folder,
+            spec=spec,
+            parent=parent,
+            parent_digest=self._errand.parent_digest,
+            round_number=self._errand.round_number,
+            floor=floor,
+            withdrawn=self._withdrawn,
+        )
+        if (stored := stored_updates.load_update(path, spec.manifest)) is not None:
+            # A process that was killed between storing and logging has not paid yet.
+            is_paid = budgets.has_left(log.rows, _parts(spec, Answer(adapter=stored))[0])
+            return stored, self._release(floor, log, now_unix_s, is_paid=is_paid)
+        release = self._release(floor, log, now_unix_s, is_paid=False)
+        noised = privacy.clipped_and_noised(parent, trained, floor)
+        stored_updates.store_update(path, spec.manifest, noised)
+        return noised, release
 
     def _release(
-        self, floor: PrivacyFloor | None, log: EgressLog, now_unix_s: int, part: Part | None
+        self, floor: PrivacyFloor | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
     ) -> Release | None:
-        """What the departure of an adapter costs; None for ``part``: of one that has not left yet."""
+        """What the departure of an adapter costs; nothing for stored bytes that were charged before."""
         if floor is None:
             return None
-        repeated = part is not None and budgets.has_left(log.rows, part)
-        cost = 0.0 if repeated else privacy.mu_squared(floor)
+        cost = 0.0 if is_paid else privacy.mu_squared(floor)
         total = budgets.mu_squared_of_year(log.rows, now_unix_s) + cost
         epsilon = privacy.epsilon_of(total, floor.delta)
-        if epsilon > floor.most_epsilon_per_year and not repeated:
+        if epsilon > floor.most_epsilon_per_year and not is_paid:
             raise Refused(
                 Rule.PRIVACY_BUDGET,
                 f"the year's ε would be {epsilon:.3f}, the policy permits {floor.most_epsilon_per_year}",

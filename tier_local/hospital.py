@@ -93,11 +93,11 @@ class Hospital(BaseModel):
 
 
 def first_policy(site: str, data_folder: Path) -> dict[str, object]:
-    """Any task that the network approves, on these records; no error's words leave. ``docs/policy.md``."""
+    """Return the default policy: no task is approved, and no error's words leave. ``docs/policy.md``."""
     return {
         "schema": "collegium.policy/1",
         "site": site,
-        "tasks": "any",
+        "tasks": [],
         "base_models": "any",
         "precisions": "any",
         "trainers": ["builtin"],

@@ -21,6 +21,7 @@ from tier_local.kit_checks import certificate_check, server_checks
 from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE, count_records
 from tier_local.participant import running_process
 from tier_local.policy import read_policy, require_not_stopped
+from tier_local.policy_words import ANY_TASK_WARNING
 from tier_local.reach import has_own_folder, reach_of_site
 
 
@@ -29,15 +30,17 @@ def hospital_checks(
 ) -> list[Check]:
     """Of the machine, of its way to the network, and with ``spec`` of that task."""
     now = now or datetime.now(UTC)
+    policy = _guarded("policy", lambda: _policy(hospital))
     own = [
         confinement_check(),
-        _guarded("policy", lambda: _policy(hospital)),
+        policy,
         _guarded("egress log", lambda: _egress_log(hospital, now)),
         _guarded("withdrawals", lambda: _withdrawals(hospital)),
         _guarded("records for training", lambda: _records(hospital, TRAINING_FILE)),
         _guarded("records for voting", lambda: _records(hospital, HELDOUT_FILE)),
     ]
-    found = [*own, disk_check(settings_file.parent), *_link(hospital, settings_file, now)]
+    approvals = [_approvals(hospital)] if all_pass([policy]) else []
+    found = [*own, *approvals, disk_check(settings_file.parent), *_link(hospital, settings_file, now)]
     if spec is None:
         found.append(note("task", "the network has asked about none yet; --task FILE checks one"))
     elif all_pass(own):
@@ -68,6 +71,15 @@ def _policy(hospital: Hospital) -> str:
     if not has_own_folder(hospital.site_file(), file):
         found += "; it lies among other files: start the site again when another file takes its place"
     return found
+
+
+def _approvals(hospital: Hospital) -> Check:
+    tasks = read_policy(hospital.policy_file).tasks
+    if tasks == "any":
+        return note("approved tasks", f'{ANY_TASK_WARNING}. Write "tasks": [] to approve each one yourself')
+    if not tasks:
+        return note("approved tasks", "none, so the site refuses all work: see `collegium hospital approve`")
+    return ok("approved tasks", f"{len(tasks)}; `collegium hospital tasks` lists them")
 
 
 def _egress_log(hospital: Hospital, now: datetime) -> str:

@@ -143,8 +143,8 @@ class Policy(_Part):
 
     schema_version: Literal["collegium.policy/1"] = Field(alias="schema")
     site: SiteName
-    tasks: Digests | Anything
-    """Digests of task specs."""
+    tasks: Annotated[tuple[Digest, ...], Field(max_length=1000)] | Anything
+    """Digests of the task specs that the hospital approved. ``any`` lets the network's server choose."""
     base_models: Digests | Anything
     precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | Anything
     """What base models may be held in."""
@@ -176,8 +176,16 @@ class Policy(_Part):
 
     @property
     def digest(self) -> str:
-        """SHA-256 of the policy as canonical JSON (RFC 8785)."""
-        return sha256_digest(rfc8785.dumps(self.model_dump(mode="json", by_alias=True)))
+        """SHA-256 of the policy as canonical JSON (RFC 8785), with a list of tasks counted as empty.
+
+        A network signs this digest for each task. Approving or revoking one task must not stop the others.
+        """
+        fields = self.model_dump(mode="json", by_alias=True)
+        return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
+
+    def approves(self, task_digest: str) -> bool:
+        """Return whether the hospital approved the task with this spec digest, or opted in to any task."""
+        return self.tasks == "any" or task_digest in self.tasks
 
 
 @dataclass(frozen=True)
@@ -222,8 +230,11 @@ def refusals(policy: Policy, wish: Wish, now_unix_s: float) -> Iterator[Refusal]
     """Every rule that forbids the wish, by the policy's text and the time alone."""
     if policy.hours is not None and not policy.hours.permit(now_unix_s):
         yield Refusal(Rule.HOURS, f"no window of hours is open ({policy.hours.time_zone})")
-    if policy.tasks != "any" and wish.task_digest not in policy.tasks:
-        yield Refusal(Rule.TASKS, f"the task {wish.task_digest} is not among the policy's tasks")
+    if not policy.approves(wish.task_digest):
+        yield Refusal(
+            Rule.TASKS,
+            f"the task is not approved; review it with `collegium hospital approve {wish.task_digest}`",
+        )
     if policy.base_models != "any" and wish.base_model_digest not in policy.base_models:
         yield Refusal(
             Rule.BASE_MODELS, f"the base model {wish.base_model_digest} is not among the policy's base models"

@@ -5,6 +5,9 @@ from collections.abc import Iterator
 from tier_local import privacy
 from tier_local.policy import Policy, PrivacyFloor
 
+ANY_TASK_WARNING = (
+    "any; the network's server can run a task of its own making, also one that reads records word for word"
+)
 _GIB = 1 << 30
 
 
@@ -15,7 +18,8 @@ def words_of(policy: Policy) -> list[str]:
 
 def _lines(policy: Policy) -> Iterator[str]:
     yield f"policy of {policy.site}, digest {policy.digest}"
-    yield f"tasks: {_some_or_any(policy.tasks)}"
+    tasks = ANY_TASK_WARNING if policy.tasks == "any" else ", ".join(policy.tasks)
+    yield f"tasks: {tasks or 'none approved'}"
     yield f"base models: {_some_or_any(policy.base_models)}"
     yield f"precisions of base models: {_some_or_any(policy.precisions)}"
     yield f"training code: {_some_or_any(policy.trainers)}"

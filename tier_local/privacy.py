@@ -9,32 +9,24 @@ server included. Departures compose by adding up μ², also when each depends on
 Thakurta 2022, arXiv:2210.17520), and μ-GDP is (ε, δ)-DP with δ = Φ(μ/2 − ε/μ) − e^ε·Φ(−μ/2 − ε/μ) (Balle and
 Wang 2018, arXiv:1805.06530), exactly.
 
-The noise is a pseudo-random function of the update under a key that never leaves the hospital: the same
-update of the same parent gets the same noise, so that a job that is run again after a crash gives the same
-bytes and reveals nothing more.
+The noise is fresh randomness from the operating system at every call. It is never derived from the update:
+equal replies would then reveal equal updates. A retry resends stored bytes instead (``stored_updates``).
 
-Not covered: that numbers of finite precision are not quite Gaussian (Mironov 2012), and who can read the key.
+Not covered: that numbers of finite precision are not quite Gaussian (Mironov 2012).
 """
 
-import hashlib
-import hmac
 import math
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain
-from pathlib import Path
 
 import numpy as np
 
 from contracts.aggregation.blocks import Wide, blocks
-from contracts.files import write_whole
 from contracts.manifest import FloatArray, Manifest, Tensors
-from tier_local.errors import Refused
 from tier_local.files import mapped
 from tier_local.policy import PrivacyFloor
-from tier_local.rules import Rule
 
-KEY_BYTES = 32
 _SENSITIVITY_IN_CLIP_NORMS = 2.0
 _MOST_EPSILON = 1e6
 _BISECTIONS = 200
@@ -42,9 +34,8 @@ _ROUNDING = 1 + 1e-9
 """More than all that the arithmetic here is wrong by, so that an ε errs to the safe side."""
 _LARGE = 25.0
 """From here on erfcx is computed from its asymptotic series, whose error is below 1e-15 by then."""
-_PURPOSE = b"collegium.noise/2"
 _BLOCK = 1 << 15
-"""So many numbers get their noise at a time; with another size it is other noise."""
+"""So many numbers get their noise at a time."""
 _UNIFORM_BITS = 53
 
 
@@ -82,13 +73,11 @@ def epsilon_of(total_mu_squared: float, delta: float) -> float:
     return high * _ROUNDING
 
 
-def clipped_and_noised(
-    parent: Tensors, trained: Tensors, floor: PrivacyFloor, key: bytes, context: bytes
-) -> dict[str, FloatArray]:
-    """What may leave in place of ``trained``, read-only; ``context`` names task, parent and hospital.
+def clipped_and_noised(parent: Tensors, trained: Tensors, floor: PrivacyFloor) -> dict[str, FloatArray]:
+    """Return ``parent`` plus the clipped update plus fresh noise, read-only. Each call is one release.
 
     With full fine-tuning the update is as large as the model. So it is never held, but made block by block
-    three times: for its norm, for the seed of the noise, and for the result, which goes into a file.
+    twice: for its norm, and for the result, which goes into a file.
 
     Raises:
         OSError: there is no room for it.
@@ -102,33 +91,13 @@ def clipped_and_noised(
             return np.zeros_like(update)
         return update * (floor.clip_norm / max(norm, floor.clip_norm))
 
-    about = [_PURPOSE, context, floor.model_dump_json().encode(), manifest.head()]
-    seed = _seed(key, chain(about, (clipped(update).tobytes() for _, update in _updates(parent, trained))))
     deviation = floor.noise_multiplier * floor.clip_norm
+    # The parent is added last. The server chooses it, so its rounding must only see what has noise already.
     noised = (
-        _as_type_of(old, old + clipped(update) + deviation * _normals(seed, number, len(old))).tobytes()
-        for number, (old, update) in enumerate(_updates(parent, trained))
+        _as_type_of(old, old + (clipped(update) + deviation * _normals(len(old)))).tobytes()
+        for old, update in _updates(parent, trained)
     )
     return manifest.decode(mapped(chain([manifest.head()], noised)))
-
-
-def noise_key(folder: Path) -> bytes:
-    """The hospital's key for noise, made at its first use.
-
-    Raises:
-        Refused: it cannot be read or made.
-    """
-    file = folder / "noise.key"
-    try:
-        if not file.exists():
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_whole(file, os.urandom(KEY_BYTES), is_private=True)
-        key = file.read_bytes()
-    except OSError as error:
-        raise Refused(Rule.PRIVACY_BUDGET, f"{file}: {error.strerror}") from error
-    if len(key) != KEY_BYTES:
-        raise Refused(Rule.PRIVACY_BUDGET, f"{file} does not hold {KEY_BYTES} bytes")
-    return key
 
 
 def _as_type_of(like: FloatArray, values: Wide) -> FloatArray:
@@ -144,18 +113,10 @@ def _updates(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Wi
         yield old, new.astype(np.float64) - old.astype(np.float64)
 
 
-def _seed(key: bytes, parts: Iterable[bytes]) -> bytes:
-    keyed = hmac.new(key, digestmod=hashlib.sha256)
-    for part in parts:
-        keyed.update(len(part).to_bytes(8, "big"))
-        keyed.update(part)
-    return keyed.digest()
-
-
-def _normals(seed: bytes, block_number: int, count: int) -> Wide:
-    """Standard normal numbers by Box and Muller (1958) from the block's own stream of SHAKE-256."""
+def _normals(count: int) -> Wide:
+    """Draw standard normal numbers from the operating system's CSPRNG (Box and Muller 1958)."""
     pairs = (count + 1) // 2
-    stream = hashlib.shake_256(seed + block_number.to_bytes(8, "big")).digest(16 * pairs)
+    stream = os.urandom(16 * pairs)
     integers = np.frombuffer(stream, dtype="<u8") >> np.uint64(64 - _UNIFORM_BITS)
     # In (0, 1]: the logarithm of 0 is no number.
     uniforms = (integers.astype(np.float64) + 1.0) / float(1 << _UNIFORM_BITS)

@@ -51,7 +51,7 @@ _SENTENCES = {
     Rule.KILL_SWITCH: "the hospital has stopped all work",
     Rule.CLOCK: "the hospital's clock went back, so its budgets cannot be counted",
     Rule.HOURS: "the policy permits no work at this time",
-    Rule.TASKS: "the policy does not permit this task",
+    Rule.TASKS: "the hospital has not approved this task; its staff can run `collegium hospital approve`",
     Rule.BASE_MODELS: "the policy does not permit this base model",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this training code",

@@ -16,13 +16,12 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from contracts.api.status import SiteNews
 from contracts.errors import ContractViolation
-from contracts.files import write_whole
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
+from tier_local.approval import record_offer
 from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused
 from tier_local.exchange import (
-    ASKED_TASK_FILE,
     PARENT,
     Assignment,
     Meta,
@@ -227,13 +226,6 @@ def rehearse(site: SiteFile, assignment: Assignment, guard: Guard) -> "Encoded":
     return encoded
 
 
-def _keep_for_the_doctor(site: SiteFile, assignment: Assignment) -> None:
-    if site.state_folder is not None:
-        site.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        spec = TaskSpec.parse(assignment.spec.encode())
-        write_whole(site.state_folder / ASKED_TASK_FILE, spec.canonical_bytes())
-
-
 def _would_work(site: SiteFile, assignment: Assignment, guard: Guard) -> None:
     """Raise what would keep the site from the work, as far as that shows before it."""
     spec = _admitted_spec(assignment, guard)
@@ -265,8 +257,9 @@ def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
 
 def _answer(site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) -> Meta:
     try:
+        if site.state_folder is not None:
+            record_offer(site.state_folder, TaskSpec.parse(assignment.spec.encode()))
         if assignment.rehearses:
-            _keep_for_the_doctor(site, assignment)
             rehearse(site, assignment, guard)
             return reply_meta(Reply())
         if assignment.only_asks:
@@ -298,4 +291,5 @@ def errand_of(site: SiteFile, assignment: Assignment) -> Errand:
         data_folder=site.data_folder,
         recipient=site.recipient,
         approved_policy_digest=assignment.approved_policy_digests.get(site.site),
+        round_number=assignment.round_number,
     )

@@ -1,9 +1,14 @@
-"""The hospitals of a local run: their names, and the policy that each has of its own."""
+"""The hospitals of a local run: their names, and the policy that each has of its own.
 
+``python -m deploy.local.hospitals RUN_FOLDER SPEC_DIGEST`` approves one more task at all of them.
+"""
+
+import argparse
 from pathlib import Path
 
 from deploy.local.layout import Layout
 from deploy.local.profile import HOSPITALS_PER_NETWORK
+from tier_local.approval import approve_task
 from tier_local.hospital import first_policy, write_policy
 
 HOSPITALS = tuple(f"hospital-{number}" for number in range(1, HOSPITALS_PER_NETWORK + 1))
@@ -17,9 +22,26 @@ def policy_file(layout: Layout, network: str, hospital: str) -> Path:
     return layout.network(network) / hospital / "policy" / "policy.json"
 
 
-def write_policies(layout: Layout, network: str) -> None:
-    """Write the policies of a network's hospitals."""
+def write_policies(layout: Layout, network: str, task_digest: str) -> None:
+    """Write the policies of a network's hospitals, each of which approves the run's task."""
     for hospital in HOSPITALS:
         policy = first_policy(hospital, layout.data / network / hospital)
-        told = {"logs_may_leave": True, "summary_may_leave": True}
+        told = {"tasks": [task_digest], "logs_may_leave": True, "summary_may_leave": True}
         write_policy(policy_file(layout, network, hospital), policy | told)
+
+
+def approve_at_all_hospitals(layout: Layout, task_digest: str) -> int:
+    """Approve a task at every hospital of a run, and return how many hospitals there are."""
+    files = list(layout.folder.glob(str(policy_file(layout, "*", "*").relative_to(layout.folder))))
+    for file in files:
+        approve_task(file, task_digest)
+    return len(files)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description="Approve a task at every hospital of a local run.")
+    parser.add_argument("folder", type=Path, help="the run's folder")
+    parser.add_argument("digest", help="the task's spec digest")
+    arguments = parser.parse_args()
+    if not approve_at_all_hospitals(Layout(arguments.folder), arguments.digest):
+        parser.error(f"{arguments.folder} has no hospitals: name the folder of a run")

@@ -216,8 +216,9 @@ class MainJob:
             ],
             timeout_s=GENESIS_TIMEOUT_S,
         )
+        spec = TaskSpec.parse(self._layout.spec.read_bytes())
         for name in self._profile.networks:
-            write_policies(self._layout, name)
+            write_policies(self._layout, name, spec.digest)
 
     def _deal(self, own: OwnData) -> Path:
         """Deal the file to the hospitals; the draft of a task for it."""

@@ -3,6 +3,7 @@
 import json
 import os
 import shlex
+import sys
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from contracts.task import TaskSpec
     from tier_local.consent import Finding
     from tier_local.hospital import Hospital
+    from tier_local.policy import Policy
 
 app = typer.Typer(
     help="A hospital's site: make it, try it, run it.", add_completion=False, no_args_is_help=True
@@ -104,7 +106,8 @@ def init(
     lines = [
         f"{made.name} is in {home}, with its settings in {file.name}" + ("." if text else " as they were."),
         *([f"The user {owner_of(home)} may now read the two files in {records}, by an ACL."] * is_let),
-        f"Read its policy, {made.policy_file}: a first one permits any task that your network approves.",
+        f"Read its policy, {made.policy_file}. A first one permits no task until you approve it.",
+        'With "tasks": "any" there, the network\'s server could run any task, and read records by one.',
         "",
         "Next:",
         *([] if folder is None else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(file))}"]),
@@ -113,6 +116,7 @@ def init(
         if is_of_system
         else f"  collegium hospital start    # a unit for systemd is in {home / 'systemd'}",
         "  collegium hospital doctor",
+        "  collegium hospital approve    # when your network has offered a task",
     ]
     facts = {"config": str(file), "policy": str(made.policy_file), **_facts_of_request(made, file, key)}
     finish(facts, "\n".join(lines), as_json)
@@ -147,6 +151,95 @@ def start(config: ConfigOption = None) -> None:
         serve(kit)
 
 
+@app.command()
+def approve(
+    digest: Annotated[
+        str | None, typer.Argument(help="The task's spec digest; without it, the newest task that waits.")
+    ] = None,
+    task: Annotated[Path | None, typer.Option(help="A task.json, instead of an offered task.")] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --task.")] = False,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show what a task does with your records and what it risks, and approve it if you agree."""
+    from deploy.network.machine import Failure, telling
+    from tier_local.approval import approve_task
+    from tier_local.commands import read_spec
+    from tier_local.task_review import describe_task, find_risks
+
+    with telling(as_json):
+        if yes and digest is None and task is None:
+            raise Failure("--yes needs DIGEST or --task: otherwise the server would choose what you approve")
+        # First: it is the caller's file, and root becomes the site's user.
+        spec = None if task is None else read_spec(task)
+        hospital, _ = _settings(config)
+        policy = _read_policy(hospital)
+        spec = spec or _find_offer(hospital, digest, policy)
+        if digest not in (None, spec.digest):
+            raise Failure(f"{task} has the digest {spec.digest}, not {digest}: ask the task's author")
+        risks = find_risks(spec, policy)
+        warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in risks]
+        typer.echo("\n".join([*describe_task(spec), "", *warnings]), err=True)
+        if not (yes or policy.approves(spec.digest)):
+            typer.echo("Compare the digest with the one that the consortium's council signed.", err=True)
+            typer.echo(
+                f"Type yes to let {spec.name} use the records of {hospital.name}: ", nl=False, err=True
+            )
+            if sys.stdin.readline().strip().lower() != "yes":
+                raise Failure("nothing was approved; scripts can pass --yes", ExitCode.REFUSED)
+        approve_task(hospital.policy_file, spec.digest)
+        if policy.tasks == "any":
+            words = f'{hospital.policy_file} says "tasks": "any", so every task is permitted already.'
+        else:
+            words = f"{spec.name} is approved: {spec.digest}.{_restart_hint(hospital)}"
+    facts = {"name": spec.name, "digest": spec.digest, "warnings": [asdict(risk) for risk in risks]}
+    finish(facts, words, as_json)
+
+
+@app.command()
+def revoke(
+    digest: Annotated[str, typer.Argument(help="The spec digest of an approved task.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take back the approval of a task. Work on it stops, also in the middle of a round."""
+    from deploy.network.machine import telling
+    from tier_local.approval import revoke_task
+
+    with telling(as_json):
+        hospital, _ = _settings(config)
+        _read_policy(hospital)
+        revoke_task(hospital.policy_file, digest)
+        words = f"{digest} is no longer approved.{_restart_hint(hospital)}"
+    finish({"digest": digest}, words, as_json)
+
+
+@app.command()
+def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """List the tasks that the network offered, newest first, and those that you approved."""
+    from deploy.network.machine import telling
+    from tier_local.approval import list_offers
+    from tier_local.policy_words import ANY_TASK_WARNING
+
+    with telling(as_json):
+        hospital, _ = _settings(config)
+        policy = _read_policy(hospital)
+        names = {spec.digest: spec.name for spec in list_offers(hospital.state_folder)}
+    is_any = policy.tasks == "any"
+    rows = [
+        {
+            "digest": each,
+            "name": names.get(each),
+            "status": "approved" if policy.approves(each) else "pending",
+        }
+        for each in dict.fromkeys([*names, *(() if is_any else policy.tasks)])
+    ]
+    lines = [f"{row['status']:<8}  {row['digest']}  {row['name'] or ''}".rstrip() for row in rows]
+    if is_any:
+        lines.append(f"The policy's tasks: {ANY_TASK_WARNING}.")
+    finish({"tasks": rows, "any": is_any}, "\n".join(lines) or "No task was offered or approved.", as_json)
+
+
 @app.command("fetch-model")
 def fetch_model(
     at: Annotated[
@@ -164,6 +257,12 @@ def fetch_model(
         hospital, _, spec = _opened(config, task)
         if spec is None:
             raise Failure("the network has asked about no task yet: name one with --task")
+        # The server chose this spec, and with it what would be downloaded.
+        if task is None and not _read_policy(hospital).approves(spec.digest):
+            raise Failure(
+                f"the task {spec.name} is not approved: run `collegium hospital approve {spec.digest}` first",
+                ExitCode.REFUSED,
+            )
         typer.echo(f"getting {spec.base_model.source} …", err=True)
         folder = fetch_base_model(hospital, spec.base_model, at)
     finish({"folder": str(folder)}, f"it is in {folder}; the site need not be started again", as_json)
@@ -271,15 +370,47 @@ def _settings(config: Path | None) -> "tuple[Hospital, Path]":
 
 
 def _opened(config: Path | None, task: Path | None) -> "tuple[Hospital, Path, TaskSpec | None]":
+    from tier_local.approval import list_offers
     from tier_local.commands import read_spec
-    from tier_local.exchange import ASKED_TASK_FILE
 
     # First: it is the caller's file, and root becomes the site's user.
     spec = None if task is None else read_spec(task)
     hospital, file = _settings(config)
-    if spec is None and (asked := hospital.state_folder / ASKED_TASK_FILE).exists():
-        spec = read_spec(asked)
-    return hospital, file, spec
+    return hospital, file, spec or next(iter(list_offers(hospital.state_folder)), None)
+
+
+def _read_policy(hospital: "Hospital") -> "Policy":
+    from deploy.network.machine import Failure
+    from tier_local.errors import Refused
+    from tier_local.policy import read_policy
+
+    try:
+        return read_policy(hospital.policy_file)
+    except Refused as error:
+        raise Failure(error.detail) from error
+
+
+def _find_offer(hospital: "Hospital", digest: str | None, policy: "Policy") -> "TaskSpec":
+    """Return the offered spec with this digest; without a digest, the newest one that is not approved."""
+    from deploy.network.machine import Failure
+    from tier_local.approval import list_offers
+
+    for spec in list_offers(hospital.state_folder):
+        if spec.digest == digest or (digest is None and not policy.approves(spec.digest)):
+            return spec
+    what = "no task that waits for approval" if digest is None else f"no task with the digest {digest}"
+    raise Failure(
+        f"the network has offered {what}: see `collegium hospital tasks`, ask the network to run "
+        "`collegium node approve`, or name a task.json with --task"
+    )
+
+
+def _restart_hint(hospital: "Hospital") -> str:
+    from tier_local.reach import has_own_folder
+
+    if has_own_folder(hospital.site_file(), hospital.policy_file):
+        return ""
+    return " The policy lies among other files, so restart the site: until then it refuses all work."
 
 
 def _way_of_request(hospital: "Hospital", file: Path, key: str) -> list[str]:

@@ -17,6 +17,7 @@ from playwright.sync_api import Page, expect
 
 from contracts.digests import file_digest
 from deploy.local.council import MEMBERS, THRESHOLD
+from deploy.local.hospitals import approve_at_all_hospitals
 from deploy.local.layout import Layout
 from deploy.local.profile import NETWORK_NAMES
 from deploy.local.system import orchestrator_environment
@@ -97,6 +98,8 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_taken_home(
     hand_in_signed(admin, keys, layout.deployment, tmp_path)
     says(admin, "it is in force")
     follow(admin, "Open the task")
+    with run.copy.admin() as api:
+        approve_at_all_hospitals(layout, api.get("/v1/tasks/2").json()["terms"]["spec_digest"])
     for network in NETWORK_NAMES:
         settings = layout.node_settings(network)
         run.collegium("node", "approve", "--yes", "--no-doctor", "--config", settings, "--task", "2")

@@ -153,6 +153,11 @@ def approve(whole: Consortium, network: str) -> None:
         return "hospitals: all are connected" in node.machine.attempt("collegium node doctor")[1]
 
     until(are_connected, WAIT_S, f"the hospitals of {network}")
+    code, said = node.machine.attempt(node.commands("node approves"), typed="yes\n")
+    assert code == 3, said
+    assert "collegium hospital approve" in said
+    for number in (1, 2):
+        site(whole, network, number).step("hospital approves", typed="yes\n")
     if network != NETWORKS[0]:
         code, said = node.machine.attempt(node.commands("node approves"), typed="yes\n")
         assert code == 3, said
@@ -191,6 +196,6 @@ def test_every_step_of_the_page_was_run_and_they_are_few() -> None:
     counted = {
         ("node",): 4,
         ("hospital", "hospital starts"): 3,
-        ("task", "member approves", "node approves", "fetch"): 5,
+        ("task", "member approves", "hospital approves", "node approves", "fetch"): 6,
     }
     assert {steps: sum(len(commands_in(PAGE[step])) for step in steps) for steps in counted} == counted

@@ -8,6 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from contracts.digests import ZERO_DIGEST
 from deploy.local import toy_data
 from deploy.local.federations import start_hospitals
 from deploy.local.hospitals import HOSPITALS, write_policies
@@ -30,7 +31,7 @@ def layout(tmp_path: Path) -> Layout:
     layout = Layout(tmp_path / "run")
     layout.make()
     toy_data.build(1, layout.data, [NETWORK], len(HOSPITALS))
-    write_policies(layout, NETWORK)
+    write_policies(layout, NETWORK, ZERO_DIGEST)
     return layout
 
 

@@ -158,7 +158,7 @@ def test_an_update_never_leaves_longer_than_the_clip_norm(seed: int, scale: floa
     trained: dict[str, FloatArray] = {"w": make_tensors(seed)["layer.a"] * np.float32(scale)}
     parent: dict[str, FloatArray] = {"w": np.zeros((3, 5), dtype=np.float32)}
     floor = PrivacyFloor.model_validate(FLOOR | {"clip_norm": clip_norm, "noise_multiplier": 0.01})
-    left = clipped_and_noised(parent, trained, floor, bytes(32), b"")["w"].astype(float)
+    left = clipped_and_noised(parent, trained, floor)["w"].astype(float)
     # 15 numbers of noise, a hundredth of the clip norm each, are never 20 of their deviations long.
     assert math.sqrt(float(np.square(left).sum())) <= clip_norm * (1 + 0.2 + 1e-6)
 
@@ -211,7 +211,8 @@ def test_no_history_overspends_in_any_day_or_year(history: Sequence[tuple[str, i
 
 def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
     try:
-        guard = hospital.guard("evaluate" if what == "evaluates" else "train")
+        round_number = 1 if what == "leaves again" else seed + 2
+        guard = hospital.guard("evaluate" if what == "evaluates" else "train", round_number=round_number)
         guard.admit(hospital.spec)
         if what == "dies before the work":
             return

@@ -258,6 +258,10 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
         *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
     )
     approve = ("node", "approve", "--task", consortium.carry_out(order["order"]).task, "--yes")
+    assert "FAILED nord: training and voting: policy rule tasks" in at_node.says(*approve, exit_code=3)
+    at_site.says("hospital", "fetch-model", "--at", tmp_path / "random-llama", exit_code=3)
+    (offered,) = at_site.data("hospital", "tasks")["tasks"]
+    at_site.says("hospital", "approve", offered["digest"], "--yes")
     said = at_node.says(*approve, exit_code=3)
     assert "FAILED nord: training and voting: the base model is missing" in said
     assert "fetch-model --at FOLDER" in at_site.says("hospital", "doctor", exit_code=1)

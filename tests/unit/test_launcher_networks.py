@@ -7,7 +7,7 @@ from typing import Any
 
 from contracts.digests import ZERO_DIGEST
 from contracts.settings_file import commented
-from deploy.local.hospitals import policy_file, write_policies
+from deploy.local.hospitals import approve_at_all_hospitals, policy_file, write_policies
 from deploy.local.hosts import Host, Hosts
 from deploy.local.layout import Layout
 from deploy.local.networks import NetworkNode, approve_task, new_nodes
@@ -45,7 +45,7 @@ def make_network(layout: Layout, inner: Inner) -> Network:
     """The network ``one`` as the launcher makes it, under a umask that lets the group write."""
     old_mask = os.umask(0o002)
     try:
-        write_policies(layout, "one")
+        write_policies(layout, "one", ZERO_DIGEST)
     finally:
         os.umask(old_mask)
     models = layout.folder / "models"
@@ -71,6 +71,17 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
             assert list(refusals(policy, wish, 0)) == []
             elsewhere = replace(wish, data_folder=tmp_path)
             assert [refusal.rule for refusal in refusals(policy, elsewhere, 0)] == [Rule.DATA_SETS]
+            other_task = replace(wish, task_digest="0x" + "ee" * 32)
+            assert [refusal.rule for refusal in refusals(policy, other_task, 0)] == [Rule.TASKS]
+
+
+def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_path: Path) -> None:
+    layout, second = Layout(tmp_path), "0x" + "ee" * 32
+    network = make_network(layout, Inner.DEPLOYED)
+    assert approve_at_all_hospitals(layout, second) == len(network.sites)
+    for site in network.sites:
+        policy = read_policy(policy_file(layout, "one", site.name))
+        assert (policy.tasks, policy.digest) == ((ZERO_DIGEST, second), site.policy_digest)
 
 
 def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_path: Path) -> None:

@@ -52,9 +52,9 @@ def sums() -> Answer:
     return Answer(sums={"parent": StratumSums(np.array([1.5, np.nan]), counts, counts)})
 
 
-def train(hospital: Hospital, seed: int = 2, records: int = 24) -> Answer:
+def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> Answer:
     """A whole job; what left."""
-    guard = hospital.guard()
+    guard = hospital.guard(round_number=round_number)
     guard.admit(hospital.spec)
     guard.begin(records)
     guard.keep_going()
@@ -332,14 +332,14 @@ def test_withheld_figures_refuse_an_evaluation(hospital: Hospital) -> None:
 def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)  # ε of 10 departures is 19.4
     for seed in range(10):
-        train(hospital, seed)
+        train(hospital, seed, round_number=seed + 1)
     next_round = "0x" + "33" * 32
     for moment in (hospital.now_unix_s, unix_s("2027-01-01 00:00")):  # a New Year brings nothing
         hospital.now_unix_s = moment
         guard = hospital.guard(parent_digest=next_round)
         assert refused(guard.admit, hospital.spec) is Rule.PRIVACY_BUDGET
-    train(hospital, 9)  # the same bytes as before
-    guard = hospital.guard()
+    train(hospital, 9, round_number=10)  # a retry
+    guard = hospital.guard(round_number=11)
     guard.admit(hospital.spec)
     guard.begin(24)
     assert refused(guard.let_out, PARENT, answer(10)) is Rule.PRIVACY_BUDGET

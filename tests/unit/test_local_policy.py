@@ -112,7 +112,7 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
         ({"least_records": 1.5}, "least_records"),
         ({"least_records": "5"}, "least_records"),
         ({"least_records": 10**4000}, "least_records"),
-        ({"tasks": []}, "tasks"),
+        ({"base_models": []}, "base_models"),
         ({"precisions": ["float8"]}, "precisions"),
         ({"trainers": []}, "trainers"),
         ({"most_answer_tokens": 0}, "most_answer_tokens"),

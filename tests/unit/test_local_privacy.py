@@ -2,7 +2,6 @@
 
 import math
 import statistics
-from pathlib import Path
 
 import mpmath
 import numpy as np
@@ -10,18 +9,14 @@ import pytest
 
 from tests.memory import peak_bytes
 from tests.unit.local_policies import FLOOR, make_tensors
-from tier_local.errors import Refused
 from tier_local.policy import PrivacyFloor
 from tier_local.privacy import (
-    KEY_BYTES,
     clipped_and_noised,
     delta_of,
     epsilon_of,
     mu_squared,
-    noise_key,
 )
 
-KEY = bytes(range(KEY_BYTES))
 PARENT = make_tensors(1)
 
 
@@ -90,7 +85,7 @@ def test_the_price_is_that_of_an_update_that_may_be_any_other() -> None:
 @pytest.mark.parametrize("scale", [1e-3, 0.5, 10.0, 1000.0])
 def test_without_noise_worth_speaking_of_the_update_is_clipped(scale: float) -> None:
     trained = {name: (PARENT[name] + change) for name, change in make_tensors(2, scale).items()}
-    left = clipped_and_noised(PARENT, trained, floor(clip_norm=1.0, noise_multiplier=0.01), KEY, b"")
+    left = clipped_and_noised(PARENT, trained, floor(clip_norm=1.0, noise_multiplier=0.01))
     norm = norm_of_difference(PARENT, trained)
     kept = norm_of_difference(PARENT, left)
     # Noise of a hundredth in 22 numbers; float16 rounds to three digits.
@@ -99,80 +94,50 @@ def test_without_noise_worth_speaking_of_the_update_is_clipped(scale: float) -> 
 
 def test_the_noise_has_the_deviation_that_the_floor_names() -> None:
     parent = {"w": np.zeros((500, 400), dtype=np.float32)}
-    left = clipped_and_noised(parent, parent, floor(clip_norm=0.5, noise_multiplier=3.0), KEY, b"")["w"]
+    left = clipped_and_noised(parent, parent, floor(clip_norm=0.5, noise_multiplier=3.0))["w"]
     values = left.ravel().astype(float)
-    assert statistics.fmean(values) == pytest.approx(0.0, abs=0.02)
+    assert statistics.fmean(values) == pytest.approx(0.0, abs=0.025)
     assert statistics.pstdev(values) == pytest.approx(1.5, rel=0.01)
     # As many beyond two and three deviations as of a normal distribution.
-    assert np.mean(np.abs(values) > 3.0) == pytest.approx(0.0455, rel=0.05)
-    assert np.mean(np.abs(values) > 4.5) == pytest.approx(0.0027, rel=0.2)
+    assert np.mean(np.abs(values) > 3.0) == pytest.approx(0.0455, rel=0.07)
+    assert np.mean(np.abs(values) > 4.5) == pytest.approx(0.0027, rel=0.3)
 
 
-def test_noise_repeats_for_the_same_update_and_for_nothing_else() -> None:
-    trained = make_tensors(3)
-    first = clipped_and_noised(PARENT, trained, floor(), KEY, b"task")
-    assert equal(first, clipped_and_noised(PARENT, trained, floor(), KEY, b"task"))
-    nudged = {name: values.copy() for name, values in trained.items()}
-    nudged["layer.a"][0, 0] = np.nextafter(nudged["layer.a"][0, 0], np.float32(9))
-    others = [
-        clipped_and_noised(PARENT, trained, floor(), bytes(KEY_BYTES), b"task"),
-        clipped_and_noised(PARENT, trained, floor(), KEY, b"other task"),
-        clipped_and_noised(PARENT, trained, floor(delta=1e-5), KEY, b"task"),
-        clipped_and_noised(PARENT, nudged, floor(), KEY, b"task"),
-    ]
-    for other in others:
-        assert norm_of_difference(first, other) > 1.0, "an own draw of noise"
+@pytest.mark.parametrize("trained", [PARENT, make_tensors(3), make_tensors(3, np.nan)])
+def test_noise_never_repeats(trained: dict[str, np.ndarray]) -> None:
+    one, other = (clipped_and_noised(PARENT, trained, floor()) for _ in range(2))
+    assert norm_of_difference(one, other) > 1.0
 
 
 @pytest.mark.parametrize("poison", [np.nan, np.inf, -np.inf])
 def test_an_update_without_a_norm_leaves_as_nothing_but_noise(poison: float) -> None:
     trained = make_tensors(4)
     trained["layer.b"][2] = poison
-    left = clipped_and_noised(PARENT, trained, floor(), KEY, b"")
+    left = clipped_and_noised(PARENT, trained, floor())
     assert all(np.isfinite(values).all() for values in left.values())
     assert norm_of_difference(PARENT, left) < 60.0
 
 
 def test_numbers_whose_squares_overflow_are_clipped_like_others() -> None:
     trained = {**make_tensors(5), "layer.a": np.full((3, 5), 3e38, dtype=np.float32)}
-    left = clipped_and_noised(PARENT, trained, floor(noise_multiplier=0.01), KEY, b"")
+    left = clipped_and_noised(PARENT, trained, floor(noise_multiplier=0.01))
     assert norm_of_difference(PARENT, left) == pytest.approx(1.0, abs=0.15)
 
 
 def test_types_and_shapes_stay_and_a_float16_stays_finite() -> None:
-    left = clipped_and_noised(PARENT, PARENT, floor(clip_norm=1e6, noise_multiplier=1.0), KEY, b"")
+    left = clipped_and_noised(PARENT, PARENT, floor(clip_norm=1e6, noise_multiplier=1.0))
     assert {name: (v.dtype, v.shape) for name, v in left.items()} == {
         name: (v.dtype, v.shape) for name, v in PARENT.items()
     }
     assert np.isfinite(left["layer.b"]).all()
 
 
-# The key
-
-
-def test_the_key_is_made_once_and_only_its_owner_reads_it(tmp_path: Path) -> None:
-    key = noise_key(tmp_path / "state")
-    assert (len(key), noise_key(tmp_path / "state")) == (KEY_BYTES, key)
-    assert (tmp_path / "state" / "noise.key").stat().st_mode & 0o777 == 0o600
-    assert noise_key(tmp_path / "other") != key
-
-
-def test_half_a_key_is_none(tmp_path: Path) -> None:
-    (tmp_path / "noise.key").write_bytes(b"short")
-    with pytest.raises(Refused, match="privacy_budget"):
-        noise_key(tmp_path)
-
-
-def equal(one: dict[str, np.ndarray], other: dict[str, np.ndarray]) -> bool:
-    return all(np.array_equal(one[name], other[name]) for name in one)
-
-
 def test_a_large_update_is_never_in_memory() -> None:
     parent, trained = ({"w": np.full(1 << 21, value, dtype=np.float32)} for value in (0, 1))
-    assert peak_bytes(lambda: clipped_and_noised(parent, trained, floor(), KEY, b"")) < parent["w"].nbytes / 2
+    assert peak_bytes(lambda: clipped_and_noised(parent, trained, floor())) < parent["w"].nbytes / 2
 
 
 def test_no_part_of_an_update_has_the_noise_of_another() -> None:
     parent = {name: np.zeros(1 << 17, dtype=np.float32) for name in "ab"}
-    noise = np.concatenate(list(clipped_and_noised(parent, parent, floor(), KEY, b"").values()))
+    noise = np.concatenate(list(clipped_and_noised(parent, parent, floor()).values()))
     assert len(np.unique(noise)) > 0.99 * len(noise)

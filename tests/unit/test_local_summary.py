@@ -18,7 +18,7 @@ from tier_local.rules import Rule
 
 
 def train(hospital: Hospital, seed: int) -> None:
-    guard = hospital.guard()
+    guard = hospital.guard(round_number=seed)
     guard.admit(hospital.spec)
     guard.begin(10)
     guard.let_out(make_tensors(0), Answer(adapter=make_tensors(seed)))
