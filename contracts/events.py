@@ -74,6 +74,43 @@ class SignerRotated:
 
 
 @dataclass(frozen=True)
+class ConsentGiven:
+    """The group's owner, ``node``, consents to one admission of ``member``."""
+
+    node: str
+    group: int
+    member: str
+    signer: str
+    nonce: int
+    expiry_unix_s: int
+    signature: str
+
+
+@dataclass(frozen=True)
+class PayeeChanged:
+    """The group's owner, ``node``, names the account that is paid."""
+
+    node: str
+    group: int
+    payee: str
+    nonce: int
+    expiry_unix_s: int
+    signature: str
+
+
+@dataclass(frozen=True)
+class OwnerChanged:
+    """``node`` transfers the group to ``owner``, which also becomes its payee."""
+
+    node: str
+    group: int
+    owner: str
+    nonce: int
+    expiry_unix_s: int
+    signature: str
+
+
+@dataclass(frozen=True)
 class HelperNamed:
     helper: str
 
@@ -314,7 +351,7 @@ class Waived:
 class Claimed:
     task: int
     group: int
-    owner: str
+    payee: str
     amount: int
 
 
@@ -326,7 +363,9 @@ class Refunded:
 
 
 CouncilEvent = OrderExecuted | CouncilChanged
-RegistryEvent = NodeAdmitted | NodeDismissed | SignerRotated | HelperNamed
+GroupEvent = ConsentGiven | PayeeChanged | OwnerChanged
+"""The signed messages of a group's owner."""
+RegistryEvent = NodeAdmitted | NodeDismissed | SignerRotated | GroupEvent | HelperNamed
 TasksEvent = TaskCreated | Approved | Revoked | TaskPauseChanged | TaskCancelled | TaskEnded
 RoundsEvent = (
     RoundRequested

@@ -69,6 +69,7 @@ Score = Annotated[int, AfterValidator(_score_in_range)]
 TaskNumber = Annotated[int, Field(ge=1, lt=1 << 64)]
 RoundNumber = Annotated[int, Field(ge=1, lt=1 << 32)]
 Context = Annotated[str, StringConstraints(pattern=r"^0x[0-9a-f]{32}$")]
+GroupNumber = Annotated[int, Field(ge=1, lt=1 << 64)]
 Nonce = Annotated[int, Field(ge=0, lt=1 << 256)]
 UnixSeconds = Annotated[int, Field(ge=0, lt=1 << 64)]
 NetworkName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9 ._\-]{0,99}$")]
@@ -185,6 +186,65 @@ class Rotation(_SignedMessage):
     )
 
     signer: Address
+    nonce: Nonce
+    expiry_unix_s: UnixSeconds
+
+
+class GroupConsent(_SignedMessage):
+    """Lets the council admit ``member`` to a group, once, with the signing key ``signer``, until the expiry.
+
+    Signed by the account of ``node``, the group's owner (registry).
+    """
+
+    FIELDS = (
+        ("node", "address", "node"),
+        ("group", "uint64", "group"),
+        ("member", "address", "member"),
+        ("signer", "address", "signer"),
+        ("nonce", "uint256", "nonce"),
+        ("expiry_unix_s", "uint64", "expiry"),
+    )
+
+    group: GroupNumber
+    member: Address
+    signer: Address
+    nonce: Nonce
+    expiry_unix_s: UnixSeconds
+
+
+class PayeeChange(_SignedMessage):
+    """Directs a group's pay to ``payee``; signed by the account of ``node``, the group's owner (registry)."""
+
+    FIELDS = (
+        ("node", "address", "node"),
+        ("group", "uint64", "group"),
+        ("payee", "address", "payee"),
+        ("nonce", "uint256", "nonce"),
+        ("expiry_unix_s", "uint64", "expiry"),
+    )
+
+    group: GroupNumber
+    payee: Address
+    nonce: Nonce
+    expiry_unix_s: UnixSeconds
+
+
+class OwnerChange(_SignedMessage):
+    """Makes ``owner``, an admitted node of a group, its owner and payee.
+
+    Signed by the account of ``node``, the group's current owner (registry).
+    """
+
+    FIELDS = (
+        ("node", "address", "node"),
+        ("group", "uint64", "group"),
+        ("owner", "address", "owner"),
+        ("nonce", "uint256", "nonce"),
+        ("expiry_unix_s", "uint64", "expiry"),
+    )
+
+    group: GroupNumber
+    owner: Address
     nonce: Nonce
     expiry_unix_s: UnixSeconds
 

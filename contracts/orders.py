@@ -96,7 +96,7 @@ class Admit(_Action):
     def sentences(self) -> tuple[str, ...]:
         return (
             f"Admit the node {self.node} to group {self.group}, with the signing key {self.signer}.",
-            "The nodes of a group share one seat, and its first node is paid what the group earns.",
+            "A group's nodes share one seat. Its first node owns it; any other needs the owner's consent.",
         )
 
 
@@ -110,7 +110,11 @@ class Dismiss(_Action):
     node: Address
 
     def sentences(self) -> tuple[str, ...]:
-        return (f"Dismiss the node {self.node}.", "It gets no seat in new rounds; it keeps points and money.")
+        return (
+            f"Dismiss the node {self.node}.",
+            "It gets no seat in new rounds. It keeps its points and its collateral.",
+            "If it is its group's owner or payee, the group's unclaimed pay is held until that changes.",
+        )
 
 
 class NameHelper(_Action):

@@ -166,6 +166,8 @@ class ChainSource:
             Call("Registry", "helper"): str,
             Call("Rounds", "earnedOf", (task,)): int,
             **{Call("Registry", "nodeOf", (each.node,)): NodeView for each in admitted},
+            **{Call("Registry", "ownerOf", (each.group,)): str for each in admitted},
+            **{Call("Registry", "payeeOf", (each.group,)): str for each in admitted},
             **{Call("Rounds", "pointsOf", (task, each.group)): int for each in admitted},
         }
         treasury = self._deployment.treasury

@@ -11,6 +11,7 @@ from contracts.events import (
     Attested,
     Committed,
     Event,
+    GroupEvent,
     Proposed,
     Revoked,
     RoundClosed,
@@ -19,7 +20,7 @@ from contracts.events import (
 from contracts.verify.verdict import Checkpoint
 from contracts.views import RoundView, TaskView
 
-SignedEvent = SignerRotated | Approved | Revoked | Proposed | Committed | Attested
+SignedEvent = SignerRotated | GroupEvent | Approved | Revoked | Proposed | Committed | Attested
 """What the contracts say when they have taken a message that its node signed."""
 
 

@@ -9,6 +9,7 @@ from contracts.events import (
     Approved,
     Drawn,
     Event,
+    GroupEvent,
     OrderExecuted,
     PhaseChanged,
     Revoked,
@@ -100,6 +101,8 @@ class Replay:
                 self._require_task().advance(event.round)
             case TaskEnded():
                 self._require_task().expire()
+            case _ if isinstance(event, GroupEvent):
+                self._registry.group_message(event)
             case _ if isinstance(event, RoundMessage):
                 self._require_task().message(event)
             case _ if isinstance(event, Booking):

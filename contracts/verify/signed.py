@@ -7,28 +7,58 @@ the chain can ask a wallet, and the endpoint can call any account one.
 from collections import Counter
 from functools import partial
 
+from pydantic.alias_generators import to_snake
+
 from contracts.abi import ContractName
 from contracts.errors import InvalidMessage
 from contracts.events import (
     Approved,
     Attested,
     Committed,
+    ConsentGiven,
     CouncilChanged,
+    GroupEvent,
     OrderExecuted,
+    OwnerChanged,
+    PayeeChanged,
     Proposed,
     Revoked,
     SignerRotated,
 )
-from contracts.messages import Approval, Attestation, Commit, Domain, Proposal, Revocation, Rotation
+from contracts.messages import (
+    Approval,
+    Attestation,
+    Commit,
+    Domain,
+    GroupConsent,
+    OwnerChange,
+    PayeeChange,
+    Proposal,
+    Revocation,
+    Rotation,
+)
 from contracts.signatures import recover_signer
 from contracts.verify.comparison import Comparison
 from contracts.verify.facts import SignedEvent, TaskFacts
 from contracts.verify.signers import Signers
 from contracts.verify.verdict import Suspect, fact_name
 
-_Message = type[Rotation | Approval | Revocation | Proposal | Commit | Attestation]
+_Message = type[
+    Rotation
+    | GroupConsent
+    | PayeeChange
+    | OwnerChange
+    | Approval
+    | Revocation
+    | Proposal
+    | Commit
+    | Attestation
+]
 _MESSAGES: dict[type[SignedEvent], tuple[_Message, ContractName]] = {
     SignerRotated: (Rotation, "Registry"),
+    ConsentGiven: (GroupConsent, "Registry"),
+    PayeeChanged: (PayeeChange, "Registry"),
+    OwnerChanged: (OwnerChange, "Registry"),
     Approved: (Approval, "Tasks"),
     Revoked: (Revocation, "Tasks"),
     Proposed: (Proposal, "Rounds"),
@@ -92,23 +122,25 @@ class SignatureChecks:
             Disagreement: it is out of turn, ``signer`` is a key and did not sign it, or is not pinned.
         """
         (kind, contract), at, node = _MESSAGES[type(event)], self._facts.deployment, event.node
-        name, number = kind.__name__.lower(), getattr(event, "round", None)
+        name, number = to_snake(kind.__name__).replace("_", " "), getattr(event, "round", None)
         same = partial(self._compare.same, round_number=number, node=node)
-        if isinstance(event, SignerRotated | Approved | Revoked):
+        if isinstance(event, SignerRotated | GroupEvent | Approved | Revoked):
             # Or an old rotation could bring a stolen key back.
             same(f"the nonce of the {name}", expected=self.use_nonce(event), found=event.nonce)
         message = kind.model_construct(**vars(event) | more)
         digest = message.digest(Domain(at.chain_id, at.addresses[contract]))
         is_signed = _recovered(digest, event.signature) in self._keys_of(signer)
         fact = f"the signature of the {name}"
-        keys = self.pinned.nodes.get(node, set()) if self.pinned.nodes and kind is not Rotation else {signer}
+        # The registry's messages are signed by the node's account, which needs neither a pin nor a rotation.
+        by_account = contract == "Registry"
+        keys = self.pinned.nodes.get(node, set()) if self.pinned.nodes and not by_account else {signer}
         expected = f"by {' or '.join(sorted(keys)) or 'a key in the signers file'}"
         if not is_signed and signer not in self._wallets:
             remedy = f"if every endpoint says so, add 'wallet {signer}' to the signers file"
             same(fact, expected=expected, found=f"missing or of another message; {remedy}")
         if signer not in keys:
             same(fact, expected=expected, found=f"by {signer}", suspect=Suspect.SIGNERS)
-        if not is_signed or node in self._unproven_keys:
+        if not is_signed or (node in self._unproven_keys and not by_account):
             how = "was named by" if is_signed else "is"
             self._compare.unchecked(f"{fact_name(fact, number, node)}: {signer} {how} {_WALLET}")
             return False

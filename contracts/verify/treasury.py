@@ -27,6 +27,7 @@ class TreasuryChecks:
         self._number = facts.task
         self._facts = facts
         self._log = log
+        self._registry = registry
         self._nodes, self._owners = registry.nodes, registry.owners
         self._compare = compare
         self._collateral: int = facts.answers[Call("Treasury", "collateral")]
@@ -66,7 +67,8 @@ class TreasuryChecks:
                 self._book()
             case Claimed(task, group):
                 require("a claim is of a known group", group in self._owners)
-                expect(Claimed(task, group, self._owners[group], self._claimable(group)))
+                require("pay that is claimed is not held", not self._registry.is_pay_held(group))
+                expect(Claimed(task, group, self._registry.payees[group], self._claimable(group)))
                 self._claimed.add(group)
             case Refunded(task, funder):
                 expect(Refunded(task, funder, self._refundable(funder)))

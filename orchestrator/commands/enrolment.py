@@ -30,7 +30,9 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="The enrolment's numb
 @enrolment.answering("invite")
 def invite(
     name: Annotated[str, typer.Option(help="The network's name.")],
-    group: Annotated[int, typer.Option(min=1, help="Shared by sister networks; not 0.")],
+    group: Annotated[
+        int, typer.Option(min=1, help="An unused number from 1, or a sister network's with its consent.")
+    ],
     out: Annotated[Path, typer.Option(help="The file to write the invite to; only you can read it.")],
     api: Hub,
     lasts_h: Annotated[int, typer.Option(min=1, max=720, help="For how many hours it is good.")] = 72,

@@ -17,7 +17,9 @@ node = Commands(cls=SharedGroup, no_args_is_help=True, help="Networks' nodes.")
 def admit(
     name: Annotated[str, typer.Option(help="A display name.")],
     address: Annotated[str, typer.Option(help="The account that the node is known by for ever.")],
-    group: Annotated[int, typer.Option(help="Shared by sister networks; not 0.")],
+    group: Annotated[
+        int, typer.Option(help="An unused number from 1, or a sister network's with its consent.")
+    ],
     api: Hub,
     signer: Annotated[str | None, typer.Option(help="Its signing key's address; else the account's.")] = None,
     wait_s: Wait = None,

@@ -11,13 +11,8 @@ from orchestrator.projection.queries import ProjectionRepository
 def check_action(unit: Unit, action: Action, now_unix_s: int) -> None:
     """Raises NotFound or a Conflict, with a sentence that says what stands against the action."""
     match action:
-        case Admit() if (node := unit[ProjectionRepository].node(action.node)) is not None:
-            if node.admitted:
-                raise Conflict(f"node {node.node} is admitted already")
-            if (node.signer, node.group) != (action.signer, action.group):
-                raise Conflict(
-                    f"the node can come back only to group {node.group}, with the key {node.signer}"
-                )
+        case Admit():
+            _check_admission(unit[ProjectionRepository], action, now_unix_s)
         case Dismiss() if not node_of_unit(unit, action.node).admitted:
             raise Conflict(f"node {action.node} is dismissed already")
         case CreateTask() if tasks := unit[ProjectionRepository].tasks_of_spec(action.terms.spec_digest):
@@ -43,6 +38,25 @@ def check_action(unit: Unit, action: Action, now_unix_s: int) -> None:
                 raise NotFound(f"node {action.node} has no fine in that round")
             if result.fine.is_waived or now_unix_s >= result.fine.appeal_until_unix_s:
                 raise Conflict("a fine can be waived once, within the time for appeals")
+
+
+def _check_admission(projection: ProjectionRepository, action: Admit, now_unix_s: int) -> None:
+    if (node := projection.node(action.node)) is not None:
+        if node.admitted:
+            raise Conflict(f"node {node.node} is admitted already")
+        if (node.signer, node.group) != (action.signer, action.group):
+            raise Conflict(f"the node can come back only to group {node.group}, with the key {node.signer}")
+    group = projection.group(action.group)
+    if group is None or group.owner == action.node:
+        return
+    consent = projection.consent(group.owner, action.node)
+    if consent is None or not consent.allows(action.signer, now_unix_s):
+        raise Conflict(
+            f"group {group.group} belongs to {group.owner}, which has not consented to this admission; "
+            f"use an unused group number, or ask that network to run `collegium node group consent "
+            f"--node {action.node} --signer {action.signer}`",
+            code="consent_missing",
+        )
 
 
 def stands(unit: Unit, action: Action) -> bool:

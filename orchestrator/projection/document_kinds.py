@@ -13,6 +13,8 @@ KINDS: dict[type, str] = {
     state.CouncilState: "council",
     state.ExecutedOrder: "order",
     state.NodeState: "node",
+    state.GroupState: "group",
+    state.ConsentState: "consent",
     state.TaskState: "task",
     state.ApprovalState: "approval",
     state.RoundState: "round",

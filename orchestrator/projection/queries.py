@@ -19,8 +19,10 @@ from orchestrator.projection.rows import ProjectionRow, insert_rows, read_rows
 from orchestrator.projection.rules import Ledger
 from orchestrator.projection.state import (
     ApprovalState,
+    ConsentState,
     CouncilState,
     ExecutedOrder,
+    GroupState,
     NodeState,
     Projected,
     ResultState,
@@ -133,6 +135,20 @@ class ProjectionRepository(Repository):
     def nodes_of(self, addresses: Collection[str]) -> dict[str, NodeState]:
         """The nodes of some addresses, as far as there are any."""
         return {state.node: state for state in self._documents.of_keys(NodeState, map(key_of, addresses))}
+
+    def group(self, group: int) -> GroupState | None:
+        """Return a group, or None if no node was ever admitted to it."""
+        return self._documents.get(GroupState, key_of(group))
+
+    def consent(self, owner: str, member: str) -> ConsentState | None:
+        """Return an owner's latest consent to a node's admission, which may be used or expired."""
+        return self._documents.get(ConsentState, key_of(owner, member))
+
+    def is_pay_held(self, group: int) -> bool:
+        """Return whether the group's owner or payee is dismissed, so that the treasury refuses its claims."""
+        state = self.group(group)
+        nodes = self.nodes_of({state.owner, state.payee}) if state else {}
+        return any(not node.admitted for node in nodes.values())
 
     def task(self, task: int) -> TaskState | None:
         """A task by its number."""

@@ -14,9 +14,11 @@ from orchestrator.chain.ports import IndexedEvent
 from orchestrator.projection.state import (
     ApprovalState,
     AttestationState,
+    ConsentState,
     CouncilState,
     ExecutedOrder,
     Fine,
+    GroupState,
     NodeState,
     PhaseStart,
     Projected,
@@ -80,6 +82,8 @@ class Ledger:
             self._of_tasks(event, indexed.transaction_hash, now_unix_s)
         elif isinstance(event, events.RoundsEvent):
             self._of_rounds(event, now_unix_s)
+        elif isinstance(event, events.GroupEvent):
+            self._apply_group_message(event)
         elif isinstance(event, events.TreasuryEvent):
             self._of_treasury(event)
         else:
@@ -106,11 +110,28 @@ class Ledger:
             case events.NodeAdmitted():
                 node = self.find(NodeState, event.node) or NodeState(event.node, event.signer, event.group)
                 self._put(node, admitted=True, admitted_unix_s=event.admitted_unix_s)
+                if (group := self.find(GroupState, event.group)) is None:
+                    self._put(GroupState(event.group, owner=event.node, payee=event.node))
+                elif group.owner != event.node and (
+                    consent := self.find(ConsentState, group.owner, event.node)
+                ):
+                    self._put(consent, is_used=True)
             case events.NodeDismissed():
                 self._put(self.get(NodeState, event.node), admitted=False)
             case events.SignerRotated():
                 node = self.get(NodeState, event.node)
                 self._put(node, signer=event.signer, registry_nonce=node.registry_nonce + 1)
+
+    def _apply_group_message(self, event: events.GroupEvent) -> None:
+        node, group = self.get(NodeState, event.node), self.get(GroupState, event.group)
+        self._put(node, registry_nonce=node.registry_nonce + 1)
+        match event:
+            case events.ConsentGiven():
+                self._put(ConsentState(event.node, event.member, event.signer, event.expiry_unix_s))
+            case events.PayeeChanged():
+                self._put(group, payee=event.payee)
+            case events.OwnerChanged():
+                self._put(group, owner=event.owner, payee=event.owner)
 
     def _of_tasks(self, event: events.TasksEvent, transaction_hash: str, now_unix_s: int) -> None:
         if isinstance(event, events.TaskCreated):

@@ -47,6 +47,32 @@ class NodeState:
 
 
 @dataclass(frozen=True)
+class GroupState:
+    """A group: the node that owns it, and the account that receives its pay."""
+
+    group: int
+    owner: str
+    payee: str
+    changed_block: int = 0
+
+
+@dataclass(frozen=True)
+class ConsentState:
+    """A group owner's latest consent to the admission of ``member`` with the signing key ``signer``."""
+
+    owner: str
+    member: str
+    signer: str
+    expiry_unix_s: int
+    is_used: bool = False
+    changed_block: int = 0
+
+    def allows(self, signer: str, now_unix_s: int) -> bool:
+        """Return whether the registry would accept an admission with this signing key now."""
+        return not self.is_used and signer == self.signer and now_unix_s <= self.expiry_unix_s
+
+
+@dataclass(frozen=True)
 class TreasuryState:
     """A task's money; all is zero for a task without any."""
 
@@ -249,7 +275,17 @@ class RoundState:
         }
 
 
-Projected = CouncilState | ExecutedOrder | NodeState | TaskState | ApprovalState | RoundState | ResultState
+Projected = (
+    CouncilState
+    | ExecutedOrder
+    | NodeState
+    | GroupState
+    | ConsentState
+    | TaskState
+    | ApprovalState
+    | RoundState
+    | ResultState
+)
 """What the projection stores, each as a whole."""
 
 
@@ -267,6 +303,10 @@ def key_of_state(state: Projected) -> str:
             return key_of(state.digest)
         case NodeState():
             return key_of(state.node)
+        case GroupState():
+            return key_of(state.group)
+        case ConsentState():
+            return key_of(state.owner, state.member)
         case TaskState():
             return key_of(state.task)
         case ApprovalState():

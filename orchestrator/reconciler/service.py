@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from contracts.phase import Phase
-from orchestrator.chain.ports import ChainReader
+from orchestrator.chain.ports import ChainReader, Claim
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
 from orchestrator.database import Records, Unit
@@ -80,7 +80,15 @@ class Reconciler:
             )
             # Before the request, so that a fine counts when the next seats are given.
             if task.terms.gate == self.treasury:
-                sends += reconciler.payments(task, state, block_unix_s)
+                sends += [
+                    send
+                    for send in reconciler.payments(task, state, block_unix_s)
+                    # Queued only once it is released, so that it is not delayed by a retry's backoff.
+                    if not (
+                        isinstance(send.call, Claim)
+                        and unit[ProjectionRepository].is_pay_held(send.call.group)
+                    )
+                ]
             if task.task in due:
                 sends.append(reconciler.next_step(task, state))
             elif state is not None and state.phase is Phase.OPENING:

@@ -7,6 +7,7 @@ of the fact. The first that fits counts. Where there are two facts, the draw dec
 import re
 
 _MESSAGE = "(Proposed|Opened|Committed|Revealed|Attested)"
+_GROUP = "(ConsentGiven|PayeeChanged|OwnerChanged)"
 _HIDDEN = "( dropped|.task)"
 _NOTICED = {
     r"CouncilChanged\..*": "the founding council",
@@ -23,6 +24,11 @@ _NOTICED = {
     "Revoked.*": "the signature of the revocation",
     "SignerRotated dropped": "the signature of the proposal",
     "SignerRotated.*": "the signature of the rotation",
+    f"{_GROUP}.(node|group)|OwnerChanged (dropped|doubled)": "whether a group's message comes from its owner",
+    f"{_GROUP}(.nonce| doubled)": r"the nonce of the [\w ]+",
+    "ConsentGiven dropped": "whether the group's owner consents to the admission",
+    "PayeeChanged dropped": "the event Claimed.payee",
+    f"{_GROUP}.*": "the signature of the (group consent|payee change|owner change)",
     "TaskCreated.task": "the event TaskCreated.task",
     "TaskEnded doubled": "whether a task that expires has stood still",
     f"RoundRequested{_HIDDEN}": "the request",
@@ -44,7 +50,7 @@ _NOTICED = {
     f"Withdrawn{_HIDDEN}": "Treasury.collateralOf.*",
     "Withdrawn(.node| doubled)": "the event Withdrawn.amount",
     f"Claimed{_HIDDEN}": "Treasury.claimableOf.*",
-    "Claimed.group": "the event Claimed.owner",
+    "Claimed.group": "the event Claimed.payee",
     "Refunded(.funder| doubled)": "the event Refunded.amount",
     "TestToken.balanceOf.*": "whether the treasury holds what it owes",
     "(OrderExecuted|Drawn|Tallied|Settled|RoundBooked|TaskPauseChanged) doubled": "the next event",

@@ -20,7 +20,8 @@ from contracts.terms import IDLE_S, InvalidTerms, Terms
 from tests.chain.evm import FUNDERS, HELPER, LEAST_PHASE_S, MINTED, YES_WALLET, EvmChain, Refused
 
 RoundMessage = messages.Proposal | messages.Opening | messages.Commit | messages.Reveal | messages.Attestation
-NodeMessage = messages.Approval | messages.Revocation | messages.Rotation
+GroupMessage = messages.GroupConsent | messages.PayeeChange | messages.OwnerChange
+NodeMessage = messages.Approval | messages.Revocation | messages.Rotation | GroupMessage
 
 
 def require(condition: object, error: str) -> None:
@@ -188,6 +189,8 @@ class Reference:
         self.executed: set[str] = set()
         self.nodes: dict[str, views.NodeView] = {}
         self.owners: dict[int, str] = {}
+        self.payees: dict[int, str] = {}
+        self.consents: dict[tuple[str, str], messages.GroupConsent] = {}
         self.nonces: Counter[tuple[messages.Domain, str]] = Counter()
         self.tasks: dict[int, Task] = {}
         self.tokens = Counter(dict.fromkeys(FUNDERS, MINTED))
@@ -219,7 +222,7 @@ class Reference:
 
     def set_member(self, member: str, is_member: bool, threshold: int) -> None:
         members = {*self.members, member} if is_member else {*self.members} - {member}
-        require(threshold <= len(members), "MultiSignerERC7913UnreachableThreshold")
+        require(threshold <= len(members), "InvalidThreshold")
         self.members, self.threshold = ascending(members), threshold
         self.events.append(events.CouncilChanged(self.members, threshold))
 
@@ -231,7 +234,12 @@ class Reference:
         require(
             not known or (known.admitted, known.signer, known.group) == (False, signer, group), "NodeKnown"
         )
+        if (owner := self.owners.get(group, node)) != node:
+            given = self.consents.get((owner, node))
+            require(given and given.signer == signer and self.now <= given.expiry_unix_s, "NoConsent")
+            del self.consents[owner, node]
         self.nodes[node] = views.NodeView(node, signer, group, True, self.now)
+        self.payees.setdefault(group, node)
         self.owners.setdefault(group, node)
         self.events.append(events.NodeAdmitted(node, signer, group, self.now))
 
@@ -255,6 +263,36 @@ class Reference:
                 message.node, message.signer, message.nonce, message.expiry_unix_s, signature
             )
         )
+
+    def consent(self, message: messages.GroupConsent, signature: str) -> None:
+        require(ZERO_ADDRESS not in (message.member, message.signer), "ZeroAddress")
+        require(self.owners.get(message.group) == message.node, "NotOwner")
+        self._use_group_message(message, signature)
+        self.consents[message.node, message.member] = message
+        self.events.append(events.ConsentGiven(**dict(message), signature=signature))
+
+    def change_payee(self, message: messages.PayeeChange, signature: str) -> None:
+        require(message.payee != ZERO_ADDRESS, "ZeroAddress")
+        require(self.owners.get(message.group) == message.node, "NotOwner")
+        self._use_group_message(message, signature)
+        self.payees[message.group] = message.payee
+        self.events.append(events.PayeeChanged(**dict(message), signature=signature))
+
+    def change_owner(self, message: messages.OwnerChange, signature: str) -> None:
+        require(self.owners.get(message.group) == message.node, "NotOwner")
+        successor = self.nodes.get(message.owner)
+        require(successor and successor.admitted and successor.group == message.group, "NotInGroup")
+        self._use_group_message(message, signature)
+        self.owners[message.group] = self.payees[message.group] = message.owner
+        self.events.append(events.OwnerChanged(**dict(message), signature=signature))
+
+    def is_pay_held(self, group: int) -> bool:
+        accounts = (self.owners[group], self.payees[group])
+        return any(each in self.nodes and not self.nodes[each].admitted for each in accounts)
+
+    def _use_group_message(self, message: GroupMessage, signature: str) -> None:
+        self._require_fresh(message, signature, message.node, self._at.registry_domain)
+        self.nonces[self._at.registry_domain, message.node] += 1
 
     def _node(self, node: str) -> views.NodeView:
         require(node in self.nodes, "NodeUnknown")
@@ -603,8 +641,9 @@ class Reference:
     def claim(self, number: int, group: int) -> None:
         task = self._with_money(number)
         require(amount := self.claimable(task, group), "NothingToClaim")
+        require(not self.is_pay_held(group), "PayHeld")
         task.paid.add(group)
-        self._pay(self.owners[group], amount, events.Claimed(number, group, self.owners[group], amount))
+        self._pay(self.payees[group], amount, events.Claimed(number, group, self.payees[group], amount))
 
     def refund(self, number: int, funder: str) -> None:
         task = self._with_money(number)

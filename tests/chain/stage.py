@@ -29,6 +29,7 @@ from contracts.messages import (
     Approval,
     Attestation,
     Commit,
+    GroupConsent,
     Opening,
     Proposal,
     Reveal,
@@ -174,8 +175,18 @@ class Stage:
         node = address_of(account_key)
         self.nodes.append(node)
         self.account_key_of[node], self.key_of[node] = account_key, keccak(account_key)
-        self.order(Admit(node=node, signer=address_of(self.key_of[node]), group=group))
+        signer = address_of(self.key_of[node])
+        if self.views.read(str, "Registry", "ownerOf", group) in self.nodes:
+            self.send_as_owner("consent", GroupConsent, group, member=node, signer=signer)
+        self.order(Admit(node=node, signer=signer, group=group))
         return node
+
+    def send_as_owner(self, function: str, kind: Any, group: int, **fields: str) -> None:
+        """Send the registry a message that the group's owner signs."""
+        owner = self.views.read(str, "Registry", "ownerOf", group)
+        message = kind(group=group, **fields, **self._next("Registry", owner))
+        signature = message.sign(self.deployment.registry_domain, self.account_key_of[owner])
+        self.send("Registry", function, message, signature)
 
     def rotate(self, node: str, signer: str | None = None) -> None:
         """A node takes a new key, or names a wallet for which its key signs."""

@@ -6,6 +6,7 @@ from pathlib import Path
 from eth_utils.crypto import keccak
 
 from contracts.digests import sha256_digest
+from contracts.messages import OwnerChange, PayeeChange
 from contracts.orders import Admit, Cancel, Dismiss, NameHelper, Pause, SetMember, Unpause, VoidRound, Waive
 from contracts.phase import Phase
 from contracts.settlement import Fault, Standing
@@ -88,6 +89,8 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
     stage.order(NameHelper(helper=GIVER))
     stage.rpc("evm_increaseTime", IDLE_S + APPEAL_S)
     stage.send("Tasks", "expire", other_task)
+    stage.send_as_owner("changeOwner", OwnerChange, 5, owner=stage.nodes[5])
+    stage.send_as_owner("changePayee", PayeeChange, 5, payee=GIVER)
     stage.send("Treasury", "claim", task, 5)
     stage.send("Treasury", "refund", task, GIVER)
     return Story(stage, task, other_task, final, faulty, refused, aborted, paused, last)

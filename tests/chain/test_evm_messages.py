@@ -39,6 +39,9 @@ def assert_same_fields(struct: type, parameters: list[dict[str, Any]]) -> None:
     ("contract", "function", "message"),
     [
         ("Registry", "rotate", messages.Rotation),
+        ("Registry", "consent", messages.GroupConsent),
+        ("Registry", "changePayee", messages.PayeeChange),
+        ("Registry", "changeOwner", messages.OwnerChange),
         ("Tasks", "approve", messages.Approval),
         ("Tasks", "revoke", messages.Revocation),
         ("Rounds", "propose", messages.Proposal),
@@ -68,7 +71,7 @@ def test_every_event_of_a_contract_is_here_with_its_fields(contract: abi.Contrac
     there = entries(contract, "event")
     for event in EVENTS[contract]:
         assert_same_fields(event, there.pop(event.__name__)["inputs"])
-    assert [name for name in there if not name.startswith(("EIP712", "ERC7913"))] == []
+    assert [name for name in there if not name.startswith("EIP712")] == []
 
 
 @pytest.mark.parametrize(

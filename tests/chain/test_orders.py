@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.api.council import OrderAnswer
+from contracts.messages import GroupConsent
 from contracts.orders import (
     Admit,
     Cancel,
@@ -17,13 +18,14 @@ from contracts.orders import (
     Unpause,
     VoidRound,
 )
+from contracts.signatures import address_of
 from contracts.terms import DAY_S
 from orchestrator.council import service as orders
 from orchestrator.council.queries import OrderRepository
 from orchestrator.worker.housekeeping import forget_what_is_old
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
-from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, RELAYER_KEY, World
+from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, RELAYER_KEY, ScriptedNode, World
 
 NODE = "0x" + "11" * 20
 ADMIT = Admit(node=NODE, signer=NODE, group=9)
@@ -91,6 +93,25 @@ def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: W
         )
         assert answer.json()["code"] == "bad_signature"
     assert hub.order(file).file == file
+
+
+def test_a_sister_is_admitted_only_with_the_owners_consent(hub: Hub, world: World) -> None:
+    key = "0x" + "42" * 32
+    owner = ScriptedNode(address_of(key), key, ADMIT.group)
+    world.admit(owner.address, owner.group)
+    hub.turn()
+    assert hub.ask("POST", "/v1/nodes", REQUEST).json()["code"] == "consent_missing"
+
+    world.send_as_owner(owner, "consent", GroupConsent, member=NODE, signer=NODE)
+    hub.turn()
+    assert hub.submit(world.signed(Admit(node=NODE, signer=WALLET, group=owner.group))) == "consent_missing"
+    file = drafted(hub)
+    hub.submit(file.signed(A).signed(B))
+    hub.until(file, "executed")
+
+    world.order(Dismiss(node=NODE))
+    hub.turn()
+    assert hub.submit(world.signed(ADMIT)) == "consent_missing", "a consent is good for one admission"
 
 
 def test_nobody_is_asked_to_sign_what_is_known_to_fail(hub: Hub, world: World) -> None:

@@ -4,12 +4,19 @@ from collections.abc import Callable
 
 from contracts import orders
 from contracts.digests import ZERO_DIGEST
-from contracts.messages import BROKEN_SCORE, Revocation, Rotation
+from contracts.messages import BROKEN_SCORE, OwnerChange, PayeeChange, Revocation, Rotation
 from contracts.phase import Phase
 from contracts.settlement import Fault
 from orchestrator.chain import ports as chain
 from orchestrator.projection.rules import Ledger
-from orchestrator.projection.state import CouncilState, NodeState, ResultState, RoundState, TaskState
+from orchestrator.projection.state import (
+    CouncilState,
+    GroupState,
+    NodeState,
+    ResultState,
+    RoundState,
+    TaskState,
+)
 from orchestrator.reconciler.rules import payments
 from tests.chain.world import NO_EXPIRY_UNIX_S, Script, World
 
@@ -44,6 +51,9 @@ def require_equal(world: World) -> Ledger:
         require_same(node, world.views.node(address))
         assert node.tasks_nonce == read(int, "Tasks", "nonces", address)
         assert node.registry_nonce == read(int, "Registry", "nonces", address)
+        group = ledger.get(GroupState, node.group)
+        assert group.owner == read(str, "Registry", "ownerOf", node.group)
+        assert group.payee == read(str, "Registry", "payeeOf", node.group)
         assert task.points.get(node.group, 0) == read(int, "Rounds", "pointsOf", 1, node.group)
         if task.terms.has_money:
             assert task.treasury.collateral[address] == read(int, "Treasury", "collateralOf", 1, address)
@@ -107,12 +117,14 @@ def test_pauses_members_and_keys(make_world: Callable[..., World]) -> None:
     header = {"node": node.address, "expiry_unix_s": NO_EXPIRY_UNIX_S}
     revocation = Revocation(**header, task=1, nonce=1)
     world.send(chain.RelayRevocation(revocation, revocation.sign(world.deployment.tasks_domain, node.key)))
-    rotation = Rotation(**header, signer=other.address, nonce=0)
+    rotation = Rotation(**header, signer=other.address, nonce=1)
     world.send(chain.RelayRotation(rotation, rotation.sign(world.deployment.registry_domain, node.key)))
+    world.send_as_owner(node, "changePayee", PayeeChange, payee=world.payer.sender)
     world.order(orders.Dismiss(node=node.address))
     assert require_equal(world).get(RoundState, 1, 1).phase is Phase.ABORTED
 
     world.order(orders.Admit(node=node.address, signer=other.address, group=1))
+    world.send_as_owner(node, "changeOwner", OwnerChange, owner=other.address)
     world.order(orders.Unpause(task=1))
     world.open_round(1)
     world.order(orders.Cancel(task=1))

@@ -38,6 +38,7 @@ LEFT_TO_SOLIDITY = {
     "WrongWiring",
     "RowsOutOfOrder",
     "TooManyMembers",
+    "DuplicateMember",
     "TooManyApproved",
     "GateStarved",
     "InexactTransfer",
@@ -95,6 +96,14 @@ class Players:
     # The council
 
     def order(self, action: orders.Action) -> bool:
+        if (
+            isinstance(action, orders.Admit)
+            and action.group in self.reference.owners
+            and self.mostly(True, False)
+        ):
+            self.say_as_owner(
+                "consent", messages.GroupConsent, action.group, member=action.node, signer=action.signer
+            )
         lasts_s = self.mostly(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
         order = orders.Order.draft(
             action, self.at, expiry_unix_s=self.chain.now_unix_s + lasts_s, salt=self.any_digest()
@@ -165,7 +174,7 @@ class Players:
 
     def say(self, function: str, kind: Any, node: str, **fields: object) -> None:
         contract, domain, speaker = "Tasks", self.at.tasks_domain, self.signer_of(node)
-        if kind is messages.Rotation:
+        if kind not in (messages.Approval, messages.Revocation):
             contract, domain, speaker = "Registry", self.at.registry_domain, self.mostly(node, speaker)
         nonce = self.reference.nonces[domain, node] + self.mostly(0, 1)
         message = kind(
@@ -190,6 +199,20 @@ class Players:
 
     def rotate(self, _: Task) -> None:
         self.say("rotate", messages.Rotation, self.pick(*self.nodes), signer=self.any_key())
+
+    def say_as_owner(self, function: str, kind: Any, group: int, **fields: object) -> None:
+        self.say(
+            function, kind, self.mostly(self.reference.owners[group], *self.nodes), group=group, **fields
+        )
+
+    def manage_group(self, _: Task) -> None:
+        group, node = self.pick(1, *self.reference.owners), self.pick(*self.nodes)
+        if self.chance(0.5):
+            self.say_as_owner(
+                "changePayee", messages.PayeeChange, group, payee=self.pick(node, self.any_key())
+            )
+        else:
+            self.say_as_owner("changeOwner", messages.OwnerChange, group, owner=node)
 
     # Rounds
 
@@ -301,7 +324,7 @@ class Players:
         self.appeal(task)
 
     def wind_up(self) -> None:
-        """From any state, a stranger alone can get everybody their money."""
+        """From any state, a stranger alone can get everybody their money, except pay that is held."""
         for number, task in self.reference.tasks.items():
             for late_s in (0, 1):
                 self.wait_until(task.lives_until_unix_s + late_s)
@@ -313,8 +336,16 @@ class Players:
                     for each in list(whom):
                         self.twins.send("Treasury", function, number, each)
         self.twins.compare_everything()
+        held = sum(
+            self.reference.claimable(task, group)
+            for task in self.reference.tasks.values()
+            for group in self.reference.owners
+            if self.reference.is_pay_held(group)
+        )
         assert (
-            0 <= self.reference.total_owed() <= len(self.reference.tasks) * (len(self.nodes) + len(FUNDERS))
+            0
+            <= self.reference.total_owed() - held
+            <= len(self.reference.tasks) * (len(self.nodes) + len(FUNDERS))
         )
 
 
@@ -334,6 +365,7 @@ def play(seed: int) -> Counter[str]:
         players.leave: 2,
         players.wait: 2,
         players.rotate: 2,
+        players.manage_group: 2,
     }
     for move in players.random.choices(list(moves), list(moves.values()), k=STEPS):
         if players.chance(0.3 if task.ended_unix_s else 0.005):

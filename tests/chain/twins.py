@@ -99,6 +99,8 @@ class Twins:
         for node, view in reference.nodes.items():
             self._shows(view, "Registry", "nodeOf", node)
             self._shows(reference.owners[view.group], "Registry", "ownerOf", view.group)
+            self._shows(reference.payees[view.group], "Registry", "payeeOf", view.group)
+            self._shows(reference.is_pay_held(view.group), "Registry", "isPayHeld", view.group)
             self._shows(reference.nonces[at.registry_domain, node], "Registry", "nonces", node)
             self._shows(reference.nonces[at.tasks_domain, node], "Tasks", "nonces", node)
         for account, amount in reference.tokens.items():

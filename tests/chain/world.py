@@ -19,7 +19,7 @@ from contracts.aggregation import Contribution
 from contracts.deployment import Deployment
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
-from contracts.messages import ZERO_ADDRESS, Approval, Attestation, Opening, Reveal
+from contracts.messages import ZERO_ADDRESS, Approval, Attestation, GroupConsent, Opening, Reveal
 from contracts.orders import Action, Admit, CreateTask, Order, OrderFile
 from contracts.parent import next_parent, read_parent
 from contracts.phase import Phase
@@ -27,6 +27,7 @@ from contracts.settlement import Standing, aggregation_weights
 from contracts.signatures import address_of
 from contracts.task import TaskSpec
 from contracts.terms import Terms
+from orchestrator.chain.calls import function_data
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import (
@@ -199,8 +200,23 @@ class World:
             nodes.append(ScriptedNode(address_of(key), key, group))
         world = cls(anvil, folder, deployment, nodes)
         for node in nodes:
-            world.order(Admit(node=node.address, signer=node.address, group=node.group))
+            world.admit(node.address, node.group)
         return world
+
+    def admit(self, node: str, group: int) -> None:
+        """Admit a node that signs with its account's key; a scripted owner of the group consents first."""
+        if owner := self.nodes.get(self.views.read(str, "Registry", "ownerOf", group)):
+            self.send_as_owner(owner, "consent", GroupConsent, member=node, signer=node)
+        self.order(Admit(node=node, signer=node, group=group))
+
+    def send_as_owner(self, owner: ScriptedNode, function: str, kind: Any, /, **fields: str) -> None:
+        """Send the registry a message of a group's owner, directly: the hub does not relay these."""
+        nonce = self.views.read(int, "Registry", "nonces", owner.address)
+        message = kind(
+            node=owner.address, group=owner.group, nonce=nonce, expiry_unix_s=NO_EXPIRY_UNIX_S, **fields
+        )
+        signature = message.sign(self.deployment.registry_domain, owner.key)
+        self.payer.transact(function_data(self.deployment, "Registry", function, message, signature))
 
     # --- sending and storing
 

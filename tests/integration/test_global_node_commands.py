@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from typer.testing import CliRunner
 
 from contracts.digests import sha256_digest
 from contracts.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
-from contracts.orders import Admit
+from contracts.orders import Dismiss
 from contracts.phase import Phase
 from contracts.views import NodeView
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
@@ -39,6 +40,7 @@ from tier_global.rounds.stages import Stage
 from tier_global.signer.unix_socket import SocketSigner
 
 run = CliRunner()
+UNUSED_GROUPS = count(100)
 
 
 @pytest.fixture(scope="module")
@@ -161,7 +163,7 @@ def test_an_approval_gets_to_the_chain(
         code, said = approve(config, task, url, token_file)
         assert (code, "knows 0x0000" in said) == (3, True), said
 
-        world.order(Admit(node=node, signer=node, group=9))
+        world.admit(node, next(UNUSED_GROUPS))
         assert approve(config, task, url, token_file)[0] == 0
     assert node in world.lens.functions.taskOf(task).call().approved
 
@@ -170,7 +172,7 @@ def test_a_spec_that_is_not_the_one_on_chain_is_not_approved(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.order(Admit(node=node, signer=node, group=9))
+    world.admit(node, next(UNUSED_GROUPS))
     task = world.create_task(gate=ZERO_ADDRESS)
     spec_digest = "0x" + world.lens.functions.taskOf(task).call().terms.specDigest.hex()
     world.artifact_path(spec_digest).write_bytes(b'{"schema": "another"}')
@@ -187,7 +189,7 @@ def test_a_task_that_was_never_created_is_not_approved(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.order(Admit(node=node, signer=node, group=9))
+    world.admit(node, next(UNUSED_GROUPS))
     with HubDouble(world).serving() as url:
         code, said = approve(tmp_path / "node" / "node.toml", 99, url, token_file)
     assert (code, "there is no task 99 on chain" in said) == (3, True), said
@@ -206,7 +208,7 @@ class Operator:
         self.token_file = token_file
         self.url = ""
         self.node = init(folder, world, deployment_file)["address"]
-        world.order(Admit(node=self.node, signer=self.node, group=1))
+        world.admit(self.node, 1)
 
     def say(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
         """The exit code, and what was said."""
@@ -319,6 +321,35 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
     assert operator.facts().signer == Account.from_key((tmp_path / "new.key").read_text().strip()).address
 
 
+def test_a_dismissed_owner_hands_its_group_over_without_the_hub(
+    world: World, deployment_file: Path, tmp_path: Path
+) -> None:
+    owner = init(tmp_path / "node", world, deployment_file)["address"]
+    successor, payee = (create_key(tmp_path / name).address for name in ("successor", "payee"))
+    write_private(tmp_path / "payer", RICH_KEYS[0])
+
+    def group(code: int, *words: str) -> Any:
+        paid = () if words == ("show",) else ("--payer-key-file", str(tmp_path / "payer"))
+        config = ("--config", str(tmp_path / "node" / "node.toml"))
+        result = run.invoke(app, ["group", *words, *paid, *config, "--json"])
+        assert result.exit_code == code, result.output
+        return json.loads(result.stdout).get("data")
+
+    group(3, "show")
+    world.admit(owner, 77)
+    group(3, "set-payee", "--payee", "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAee")  # a wrong checksum
+    assert group(0, "set-payee", "--payee", payee)["payee"] == payee
+    world.order(Dismiss(node=owner))
+    assert group(0, "show") == {"group": 77, "owner": owner, "payee": payee, "is_pay_held": True}
+
+    group(3, "transfer", "--to", successor)
+    group(0, "consent", "--node", successor)
+    world.admit(successor, 77)
+    after = group(0, "transfer", "--to", successor)
+    assert after == {"group": 77, "owner": successor, "payee": successor, "is_pay_held": False}
+    group(3, "set-payee", "--payee", payee)
+
+
 def test_the_terms_are_shown_and_nothing_is_signed_without_a_yes(operator: Operator) -> None:
     world, task = operator.world, operator.world.create_task(pool=12_345, rounds=7)
 
@@ -326,7 +357,14 @@ def test_the_terms_are_shown_and_nothing_is_signed_without_a_yes(operator: Opera
 
     assert (code, "nothing was signed" in said) == (3, True), said
     sister = next(iter(world.nodes))
-    for words in ("for 7 rounds", "\n10. ", "collateral of 700", "pool holds 12,345", f"paid to {sister}"):
+    for words in (
+        "for 7 rounds",
+        "\n10. ",
+        "collateral of 700",
+        "pool holds 12,345",
+        f"paid to {sister}",
+        f"group belongs to {sister}",
+    ):
         assert words in said
     assert operator.node not in world.lens.functions.taskOf(task).call().approved
 
@@ -369,7 +407,7 @@ def test_a_wrong_token_is_refused(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.order(Admit(node=node, signer=node, group=9))
+    world.admit(node, next(UNUSED_GROUPS))
     task = world.create_task(gate=ZERO_ADDRESS)
     token_file.write_text("another")
 
@@ -447,7 +485,7 @@ def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, 
     config = str(tmp_path / "node" / "node.toml")
 
     before = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
-    world.order(Admit(node=node, signer=node, group=9))
+    world.admit(node, 9)
     with open_record(NodeConfig.load(Path(config))) as record:
         record.note_failure(
             1, 2, Stage.TRAIN, "policy_refused", "hospital-1 does not allow more than 4 steps"

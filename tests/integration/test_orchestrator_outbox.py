@@ -47,7 +47,7 @@ ANCHOR = AnchorEpoch(ZERO_DIGEST, 1, 2)
 
 
 def admission(node: str = NETWORKS[0].address) -> ExecuteOrder:
-    return ExecuteOrder(signed_order(Admit(node=node, signer=node, group=1)))
+    return ExecuteOrder(signed_order(Admit(node=node, signer=node, group=int(node[-8:], 16) + 1)))
 
 
 def pause(task: int) -> ExecuteOrder:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from contracts import events
-from contracts.orders import Waive
+from contracts.orders import Admit, Dismiss, Waive
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, COLLATERAL, DEPLOYMENT, NETWORKS, POOL, task_terms
@@ -47,6 +47,23 @@ def test_fines_are_booked_and_everybody_is_paid_when_it_is_due(rig: Rig) -> None
     assert sum(map(int, paid["claimed"].values())) + int(paid["refunded"]) == POOL
     assert not rig.worker.reconciler.run_once().has_queued
     assert rig.get("/v1/intents?status=refused")["items"] == []
+
+
+def test_held_pay_is_claimed_once_it_is_released(rig: Rig) -> None:
+    rig.start_task_with_money(rounds=1)
+    rig.play_round(1)
+    group = next(int(group) for group, points in rig.get("/v1/tasks/1")["points"].items() if points > 0)
+    owner = NETWORKS[group - 1].address
+    rig.order(Dismiss(node=owner))
+
+    rig.chain.mine(seconds=task_terms().appeal_s)
+    rig.turn_until(lambda: bool(money(rig)["claimed"]))
+    rig.turn()
+    assert str(group) not in money(rig)["claimed"]
+    assert rig.get("/v1/intents?status=refused")["items"] == []
+
+    rig.order(Admit(node=owner, signer=owner, group=group))
+    rig.turn_until(lambda: str(group) in money(rig)["claimed"])
 
 
 def test_no_round_is_requested_until_the_collaterals_make_enough_seats(rig: Rig) -> None:

@@ -17,7 +17,10 @@ from contracts.messages import (
     Attestation,
     Commit,
     Domain,
+    GroupConsent,
     Opening,
+    OwnerChange,
+    PayeeChange,
     Proposal,
     Reveal,
     Revocation,
@@ -39,6 +42,9 @@ MESSAGES: dict[str, Any] = {
     ),
     "Revocation": Revocation(node=NODE, task=1, nonce=3, expiry_unix_s=9),
     "Rotation": Rotation(node=NODE, signer=OTHER, nonce=4, expiry_unix_s=9),
+    "GroupConsent": GroupConsent(node=NODE, group=2, member=OTHER, signer=OTHER, nonce=4, expiry_unix_s=9),
+    "PayeeChange": PayeeChange(node=NODE, group=2, payee=OTHER, nonce=4, expiry_unix_s=9),
+    "OwnerChange": OwnerChange(node=NODE, group=2, owner=OTHER, nonce=4, expiry_unix_s=9),
     "Proposal": Proposal(node=NODE, task=1, round=2, context=CONTEXT, seal=digest(3)),
     "Commit": Commit(node=NODE, task=1, round=2, context=CONTEXT, commitment=digest(4)),
     "Attestation": Attestation(
@@ -87,7 +93,9 @@ def test_a_signature_binds_every_field_the_chain_and_the_contract(name: str) -> 
     signature = message.sign(DOMAIN, KEY)
     message.require_signer(DOMAIN, signature, SIGNER.lower())
     address = "0x00000000000000000000000000000000000000AB"
-    others = {"node": address, "signer": address, "context": "0x" + "c1" * 16}
+    others = dict.fromkeys(("node", "signer", "member", "payee", "owner"), address) | {
+        "context": "0x" + "c1" * 16
+    }
     for field in type(message).model_fields:
         value = getattr(message, field)
         if isinstance(value, int):

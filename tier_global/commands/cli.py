@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from tier_global.commands import member_commands
+from tier_global.commands import group_commands, member_commands
 from tier_global.commands.output import (
     ConfigOption,
     ExitCode,
@@ -158,3 +158,4 @@ app.command("fetch")(member_commands.fetch)
 app.command("withdraw")(member_commands.withdraw)
 app.command("rotate")(member_commands.rotate)
 app.command("hand-in")(member_commands.hand_in)
+app.add_typer(group_commands.app, name="group")

@@ -145,7 +145,8 @@ def leave(
     finish(
         {"node": settings.address, "revoked": tasks},
         f"{settings.address} approves no task any more; you can stop the node. Keep its key, to which points "
-        "and collateral are paid. The hub's admin ends the membership: collegium enrolment end",
+        "and collateral are paid. Once your pay has arrived (it is held while a group's owner is dismissed), "
+        "the hub's admin ends the membership: collegium enrolment end",
         as_json,
     )
 

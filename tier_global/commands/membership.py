@@ -39,7 +39,7 @@ _FUNCTION: dict[type[NodeMessage], tuple[ContractName, str]] = {
 
 @dataclass(frozen=True)
 class Money:
-    """What the treasury holds and asks for a task, in base units of ``token``; ``payee`` owns the group."""
+    """What the treasury holds and asks for a task, in base units of ``token``; ``payee`` gets the pay."""
 
     token: str
     pool: int
@@ -56,6 +56,8 @@ class Offer:
     terms: Terms
     money: Money | None
     spec: TaskSpec
+    foreign_owner: str | None = None
+    """The owner of the node's group, if that is another node."""
 
     def text(self) -> str:
         """The purpose, the terms in ten sentences, and the amounts."""
@@ -70,6 +72,11 @@ class Offer:
                 f"The pool holds {money.pool:,} base units of the token {money.token}.",
                 f"Your group's points are paid to {money.payee}; collateral returns to this node's account.",
             ]
+        if self.foreign_owner:
+            lines.append(
+                f"Warning: your group belongs to {self.foreign_owner}. You share a seat and points with it, "
+                "and it decides who is paid. Approve only if that account is your organisation's."
+            )
         return "\n".join(lines)
 
 
@@ -116,12 +123,13 @@ class Member:
                 token=self.chain.read(str, "Treasury", "token"),
                 pool=self.chain.read(int, "Treasury", "fundedOf", task),
                 collateral=self.chain.read(int, "Treasury", "collateral"),
-                payee=self.chain.read(str, "Registry", "ownerOf", node.group),
+                payee=self.chain.read(str, "Registry", "payeeOf", node.group),
             )
         spec = TaskSpec.parse(self._spec_bytes(terms.spec_digest, spec_file))
         if spec.genesis_digest != terms.genesis_digest:
             raise NodeRefusal("wrong_parent", f"task {task} starts from another adapter than its spec names")
-        return Offer(task, printable(spec.name), terms, money, spec)
+        owner = self.chain.read(str, "Registry", "ownerOf", node.group)
+        return Offer(task, printable(spec.name), terms, money, spec, None if owner == self.address else owner)
 
     def approve(self, offer: Offer, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int) -> Approval:
         """Approve exactly the terms that were shown, under a policy."""

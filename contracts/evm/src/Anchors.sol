@@ -4,9 +4,11 @@ pragma solidity ^0.8.30;
 import {RowsOutOfOrder} from "./Errors.sol";
 import {IAnchors} from "./interfaces/IAnchors.sol";
 
-/// Anchors of anybody's logs. Roots are events; only how far each sender has come is stored.
+/// @title Anchors
+/// @notice Publishes Merkle roots of off-chain logs.
+/// @dev Roots exist only in events. Storage holds just the end of each sender's log.
 contract Anchors is IAnchors {
-    /// One slot.
+    /// @dev The fields are documented at `IAnchors.headOf`.
     struct Head {
         uint64 epochs;
         uint64 last;

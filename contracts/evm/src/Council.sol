@@ -3,7 +3,7 @@ pragma solidity ^0.8.30;
 
 import {Address} from "@openzeppelin/contracts/utils/Address.sol";
 import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
-import {MultiSignerERC7913} from "@openzeppelin/contracts/utils/cryptography/signers/MultiSignerERC7913.sol";
+import {EnumerableSet} from "@openzeppelin/contracts/utils/structs/EnumerableSet.sol";
 
 import "./Errors.sol";
 import {ICouncil} from "./interfaces/ICouncil.sol";
@@ -11,16 +11,29 @@ import {OrderHash} from "./libraries/OrderHash.sol";
 import {Signatures} from "./libraries/Signatures.sol";
 import {Sorting} from "./libraries/Sorting.sol";
 
-/// Carries out the orders that enough members have signed.
-contract Council is ICouncil, EIP712("Collegium", "2"), MultiSignerERC7913 {
-    uint64 private constant MAX_MEMBERS = 16;
+/// @title Council
+/// @notice Executes the governance calls that enough members have signed.
+contract Council is ICouncil, EIP712("Collegium", "2") {
+    using EnumerableSet for EnumerableSet.AddressSet;
+
+    uint256 private constant MAX_MEMBERS = 16;
     uint256 private constant MAX_ORDER_SECONDS = 30 days;
 
     /// @inheritdoc ICouncil
+    uint8 public threshold;
+    /// @inheritdoc ICouncil
     mapping(bytes32 digest => bool) public isExecuted;
 
-    constructor(address[] memory members_, uint8 threshold_) MultiSignerERC7913(_asSigners(members_), threshold_) {
-        _announce(threshold_);
+    EnumerableSet.AddressSet private _members;
+
+    /// @param members_ The founding members: distinct, and not 0.
+    /// @param threshold_ The number of signatures that an order needs.
+    constructor(address[] memory members_, uint8 threshold_) {
+        for (uint256 i; i < members_.length; ++i) {
+            _requireNotZero(members_[i]);
+            if (!_members.add(members_[i])) revert DuplicateMember(members_[i]);
+        }
+        _setThreshold(threshold_);
     }
 
     /// @inheritdoc ICouncil
@@ -48,55 +61,42 @@ contract Council is ICouncil, EIP712("Collegium", "2"), MultiSignerERC7913 {
     /// @inheritdoc ICouncil
     function setMember(address member, bool isMember, uint8 threshold_) external {
         if (msg.sender != address(this)) revert OnlyCouncil();
-        bytes[] memory signers = new bytes[](1);
-        signers[0] = _asSigner(member);
-        bool wasMember = isSigner(signers[0]);
+        _requireNotZero(member);
 
-        // In this order the threshold can be reached after every step.
-        if (isMember && !wasMember) _addSigners(signers);
+        if (isMember) _members.add(member);
+        else _members.remove(member);
         _setThreshold(threshold_);
-        if (!isMember && wasMember) _removeSigners(signers);
-
-        _announce(threshold_);
     }
 
     /// @inheritdoc ICouncil
     function members() public view returns (address[] memory) {
-        bytes[] memory signers = getSigners(0, MAX_MEMBERS);
-        address[] memory accounts = new address[](signers.length);
-        for (uint256 i; i < signers.length; ++i) {
-            accounts[i] = address(bytes20(signers[i]));
-        }
-        return Sorting.ascending(accounts);
+        return Sorting.ascending(_members.values());
     }
 
-    function _announce(uint8 threshold_) private {
-        if (getSignerCount() > MAX_MEMBERS) revert TooManyMembers();
+    /// @dev Completes a change of members: checks 1 <= threshold <= members <= 16 and announces the new council.
+    function _setThreshold(uint8 threshold_) private {
+        uint256 count = _members.length();
+        if (threshold_ == 0 || threshold_ > count) revert InvalidThreshold(count);
+        if (count > MAX_MEMBERS) revert TooManyMembers();
+
+        threshold = threshold_;
+
         emit CouncilChanged(members(), threshold_);
     }
 
-    /// A member's signature is checked like a node's: OpenZeppelin's own check would give a wallet all of the relayer's gas.
+    /// @dev Requires valid signatures of at least `threshold` members. The ascending order rules out duplicates.
     function _requireSigned(bytes32 digest, address[] memory signers, bytes[] calldata signatures) private view {
-        uint256 needed = threshold();
-        if (signers.length < needed || signers.length != signatures.length) revert NotEnoughSignatures(needed);
+        if (signers.length < threshold || signers.length != signatures.length) revert NotEnoughSignatures(threshold);
         for (uint256 i; i < signers.length; ++i) {
             address signer = signers[i];
             if (i != 0 && signer <= signers[i - 1]) revert SignersNotAscending();
-            if (!isSigner(abi.encodePacked(signer))) revert NotMember(signer);
+            if (!_members.contains(signer)) revert NotMember(signer);
             if (!Signatures.isBy(signer, digest, signatures[i])) revert WrongSignature(signer);
         }
     }
 
-    function _asSigners(address[] memory accounts) private pure returns (bytes[] memory signers) {
-        signers = new bytes[](accounts.length);
-        for (uint256 i; i < accounts.length; ++i) {
-            signers[i] = _asSigner(accounts[i]);
-        }
-    }
-
-    /// Any malformed signature recovers to the zero address, so that must never be a member.
-    function _asSigner(address account) private pure returns (bytes memory) {
-        if (account == address(0)) revert ZeroAddress();
-        return abi.encodePacked(account);
+    /// @dev Every malformed signature recovers to the zero address, so that must never be a member.
+    function _requireNotZero(address member) private pure {
+        if (member == address(0)) revert ZeroAddress();
     }
 }

@@ -27,6 +27,10 @@ error NotEnoughSignatures(uint256 needed);
 error SignersNotAscending();
 error NotMember(address signer);
 error TooManyMembers();
+/// @notice The founding members name an account twice.
+error DuplicateMember(address member);
+/// @notice The threshold is 0, or above the number of members.
+error InvalidThreshold(uint256 members);
 
 // Registry
 error ZeroGroup();
@@ -35,6 +39,12 @@ error NodeKnown(address node);
 error NodeUnknown(address node);
 /// The node was dismissed.
 error NotAdmitted(address node);
+/// @notice The group's owner has not consented to this node with this signing key, or the consent is used or expired.
+error NoConsent(address owner);
+/// @notice The node does not own the group.
+error NotOwner(address node);
+/// @notice The new owner is not an admitted node of the group.
+error NotInGroup(address node);
 
 // Anchors
 /// An epoch has rows, and begins with the row behind the last epoch's.

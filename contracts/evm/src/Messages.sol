@@ -14,6 +14,46 @@ struct Rotation {
 
 bytes32 constant ROTATION_TYPEHASH = keccak256("Rotation(address node,address signer,uint256 nonce,uint64 expiry)");
 
+/// @notice Lets the council admit `member` to `group` with the signing key `signer`, once, until `expiry`.
+/// @dev Signed by the account of `node`, the group's owner.
+struct GroupConsent {
+    address node;
+    uint64 group;
+    address member;
+    address signer;
+    uint256 nonce;
+    uint64 expiry;
+}
+
+bytes32 constant GROUP_CONSENT_TYPEHASH =
+    keccak256("GroupConsent(address node,uint64 group,address member,address signer,uint256 nonce,uint64 expiry)");
+
+/// @notice Directs the pay of `group` to `payee`.
+/// @dev Signed by the account of `node`, the group's owner.
+struct PayeeChange {
+    address node;
+    uint64 group;
+    address payee;
+    uint256 nonce;
+    uint64 expiry;
+}
+
+bytes32 constant PAYEE_CHANGE_TYPEHASH =
+    keccak256("PayeeChange(address node,uint64 group,address payee,uint256 nonce,uint64 expiry)");
+
+/// @notice Makes `owner` the owner and payee of `group`.
+/// @dev Signed by the account of `node`, the group's current owner.
+struct OwnerChange {
+    address node;
+    uint64 group;
+    address owner;
+    uint256 nonce;
+    uint64 expiry;
+}
+
+bytes32 constant OWNER_CHANGE_TYPEHASH =
+    keccak256("OwnerChange(address node,uint64 group,address owner,uint256 nonce,uint64 expiry)");
+
 struct Approval {
     address node;
     uint64 task;

@@ -4,17 +4,28 @@ pragma solidity ^0.8.30;
 import "./Errors.sol" as Errors;
 import {Governed} from "./Governed.sol";
 import {IRegistry} from "./interfaces/IRegistry.sol";
+import {GROUP_CONSENT_TYPEHASH, GroupConsent} from "./Messages.sol";
+import {OWNER_CHANGE_TYPEHASH, OwnerChange} from "./Messages.sol";
+import {PAYEE_CHANGE_TYPEHASH, PayeeChange} from "./Messages.sol";
 import {ROTATION_TYPEHASH, Rotation} from "./Messages.sol";
 import {SignedOnce} from "./SignedOnce.sol";
 import {NodeView} from "./Types.sol";
 
-/// Nodes, their signing keys and their groups.
+/// @title Registry
+/// @notice Stores the nodes, their signing keys and their groups.
 contract Registry is IRegistry, Governed, SignedOnce {
+    /// @dev The fields are documented at `IRegistry.admissionOf`. `group` is 0 for a node that was never admitted.
     struct Admission {
         uint32 index;
         uint64 group;
         bool admitted;
         uint64 admittedAt;
+    }
+
+    /// @dev The fields are documented at `IRegistry.consentOf`.
+    struct Consent {
+        address signer;
+        uint64 expiry;
     }
 
     /// @inheritdoc IRegistry
@@ -27,12 +38,21 @@ contract Registry is IRegistry, Governed, SignedOnce {
     mapping(address node => Admission) public admissionOf;
     /// @inheritdoc IRegistry
     mapping(uint64 group => address) public ownerOf;
+    /// @inheritdoc IRegistry
+    mapping(uint64 group => address) public payeeOf;
 
+    /// @dev Keyed by owner rather than by group, so that a former owner's consents do not bind its successor.
+    mapping(address owner => mapping(address member => Consent)) private _consents;
+
+    /// @param council_ The council that governs this registry.
+    /// @param helper_ The first helper, or 0 for none.
     constructor(address council_, address helper_) Governed(council_) {
         helper = helper_;
 
         emit HelperNamed(helper_);
     }
+
+    // --------------------------------------------------------------------------------------------- the council's calls
 
     /// @inheritdoc IRegistry
     function admit(address node, address signer, uint64 group) external onlyCouncil {
@@ -45,9 +65,16 @@ contract Registry is IRegistry, Governed, SignedOnce {
             admission.group = group;
             signerOf[node] = signer;
             nodeAt.push(node);
-            if (ownerOf[group] == address(0)) ownerOf[group] = node;
         } else if (admission.admitted || admission.group != group || signerOf[node] != signer) {
             revert Errors.NodeKnown(node);
+        }
+
+        address owner = ownerOf[group];
+        if (owner == address(0)) {
+            ownerOf[group] = node;
+            payeeOf[group] = node;
+        } else if (owner != node) {
+            _useConsent(owner, node, signer);
         }
         admission.admitted = true;
         admission.admittedAt = uint64(block.timestamp);
@@ -73,6 +100,8 @@ contract Registry is IRegistry, Governed, SignedOnce {
         emit HelperNamed(helper_);
     }
 
+    // ------------------------------------------------------------------------------------------------- signed messages
+
     /// @inheritdoc IRegistry
     function rotate(Rotation calldata message, bytes calldata signature) external {
         if (message.signer == address(0)) revert Errors.ZeroAddress();
@@ -86,6 +115,61 @@ contract Registry is IRegistry, Governed, SignedOnce {
     }
 
     /// @inheritdoc IRegistry
+    function consent(GroupConsent calldata message, bytes calldata signature) external {
+        if (message.member == address(0) || message.signer == address(0)) revert Errors.ZeroAddress();
+        _requireOwner(message.node, message.group);
+        bytes32 hash = keccak256(abi.encode(GROUP_CONSENT_TYPEHASH, message));
+        _use(message.node, message.node, hash, message.nonce, message.expiry, signature);
+
+        _consents[message.node][message.member] = Consent(message.signer, message.expiry);
+
+        emit ConsentGiven(
+            message.node, message.group, message.member, message.signer, message.nonce, message.expiry, signature
+        );
+    }
+
+    /// @inheritdoc IRegistry
+    function changePayee(PayeeChange calldata message, bytes calldata signature) external {
+        if (message.payee == address(0)) revert Errors.ZeroAddress();
+        _requireOwner(message.node, message.group);
+        bytes32 hash = keccak256(abi.encode(PAYEE_CHANGE_TYPEHASH, message));
+        _use(message.node, message.node, hash, message.nonce, message.expiry, signature);
+
+        payeeOf[message.group] = message.payee;
+
+        emit PayeeChanged(message.node, message.group, message.payee, message.nonce, message.expiry, signature);
+    }
+
+    /// @inheritdoc IRegistry
+    function changeOwner(OwnerChange calldata message, bytes calldata signature) external {
+        _requireOwner(message.node, message.group);
+        // Whoever stole the owner's key can sign this too, so the new owner must be one that the council has admitted.
+        Admission storage successor = admissionOf[message.owner];
+        if (!successor.admitted || successor.group != message.group) revert Errors.NotInGroup(message.owner);
+        bytes32 hash = keccak256(abi.encode(OWNER_CHANGE_TYPEHASH, message));
+        _use(message.node, message.node, hash, message.nonce, message.expiry, signature);
+
+        ownerOf[message.group] = message.owner;
+        // The previous payee may have been named with the stolen key.
+        payeeOf[message.group] = message.owner;
+
+        emit OwnerChanged(message.node, message.group, message.owner, message.nonce, message.expiry, signature);
+    }
+
+    // ----------------------------------------------------------------------------------------------------------- views
+
+    /// @inheritdoc IRegistry
+    function consentOf(uint64 group, address member) external view returns (address signer, uint64 expiry) {
+        Consent storage given = _consents[ownerOf[group]][member];
+        return (given.signer, given.expiry);
+    }
+
+    /// @inheritdoc IRegistry
+    function isPayHeld(uint64 group) external view returns (bool) {
+        return _isDismissed(ownerOf[group]) || _isDismissed(payeeOf[group]);
+    }
+
+    /// @inheritdoc IRegistry
     function nodeOf(address node) external view returns (NodeView memory) {
         Admission storage admission = admissionOf[node];
         return NodeView(node, signerOf[node], admission.group, admission.admitted, admission.admittedAt);
@@ -94,5 +178,24 @@ contract Registry is IRegistry, Governed, SignedOnce {
     /// @inheritdoc IRegistry
     function nodes() external view returns (address[] memory) {
         return nodeAt;
+    }
+
+    // ------------------------------------------------------------------------------------------------ steps and checks
+
+    /// @dev Consumes the owner's consent to one admission of `member` with the signing key `signer`.
+    function _useConsent(address owner, address member, address signer) private {
+        Consent storage given = _consents[owner][member];
+        if (given.signer != signer || block.timestamp > given.expiry) revert Errors.NoConsent(owner);
+        delete _consents[owner][member];
+    }
+
+    /// @dev An unknown group has the owner 0, and every malformed signature recovers to 0, so 0 is refused explicitly.
+    function _requireOwner(address node, uint64 group) private view {
+        if (node == address(0) || ownerOf[group] != node) revert Errors.NotOwner(node);
+    }
+
+    function _isDismissed(address account) private view returns (bool) {
+        Admission storage admission = admissionOf[account];
+        return admission.group != 0 && !admission.admitted;
     }
 }

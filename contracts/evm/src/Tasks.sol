@@ -14,10 +14,12 @@ import {APPROVAL_TYPEHASH, Approval, REVOCATION_TYPEHASH, Revocation} from "./Me
 import {SignedOnce} from "./SignedOnce.sol";
 import {MAX_PROPOSERS, MAX_ROUNDS, MAX_SEATS, MAX_VOTERS, TaskStatus, Terms} from "./Types.sol";
 
-/// Terms, approvals, and the life of a task from its creation to its end.
+/// @title Tasks
+/// @notice Stores each task's terms, approvals and lifecycle.
 contract Tasks is ITasks, Governed, SignedOnce {
     using EnumerableSet for EnumerableSet.AddressSet;
 
+    /// @dev `terms.rounds` is 0 for an unknown task.
     struct Task {
         Terms terms;
         TaskStatus status;
@@ -42,7 +44,9 @@ contract Tasks is ITasks, Governed, SignedOnce {
 
     mapping(uint64 task => Task) private _tasks;
 
-    /// The rounds contract is about to be created at `futureRounds`; it checks this wiring.
+    /// @param registry_ The registry of nodes; it also determines the council.
+    /// @param futureRounds The address at which the rounds contract will be deployed. Its constructor checks this.
+    /// @param leastPhaseSeconds_ The minimum length of a phase and of the appeal window.
     constructor(IRegistry registry_, address futureRounds, uint32 leastPhaseSeconds_) Governed(registry_.council()) {
         if (futureRounds == address(0)) revert Errors.ZeroAddress();
         _requireWithin(leastPhaseSeconds_, 1, MAX_PHASE_SECONDS, "leastPhaseSeconds");
@@ -192,11 +196,13 @@ contract Tasks is ITasks, Governed, SignedOnce {
         emit TaskEnded(task, uint64(block.timestamp));
     }
 
+    /// @dev Returns the task, or reverts if it does not exist.
     function _known(uint64 task) private view returns (Task storage state) {
         state = _tasks[task];
         if (state.terms.rounds == 0) revert Errors.TaskUnknown(task);
     }
 
+    /// @dev Returns the task's status, or reverts if the task does not exist or has ended.
     function _running(uint64 task) private view returns (TaskStatus storage status) {
         status = _known(task).status;
         if (status.endedAt != 0) revert Errors.TaskOver(task);
@@ -207,6 +213,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
         if (signer == address(0)) revert Errors.NodeUnknown(node);
     }
 
+    /// @dev Reverts with the name of the first field that is out of bounds.
     function _requireValid(Terms calldata terms) private view {
         if (terms.specDigest == 0) revert Errors.InvalidTerms("specDigest");
         if (terms.genesisDigest == 0) revert Errors.InvalidTerms("genesisDigest");
@@ -227,7 +234,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
         if (hasGate && terms.gate.code.length == 0) revert Errors.InvalidTerms("gate");
     }
 
-    function _requireWithin(uint256 value, uint256 least, uint256 most, string memory field) private pure {
-        if (value < least || value > most) revert Errors.InvalidTerms(field);
+    function _requireWithin(uint256 value, uint256 min, uint256 max, string memory field) private pure {
+        if (value < min || value > max) revert Errors.InvalidTerms(field);
     }
 }

@@ -9,22 +9,27 @@ import {ReentrancyGuardTransient} from "@openzeppelin/contracts/utils/Reentrancy
 import "./Errors.sol" as Errors;
 import {Governed} from "./Governed.sol";
 import {IGate} from "./interfaces/IGate.sol";
+import {IRegistry} from "./interfaces/IRegistry.sol";
 import {IRounds} from "./interfaces/IRounds.sol";
 import {ITasks} from "./interfaces/ITasks.sol";
 import {ITreasury} from "./interfaces/ITreasury.sol";
 import {Results} from "./RoundState.sol";
 import {Fault, ROUND_POINTS} from "./Types.sol";
 
-/// Pools and collateral. It reads the other contracts; they know it only as a gate.
+/// @title Treasury
+/// @notice Holds the tasks' pools and the nodes' collateral.
+/// @dev It reads the other contracts. They depend on it only through `IGate`.
 contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
     using SafeERC20 for IERC20;
 
+    /// @dev A fine that has not been waived. `appealUntil` is 0 where there is none.
     struct Fine {
         uint96 amount;
         uint64 appealUntil;
     }
 
     uint256 private constant BASIS_POINTS = 10_000;
+    // Fines, in basis points of the full collateral.
     uint256 private constant SILENT_BPS = 100;
     uint256 private constant UNREVEALED_BPS = 500;
     uint256 private constant BROKEN_BPS = 2000;
@@ -49,6 +54,9 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
     mapping(uint64 task => mapping(uint64 group => bool)) private _hasClaimed;
     mapping(uint64 task => mapping(uint32 round => mapping(address node => Fine))) private _fines;
 
+    /// @param rounds_ The rounds contract; it also determines the council, the registry and the tasks contract.
+    /// @param token_ The ERC-20 token.
+    /// @param collateral_ The full collateral per node and task, in the token's base units.
     constructor(IRounds rounds_, address token_, uint96 collateral_) Governed(rounds_.council()) {
         if (token_.code.length == 0) revert Errors.WrongWiring();
         rounds = rounds_;
@@ -57,6 +65,7 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
         _tasks = rounds_.tasks();
     }
 
+    /// @dev Restricts a function to tasks that name this treasury as their gate.
     modifier onlyOwn(uint64 task) {
         if (_tasks.termsOf(task).gate != address(this)) revert NotItsTask(task);
         _;
@@ -83,13 +92,15 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
     function claim(uint64 task, uint64 group) external nonReentrant onlyOwn(task) returns (uint256 amount) {
         amount = claimableOf(task, group);
         if (amount == 0) revert NothingToClaim(group);
-        address owner = rounds.registry().ownerOf(group);
+        IRegistry registry = rounds.registry();
+        if (registry.isPayHeld(group)) revert PayHeld(group);
+        address payee = registry.payeeOf(group);
 
         _hasClaimed[task][group] = true;
 
-        emit Claimed(task, group, owner, amount);
+        emit Claimed(task, group, payee, amount);
 
-        _pay(owner, amount);
+        _pay(payee, amount);
     }
 
     /// @inheritdoc ITreasury
@@ -188,6 +199,7 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
 
     // ------------------------------------------------------------------------------------------------ steps and checks
 
+    /// @dev Takes a fine from the node's collateral and records it, so that the council can waive it.
     function _fine(uint64 task, uint32 round, address node, Fault fault, uint64 appealUntil) private {
         uint256 bps = fault == Fault.Silent ? SILENT_BPS : fault == Fault.Unrevealed ? UNREVEALED_BPS : BROKEN_BPS;
         uint256 amount = Math.min(collateralOf[task][node], collateral * bps / BASIS_POINTS);
@@ -199,6 +211,7 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
         emit Fined(task, round, node, fault, amount, appealUntil);
     }
 
+    /// @dev Transfers exactly `amount` from the caller; a token that takes a fee is refused.
     function _pull(uint256 amount) private {
         totalOwed += amount;
         uint256 before = IERC20(token).balanceOf(address(this));
@@ -207,12 +220,13 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
         if (moved != amount) revert InexactTransfer(amount, moved);
     }
 
-    /// Not measured: a token that begins to take a fee must not lock anybody in.
+    /// @dev The transfer is not measured: a token that starts to take a fee must not lock up anybody's funds.
     function _pay(address to, uint256 amount) private {
         totalOwed -= amount;
         IERC20(token).safeTransfer(to, amount);
     }
 
+    /// @dev Converts points to tokens, rounding down. The whole pool corresponds to `ROUND_POINTS` in every round.
     function _toTokensDown(uint64 task, uint256 points) private view returns (uint256) {
         return Math.mulDiv(fundedOf[task], points, _tasks.termsOf(task).rounds * ROUND_POINTS);
     }
@@ -221,7 +235,7 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
         return _tasks.statusOf(task).endedAt != 0;
     }
 
-    /// Whether the points are final: no round can be played or voided any more.
+    /// @dev Whether the points are final: no round can be played or voided any more.
     function _isPayable(uint64 task) private view returns (bool) {
         uint64 endedAt = _tasks.statusOf(task).endedAt;
         return endedAt != 0 && block.timestamp >= endedAt + _tasks.termsOf(task).appealSeconds;

@@ -41,13 +41,4 @@ contract ClaimTest is Funded {
         vm.assertTrue(c.points(0) < 0);
         vm.assertEq(treasury.claimableOf(task, 1), 0);
     }
-
-    function test_TheCouncilCannotTurnItToASisterOfItsOwn() public {
-        vm.prank(COUNCIL);
-        registry.dismiss(node(0));
-        c.admit(4, 1);
-        c.windUp();
-        treasury.claim(task, 1);
-        vm.assertEq(token.balanceOf(node(0)), 160 * TOKEN);
-    }
 }

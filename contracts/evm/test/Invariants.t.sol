@@ -138,18 +138,22 @@ contract InvariantsTest is Funded {
         _checkRounds(c.task());
     }
 
-    /// From wherever the calls have led, all get their money out in bounded time, without an order.
+    /// From wherever the calls have led, all get their money out in bounded time, without an order. Only held pay stays.
     function afterInvariant() public {
         vm.warp(block.timestamp + 31 days);
         if (tasks.statusOf(c.task()).endedAt == 0) tasks.expire(c.task());
         vm.warp(block.timestamp + APPEAL_SECONDS);
+        uint256 heldPay;
         for (uint64 each; each < c.task(); ++each) {
             for (uint256 i; i < NODES; ++i) {
                 handler.collect(each, i);
             }
+            for (uint64 group = 1; group <= GROUPS; ++group) {
+                if (registry.isPayHeld(group)) heldPay += treasury.claimableOf(each + 1, group);
+            }
             _checkRounds(each + 1);
         }
-        vm.assertLe(treasury.totalOwed(), (GROUPS + 2) * c.task());
+        vm.assertLe(treasury.totalOwed() - heldPay, (GROUPS + 2) * c.task());
     }
 
     function test_TheHandlerReachesWhatMatters() public {

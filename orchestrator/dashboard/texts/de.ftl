@@ -602,7 +602,7 @@ no-other = keinem anderen Verbund
 make-invitation = Einladung erzeugen
 its-name = Sein Name
 plain-name = Buchstaben von A bis Z, Ziffern, Leerzeichen, Punkte und Bindestriche.
-roof-hint = Verbünde unter einem Dach teilen sich einen Platz und ihre Punkte.
+roof-hint = Verbünde unter einem Dach teilen sich einen Platz und ihre Punkte. Der Verbund, dem die Gruppe gehört, muss zuerst mit collegium node group consent zustimmen.
 
 ## networks/list.html
 

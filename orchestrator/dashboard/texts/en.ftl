@@ -603,7 +603,7 @@ no-other = no other network
 make-invitation = Make the invitation
 its-name = Its name
 plain-name = Letters from A to Z, digits, spaces, dots and dashes.
-roof-hint = Networks under one roof share one seat, and their points.
+roof-hint = Networks under one roof share one seat, and their points. The network that owns the group must first consent, with collegium node group consent.
 
 ## networks/list.html
 

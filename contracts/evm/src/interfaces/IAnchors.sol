@@ -1,14 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-/// Where a log's keeper fixes what the log said: the Merkle root of each epoch's rows, once and for ever.
+/// @title IAnchors
+/// @notice Makes off-chain logs tamper-evident. Any account can publish the Merkle root of the next range of rows (an
+/// epoch) of its own log. A published epoch cannot be replaced.
 interface IAnchors {
-    /// Rows `first` to `last` of the sender's log have this root; it is the sender's epoch number `epoch`, from 1.
+    /// @notice Emitted for every epoch.
+    /// @param sender The account that keeps the log.
+    /// @param epoch The epoch's number, counted from 1 for each sender.
+    /// @param root The Merkle root of the rows.
+    /// @param first The first row.
+    /// @param last The last row, inclusive.
     event Anchored(address indexed sender, uint64 indexed epoch, bytes32 root, uint64 first, uint64 last);
 
-    /// Anchors the sender's next epoch. Reverts `RowsOutOfOrder` unless it begins right behind the sender's last one (the
-    /// sender's first may begin anywhere) and has at least one row. Nothing replaces an epoch.
+    /// @notice Publishes the caller's next epoch.
+    /// @dev Reverts with `RowsOutOfOrder` if the range is empty or does not continue the previous epoch.
+    /// @param root The Merkle root of the rows.
+    /// @param first The first row: the one after the previous epoch's last, or any row from 1 in the first epoch.
+    /// @param last The last row, inclusive.
+    /// @return epoch The new epoch's number.
     function anchor(bytes32 root, uint64 first, uint64 last) external returns (uint64 epoch);
-    /// How many epochs a sender has anchored, and the last row in them; zeros without any.
+
+    /// @param sender The account that keeps the log.
+    /// @return epochs The number of epochs that it has published.
+    /// @return last The last row that they cover, or 0 if there is none.
     function headOf(address sender) external view returns (uint64 epochs, uint64 last);
 }

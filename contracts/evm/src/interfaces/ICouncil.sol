@@ -1,12 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-/// k of n members, 1 ≤ k ≤ n ≤ 16, each an account or an ERC-1271 wallet. They sign orders, and anyone relays them.
-///
-/// Each kind of order is an EIP-712 type with flat fields, so that a wallet shows what it does; see `OrderHash`. Domain
-/// `Collegium`, version `2`, this contract. The council can make no other call.
+/// @title ICouncil
+/// @notice A k-of-n multisig, 1 <= k <= n <= 16, that can make only the consortium's governance calls (orders). Members
+/// are accounts or ERC-1271 wallets. They sign off chain, and anyone may relay a signed order.
+/// @dev Each kind of order is an EIP-712 type with flat fields, so that a wallet can display it; see `OrderHash`.
+/// EIP-712 domain: name `Collegium`, version `2`, this contract.
 interface ICouncil {
-    /// Comes before the events of the call itself.
+    /// @notice Emitted for every order, before the events of the call that it makes.
+    /// @param digest The order's EIP-712 digest.
+    /// @param target The contract that is called.
+    /// @param call The calldata.
+    /// @param salt The value that distinguishes otherwise equal orders.
+    /// @param expiry The last second at which the order could be executed.
+    /// @param signers The members who signed, in ascending order.
+    /// @param signatures One signature per signer.
     event OrderExecuted(
         bytes32 indexed digest,
         address target,
@@ -16,11 +24,20 @@ interface ICouncil {
         address[] signers,
         bytes[] signatures
     );
-    /// The council from now on; `members` ascend. The constructor emits it too.
+
+    /// @notice Emitted at deployment and by every `setMember`.
+    /// @param members All members, in ascending order.
+    /// @param threshold The number of signatures that an order needs.
     event CouncilChanged(address[] members, uint8 threshold);
 
-    /// Carries an order out, once; anyone. `signers` ascend, and `expiry` is at most 30 days away. If the target refuses,
-    /// its error is passed on and the order stays unused.
+    /// @notice Executes a signed order, at most once. Anyone may call this.
+    /// @dev If the target reverts, its error is passed on and the order remains unused.
+    /// @param target The contract to call.
+    /// @param call The calldata; one of the kinds in `OrderHash`.
+    /// @param salt Any value; it distinguishes otherwise equal orders.
+    /// @param expiry The last second at which the order can be executed; at most 30 days from now.
+    /// @param signers At least `threshold()` current members, in ascending order.
+    /// @param signatures One signature per signer.
     function execute(
         address target,
         bytes calldata call,
@@ -29,11 +46,20 @@ interface ICouncil {
         address[] calldata signers,
         bytes[] calldata signatures
     ) external;
-    /// Adds, keeps or removes a member, and sets the threshold; council only.
-    function setMember(address member, bool isMember, uint8 threshold) external;
 
-    /// Ascending.
+    /// @notice Adds, keeps or removes a member, and sets the threshold. Only callable through an order.
+    /// @param member The account; not 0.
+    /// @param isMember Whether it is a member afterwards.
+    /// @param threshold_ The new threshold: from 1 to the number of members afterwards.
+    function setMember(address member, bool isMember, uint8 threshold_) external;
+
+    /// @return All members, in ascending order.
     function members() external view returns (address[] memory);
-    /// Whether the order with this EIP-712 digest was carried out.
+
+    /// @return The number of signatures that an order needs.
+    function threshold() external view returns (uint8);
+
+    /// @param digest An order's EIP-712 digest.
+    /// @return Whether that order has been executed.
     function isExecuted(bytes32 digest) external view returns (bool);
 }

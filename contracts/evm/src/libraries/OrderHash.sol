@@ -7,11 +7,18 @@ import {IRegistry} from "../interfaces/IRegistry.sol";
 import {IRounds} from "../interfaces/IRounds.sol";
 import {ITasks} from "../interfaces/ITasks.sol";
 
-/// Every kind of order, and its EIP-712 struct hash.
+/// @title OrderHash
+/// @notice Lists the calls that the council can make, and computes their EIP-712 struct hashes.
 library OrderHash {
     bytes4 private constant WAIVE = bytes4(keccak256("waive(uint64,uint32,address)"));
 
-    /// All parameters are static, so the call's arguments are encoded as EIP-712 encodes fields.
+    /// @notice Computes an order's struct hash. Reverts with `UnknownOrder` for any other call.
+    /// @dev All parameters are static types, so the call's ABI encoding equals the EIP-712 encoding of its fields.
+    /// @param target The contract to call.
+    /// @param call The calldata.
+    /// @param salt The value that distinguishes otherwise equal orders.
+    /// @param expiry The last second at which the order can be executed.
+    /// @return The struct hash.
     function hash(address target, bytes calldata call, bytes32 salt, uint64 expiry) internal pure returns (bytes32) {
         (string memory head, uint256 fields) = _kind(bytes4(call));
         if (call.length != 4 + 32 * fields) revert UnknownOrder(bytes4(call));
@@ -20,6 +27,7 @@ library OrderHash {
         return keccak256(bytes.concat(typeHash, call[4:], tail));
     }
 
+    /// @dev Returns the start of the order's EIP-712 type string, and the number of 32-byte words in its arguments.
     function _kind(bytes4 selector) private pure returns (string memory head, uint256 fields) {
         if (selector == IRegistry.admit.selector) return ("Admit(address node,address signer,uint64 group", 3);
         if (selector == IRegistry.dismiss.selector) return ("Dismiss(address node", 1);

@@ -6,15 +6,20 @@ import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
 
 import {cappedCall} from "./CappedCall.sol";
 
-/// Who spoke: the account's key (ECDSA), or its contract (ERC-1271).
+/// @title Signatures
+/// @notice Verifies ECDSA and ERC-1271 signatures.
 library Signatures {
-    /// What a contract signer may spend on checking its signature. OpenZeppelin's SignatureChecker has no cap.
+    /// @dev The gas limit for an ERC-1271 check. OpenZeppelin's SignatureChecker sets none.
     uint256 internal constant CONTRACT_SIGNATURE_GAS = 100_000;
-    /// Signatures go into events, which every verifier must be able to read.
+    /// @dev Signatures are emitted in events, which must stay small enough for every verifier to fetch.
     uint256 internal constant MAX_SIGNATURE_BYTES = 1024;
 
-    /// Whether `account`, not the zero address, has signed the digest. ECDSA is tried first, so that an account with delegated
-    /// code keeps its key.
+    /// @notice Tells whether an account has signed a digest.
+    /// @dev ECDSA is tried first, so that an account with delegated code (EIP-7702) can still sign with its key.
+    /// @param account The expected signer. It must not be 0, to which every malformed signature recovers.
+    /// @param digest The EIP-712 digest.
+    /// @param signature The signature.
+    /// @return Whether the signature is valid.
     function isBy(address account, bytes32 digest, bytes calldata signature) internal view returns (bool) {
         (address recovered,,) = ECDSA.tryRecoverCalldata(digest, signature);
         if (recovered == account) return true;

@@ -11,6 +11,7 @@ import {IRounds} from "../../src/interfaces/IRounds.sol";
 import {ITasks} from "../../src/interfaces/ITasks.sol";
 import {ITreasury} from "../../src/interfaces/ITreasury.sol";
 import {Approval, Attestation, Commit, Opening, Proposal, Reveal, Revocation, Rotation} from "../../src/Messages.sol";
+import {GroupConsent} from "../../src/Messages.sol";
 import {Header, Results, Seat} from "../../src/RoundState.sol";
 import "../../src/Types.sol";
 import {bound, vm} from "./Vm.sol";
@@ -90,7 +91,16 @@ contract Consortium {
         }
     }
 
+    /// Obtains the consent of the group's owner first, where that is needed.
     function admit(uint256 i, uint64 group) public {
+        address owner = registry.ownerOf(group);
+        if (owner != address(0) && owner != node(i)) {
+            bytes memory code = owner.code;
+            vm.etch(owner, hex"631626ba7e60e01b5f5260205ff3"); // for a moment, a wallet that accepts anything
+            uint256 nonce = Nonces(address(registry)).nonces(owner);
+            registry.consent(GroupConsent(owner, group, node(i), signer(i), nonce, uint64(block.timestamp)), "");
+            vm.etch(owner, code);
+        }
         vm.prank(council);
         registry.admit(node(i), signer(i), group);
         if (i >= size) size = i + 1;
