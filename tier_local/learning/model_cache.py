@@ -59,12 +59,7 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
             raise BadInput(
                 f"{wanted.source} holds a model with digest {found}, the task says {wanted.digest}"
             )
-    found = digest_of(folder)
-    if found != wanted.digest:
-        raise BadInput(
-            f"the base model in {folder} was changed: its digest is now {found}; delete that folder, and get "
-            f"the model again with: {_command(wanted.source, cache)}"
-        )
+    _require_unchanged(wanted.source, wanted.digest, cache)
     return folder
 
 
@@ -97,6 +92,8 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         if folder is None and before is not None:
             return before
         digest = _take_whole(lambda target: fetch(source, folder, target), cache)
+        # The cache may have had this folder already, from another source.
+        _require_unchanged(source, digest, cache)
         if before not in (None, digest):
             # A draft knows its model by this name only, and would go on with the other one.
             raise BadInput(
@@ -154,7 +151,24 @@ def known_sources(cache: Path) -> dict[str, str]:
 
 def _kept(source: Source, cache: Path) -> str | None:
     digest = known_sources(cache).get(str(source))
-    return digest if digest is not None and folder_of(digest, cache).is_dir() else None
+    if digest is None or not folder_of(digest, cache).is_dir():
+        return None
+    _require_unchanged(source, digest, cache)
+    return digest
+
+
+def _require_unchanged(source: Source, digest: str, cache: Path) -> None:
+    folder = folder_of(digest, cache)
+    try:
+        if (found := digest_of(folder)) == digest:
+            return
+        cause = f"a file was edited, added or removed, and its digest is now {found}"
+    except BadInput as error:
+        cause = str(error)
+    raise BadInput(
+        f"the base model in {folder} was changed: {cause}; delete that folder, and get the model again "
+        f"with: {_command(source, cache)}"
+    )
 
 
 def _take_whole(make: Callable[[Path], None], cache: Path) -> str:

@@ -1,18 +1,18 @@
 """Which files are a base model, and their one digest.
 
 A model is a folder as ``save_pretrained`` writes it and as hubs hold it: weights in safetensors,
-configuration, tokenizer, chat template. All of them decide what the model answers, so the digest is over all:
-the SHA-256 of the canonical JSON (RFC 8785) that has each file's name and SHA-256. Weights stay as they were
-published.
+configuration, tokenizer, chat template. These files and the licences are copied into the cache, and only that
+copy is loaded. Pickled weights and code are never used.
 
-Licences go with a model, wherever it is taken. Other files of the folder are no part of it: they are neither
-copied nor read. Pickled weights and code are never used.
+The digest is the SHA-256 of the canonical JSON (RFC 8785) that has the name and SHA-256 of *every* file in
+the copy, because which files transformers and PEFT read changes with their versions. Subfolders, and settings
+that point a loader at another file, are refused.
 """
 
 import json
 import re
 import shutil
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 
 import numpy as np
@@ -20,6 +20,8 @@ import rfc8785
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from contracts.digests import Digest, sha256_digest
+from contracts.files import PARTIAL
+from contracts.hostile_text import shown
 from tier_local.errors import BadInput
 from tier_local.files import replace_quickly
 
@@ -47,6 +49,9 @@ _PICKLED = ("*.bin", "*.pt", "*.pth", "*.ckpt")
 _LICENCES = re.compile(r"(licen[cs]e|notice|copying|use_policy)\b", re.IGNORECASE)
 _POINTER = b"version https://git-lfs"
 _CHECKED_FILE = ".checked.json"
+_BOOKKEEPING = re.compile(rf"{re.escape(_CHECKED_FILE)}|{re.escape(PARTIAL)}[0-9a-f]{{16}}")
+_REDIRECTING_KEYS = {"transformers_weights", "configuration_files", "fast_tokenizer_files", "init_inputs"}
+_TOKENIZER_PATH_KEYS = {"vocab", "merges", "tokenizer_object"}
 
 
 def files_of(folder: Path) -> tuple[str, ...]:
@@ -70,26 +75,27 @@ def files_of(folder: Path) -> tuple[str, ...]:
 
 
 def digest_of(folder: Path) -> str:
-    """The model's digest. What it found is remembered beside the files until one of them changes.
+    """Return the digest of all files in ``folder``. A file's hash is remembered until the file changes.
 
     Raises:
-        BadInput: as ``files_of``, or a file cannot be read.
+        BadInput: as ``files_of``; an entry is no readable file; or a setting points outside the digest.
     """
+    _require_self_contained(folder, files_of(folder))
     remembered = _remembered(folder)
     digests: dict[str, str] = {}
     checked: dict[str, _Checked] = {}
-    for name in files_of(folder):
-        path = folder / name
+    for path in sorted(folder.iterdir()):
+        if _BOOKKEEPING.fullmatch(name := path.name):
+            continue
+        if not path.is_file():
+            raise BadInput(f"{path} is not a file, so the base model's digest cannot cover it; remove it")
         try:
             stat = path.stat()
             before = remembered.get(name)
-            if before is None or (before.size_bytes, before.changed_unix_ns) != (
-                stat.st_size,
-                stat.st_mtime_ns,
-            ):
-                before = _Checked(
-                    digest=_sha256(path), size_bytes=stat.st_size, changed_unix_ns=stat.st_mtime_ns
-                )
+            # Not the modification time: whoever edits or copies a file can set that back.
+            state = {"size_bytes": stat.st_size, "inode": stat.st_ino, "changed_unix_ns": stat.st_ctime_ns}
+            if before is None or before.model_dump(exclude={"digest"}) != state:
+                before = _Checked(digest=_sha256(path), **state)
         except OSError as error:
             raise BadInput(f"cannot read {path} of the base model: {error.strerror}") from error
         checked[name] = before
@@ -143,7 +149,45 @@ class _Checked(BaseModel):
 
     digest: Digest
     size_bytes: int
+    inode: int
     changed_unix_ns: int
+
+
+def _require_self_contained(folder: Path, names: Collection[str]) -> None:
+    """Refuse settings by which transformers would load a file or a kernel that the digest does not cover."""
+    # Published tokenizers often keep their author's paths under these keys, which transformers replaces.
+    replaced = {"tokenizer_file", "special_tokens_map_file"}
+    if TOKENIZER_FILE in names:
+        replaced |= {"vocab_file", "merges_file"}
+    for name in (CONFIG_FILE, "tokenizer_config.json", "special_tokens_map.json"):
+        if name not in names:
+            continue
+        for key, value in _read_settings(folder / name):
+            is_path = isinstance(value, str) and (key.endswith("_file") or key in _TOKENIZER_PATH_KEYS)
+            if name == CONFIG_FILE:
+                is_outside = key.endswith("_implementation") and "/" in str(value)
+            else:
+                is_outside = is_path and not (name == "tokenizer_config.json" and key in replaced)
+            if value and (is_outside or key in _REDIRECTING_KEYS):
+                raise BadInput(
+                    f"`{shown(key)}` in {folder / name} names something that the base model's digest does "
+                    "not cover; remove that setting, and add the model again"
+                )
+
+
+def _read_settings(file: Path) -> list[tuple[str, object]]:
+    """Return the keys and values of a JSON file, at any depth."""
+    found: list[tuple[str, object]] = []
+
+    def collect(pairs: list[tuple[str, object]]) -> dict[str, object]:
+        found.extend(pairs)
+        return dict(pairs)
+
+    try:
+        json.loads(file.read_bytes(), object_pairs_hook=collect)
+    except (OSError, ValueError, RecursionError) as error:
+        raise BadInput(f"cannot read {file} of the base model as JSON: {error}") from error
+    return found
 
 
 def _weight_files(folder: Path) -> Iterator[str]:
