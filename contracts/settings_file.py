@@ -17,6 +17,7 @@ from pydantic.fields import FieldInfo
 
 from contracts.errors import ContractViolation
 from contracts.hostile_text import first_fault
+from contracts.owner import UnsafePath, require_root_only
 from contracts.text_file import read_text
 
 CONFIG_VARIABLE = "COLLEGIUM_CONFIG"
@@ -51,8 +52,13 @@ def find_settings(machine: Machine, given: Path | None) -> Path:
     )
 
 
-def read_settings(model: type[_Model], path: Path, table: str | None = None) -> _Model:
+def read_settings(
+    model: type[_Model], path: Path, table: str | None = None, *, delegated: Collection[str] = ()
+) -> _Model:
     """The settings in a file, or in one table of it. Relative paths start at the file's folder.
+
+    Root reads them only if no other user controls the file or a path that it names. The paths of the
+    ``delegated`` settings are exempt: root becomes their owner before it uses them.
 
     Raises:
         InvalidSettings: the message names the file and the line or the setting.
@@ -63,7 +69,23 @@ def read_settings(model: type[_Model], path: Path, table: str | None = None) -> 
     except ValidationError as error:
         where = "" if table is None else f"[{table}] "
         raise InvalidSettings(f"{path}, {where}{first_fault(error, 'the settings')}") from error
-    return below(path.resolve().parent, settings)
+    settings = below(path.resolve().parent, settings)
+    require_safe_paths(path, {name: value for name, value in settings if name not in delegated})
+    return settings
+
+
+def require_safe_paths(file: Path, values: Mapping[str, object]) -> None:
+    """Refuse, if this process is root, settings of ``file`` that name a path which another user controls.
+
+    Raises:
+        InvalidSettings: The message names the setting.
+    """
+    for name, value in values.items():
+        if isinstance(value, Path):
+            try:
+                require_root_only(value, recursive=True)
+            except UnsafePath as error:
+                raise InvalidSettings(f"{file}, {name}: {error}") from error
 
 
 def read_values(path: Path, names: Collection[str]) -> dict[str, Any]:
@@ -115,7 +137,10 @@ def reference(model: type[BaseModel]) -> str:
 
 def _document(path: Path) -> dict[str, Any]:
     try:
+        require_root_only(path, may_be_new=False)
         return tomllib.loads(read_text(path))
+    except UnsafePath as error:
+        raise InvalidSettings(str(error)) from error
     except OSError as error:
         raise InvalidSettings(f"the settings in {path} cannot be read: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:

@@ -9,8 +9,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from contracts.errors import ContractViolation
+from contracts.owner import Account
 
 SYSTEM_UNITS = Path("/etc/systemd/system")
+SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+"""Where root looks for programs; the inherited PATH may name another user's folder."""
 WITHOUT_GPU = ("PrivateDevices=true", "ProtectClock=true")
 """Lines of a unit; both would hide a GPU."""
 _HOMES = ("/home", "/root", "/run/user")
@@ -46,10 +49,23 @@ class SystemRefuses(ContractViolation):
     code = "system_refuses"
 
 
-def administer(what: str, *command: str) -> None:
-    """Run a program of the system. Raises SystemRefuses, which begins with ``what`` cannot be done."""
+def administer(what: str, *command: str, user: Account | None = None) -> None:
+    """Run a program of the system, as ``user`` if one is given.
+
+    Raises:
+        SystemRefuses: It failed; the message begins with ``what``.
+    """
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            command,
+            env=os.environ | {"PATH": SYSTEM_PATH},
+            user=user.uid if user else None,
+            group=user.gid if user else None,
+            extra_groups=user.groups if user else None,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
     except FileNotFoundError:
         raise SystemRefuses(f"{what}: this machine has no {command[0]}") from None
     if done.returncode != 0:
@@ -126,4 +142,7 @@ def _quoted(word: str) -> str:
         .replace("\n", "\\n")
         .replace("\r", "\\r")
     )
+    # systemd ends a line at NUL too, and splits words at tabs: a service's user could add directives.
+    if any(character < " " for character in escaped):
+        raise SystemRefuses(f"{word!r} has a control character, which no unit can hold: choose another path")
     return f'"{escaped}"' if " " in word or "'" in word else escaped

@@ -7,12 +7,13 @@ import os
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from contracts.deployment import Deployment
+from contracts.owner import UnsafePath, require_root_only
 from contracts.settings_file import read_values
 from orchestrator.access.throttle import Limits
 from orchestrator.chain.ports import OutboxRules
@@ -26,6 +27,14 @@ if TYPE_CHECKING:
 
 _LEAST_KEY_BYTES = 32
 _WEI_PER_GWEI = 10**9
+_READ_BY_ROOT = (
+    "deployment_file",
+    "certificate_file",
+    "certificate_key_file",
+    "ca_file",
+    "superlink_certificate_file",
+)
+"""Where there is a ``user``, root opens the other paths as that user."""
 Port = Annotated[int, Field(ge=1, le=65535)]
 
 
@@ -292,12 +301,28 @@ def settings_of(written: dict[str, Any], file: Path | None) -> Settings:
     except ValueError as error:
         raise SettingsError(f"{error}: it has to be JSON") from None
     if file is None:
-        return settings
+        return _safe_for_root(settings)
     found: dict[str, object] = {name: file.parent / path for name, path in settings if isinstance(path, Path)}
     scheme, _, database = settings.database_url.partition(":///")
     if scheme == "sqlite" and not database.startswith("/"):
         found["database_url"] = f"sqlite:///{quote(str(file.parent))}/{database}"
-    return settings.model_copy(update={name: found[name] for name in found.keys() - overridden})
+    update = {name: found[name] for name in found.keys() - overridden}
+    return _safe_for_root(settings.model_copy(update=update))
+
+
+def _safe_for_root(settings: Settings) -> Settings:
+    """Refuse, if this process is root, a path that it would open as root and that another user controls."""
+    # What lies below state_folder is checked where it is written.
+    paths = {name: path for name, path in settings if isinstance(path, Path) and name != "state_folder"}
+    if settings.database_url.startswith("sqlite:///"):
+        paths["database_url"] = Path(unquote(settings.database_url.removeprefix("sqlite:///")))
+    for name, path in paths.items():
+        if settings.user is None or name in _READ_BY_ROOT:
+            try:
+                require_root_only(path)
+            except UnsafePath as error:
+                raise SettingsError(f"{named(name)}: {error}") from error
+    return settings
 
 
 def named(setting: str) -> str:

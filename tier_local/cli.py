@@ -17,7 +17,7 @@ from types import FrameType
 
 from contracts.api.status import STATUS_FILE
 from contracts.files import write_whole
-from contracts.owner import NotForThisUser, become_owner_of
+from contracts.owner import NotForThisUser, UnsafePath, become_owner_of, require_root_only
 from contracts.terms import MAX_ROUNDS
 from tier_local import commands
 from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, Refused, RefusedBySite
@@ -46,6 +46,12 @@ class _Stopped(BaseException):
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command; the exit code (``errors.ExitCode``)."""
     options = _parser().parse_args(arguments)
+    try:
+        _require_safe_arguments(options)
+    except UnsafePath as error:
+        # No failure report: the folder for it may be the unsafe one.
+        sys.stderr.write(f"tier_local: {error}\n")
+        return ExitCode.BAD_INPUT
     for signal_number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
         signal.signal(signal_number, _stop)
     try:
@@ -65,6 +71,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         signal.signal(stopped.signal_number, signal.SIG_DFL)
         os.kill(os.getpid(), stopped.signal_number)
     return ExitCode.DONE
+
+
+def _require_safe_arguments(options: argparse.Namespace) -> None:
+    """Keep root from paths that another user controls; ``serve`` becomes the owner of its kit instead."""
+    paths = [value for name, value in vars(options).items() if isinstance(value, Path) and name != "kit"]
+    paths += [Path(pair.partition("=")[2]) for pair in vars(options).get("candidate", ()) if "=" in pair]
+    for path in paths:
+        require_root_only(path, recursive=True)
 
 
 def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
@@ -270,7 +284,7 @@ def _status(options: argparse.Namespace) -> None:
 def _serve(options: argparse.Namespace) -> None:
     try:
         become_owner_of(options.kit)
-    except NotForThisUser as error:
+    except (NotForThisUser, UnsafePath) as error:
         raise BadInput(str(error)) from error
     serve(Kit.at(options.kit), options.exit_with_parent)
 

@@ -11,6 +11,8 @@ _FOR_ALL = {
     "HF_HUB_OFFLINE": "1",
     "TOKENIZERS_PARALLELISM": "false",
     "PYTHONUNBUFFERED": "1",
+    # As -P, also for the processes that NVFlare starts: no module comes from the current folder.
+    "PYTHONSAFEPATH": "1",
     # When a job is over, NVFlare's server would wait so long (900 s) for what each site's process says of its
     # end. What the sites answered is all that counts, and it is there.
     "NVFLARE_CLIENT_OUTCOME_WAIT_TIMEOUT": "0",

@@ -7,7 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field, StringConstraints, Validation
 
 from contracts.digests import Digest
 from contracts.hostile_text import first_fault
-from contracts.settings_file import InvalidSettings, below, read_settings
+from contracts.settings_file import InvalidSettings, below, read_settings, require_safe_paths
 from tier_local.errors import BadInput
 from tier_local.files import read_edited
 
@@ -125,15 +125,16 @@ class Network(BaseModel):
                 network = read_settings(cls, path, "network")
             else:
                 network = cls.model_validate_json(read_edited(path, "the network file"))
+            here = path.resolve().parent
+            network, sites = below(here, network), tuple(below(here, site) for site in network.sites)
+            for values in (dict(network), *(dict(site) for site in sites)):
+                require_safe_paths(path, values)
         except InvalidSettings as error:
             raise BadInput(str(error)) from error
         except ValidationError as error:
             raise BadInput(f"network file {path}: {first_fault(error, 'the file')}") from error
-        here = path.resolve().parent
-        sites = tuple(below(here, site) for site in network.sites)
-        return below(here, network).model_copy(
-            update={"sites": sites, "tracking": _tracking_below(here, network.tracking)}
-        )
+        tracking = _tracking_below(here, network.tracking)
+        return network.model_copy(update={"sites": sites, "tracking": tracking})
 
 
 def _tracking_below(here: Path, tracking: str | None) -> str | None:

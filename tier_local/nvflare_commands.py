@@ -36,7 +36,10 @@ def run(home: Path, arguments: Sequence[str], deadline_s: float = 120.0) -> Done
     with _turn:
         if _worker is None or _worker.poll() is not None:
             _worker = subprocess.Popen(
-                [sys.executable, "-m", __name__], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+                [sys.executable, "-P", "-m", __name__],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
             )
         assert _worker.stdin is not None
         assert _worker.stdout is not None

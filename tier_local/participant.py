@@ -198,7 +198,7 @@ def command_of(kit: Kit) -> list[str]:
         raise BadInput(f"{kit.folder} is the kit of a {kit.role}; only a server and a site are started")
     own = [f"uid={kit.name}"] if kit.role is Role.SITE else []
     return [
-        *(sys.executable, "-m", _MODULE, "-m", str(kit.folder), "-s", kit.startup_file_name),
+        *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.folder), "-s", kit.startup_file_name),
         *("--set", "secure_train=true", *own, f"org={kit.certificate().organization}", "config_folder="),
     ]
 

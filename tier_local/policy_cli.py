@@ -18,8 +18,10 @@ if TYPE_CHECKING:
 policy_app = typer.Typer(help="A hospital's own policy.", no_args_is_help=True)
 egress_app = typer.Typer(help="What left the hospital.", no_args_is_help=True)
 
-PolicyArgument = Annotated[Path, typer.Argument(metavar="FILE", help="The policy file.")]
-StateArgument = Annotated[Path, typer.Argument(metavar="FOLDER", help="The site's state folder.")]
+PolicyArgument = Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The policy file.")]
+StateArgument = Annotated[
+    Path, typer.Argument(metavar="FOLDER", readable=False, help="The site's state folder.")
+]
 SpecOption = Annotated[
     Path | None, typer.Option("--spec", help="A task spec; what refuses it now is said, with exit code 3.")
 ]
@@ -76,10 +78,20 @@ def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
     finish({"rows": len(rows), "head": head}, f"{len(rows)} rows are as they were written", as_json)
 
 
+def _become_owner(path: Path, as_json: bool) -> None:
+    from contracts.owner import NotForThisUser, UnsafePath, become_owner_of
+
+    try:
+        become_owner_of(path)
+    except (NotForThisUser, UnsafePath) as error:
+        fail(ExitCode.BAD_INPUT, str(error), as_json)
+
+
 def _policy(file: Path, as_json: bool) -> "Policy":
     from tier_local.errors import Refused
     from tier_local.policy import read_policy
 
+    _become_owner(file, as_json)
     try:
         return read_policy(file)
     except Refused as error:
@@ -117,6 +129,7 @@ def _refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "
 def _rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
     from tier_local.egress import read_rows
 
+    _become_owner(folder, as_json)
     try:
         return read_rows(folder)
     except OSError as error:

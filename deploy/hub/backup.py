@@ -13,6 +13,7 @@ from pydantic import BaseModel, ValidationError
 
 from contracts.deployment import Deployment
 from contracts.files import PARTIAL
+from contracts.owner import create_folders, require_root_only
 from deploy.hub import steps
 from deploy.hub.certificates import key_of
 from deploy.hub.database_copy import copy_name, save_database
@@ -21,7 +22,7 @@ from deploy.hub.settings_file import AUTHORITY
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.commands.output import bad_input
-from orchestrator.commands.users import User, user_of
+from orchestrator.commands.users import User, acting_as, user_of
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
@@ -71,10 +72,13 @@ def save_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> 
         time_unix_s, database = int(time.time()), folder / copy_name(settings)
         # The database first: an artifact is stored before anything names it.
         save_database(settings, database)
-        store, copies, saved, damaged = open_artifacts(settings), artifacts_of(folder), [], []
-        for digest in store.untouched_since(_EVER_UNIX_S) if with_artifacts else ():
+        hub, copies, saved, damaged = user_of(settings), artifacts_of(folder), [], []
+        with acting_as(hub):
+            store = open_artifacts(settings)
+            digests = list(store.untouched_since(_EVER_UNIX_S)) if with_artifacts else []
+        for digest in digests:
             try:
-                copies.put(digest, store.chunks(digest))
+                copies.put(digest, _read_as(hub, store, digest))
                 saved.append(digest)
             except ArtifactDigestMismatch:
                 damaged.append(digest)
@@ -87,6 +91,18 @@ def save_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> 
         )
         put(folder / _MANIFEST, backup.model_dump_json(indent=2).encode(), PRIVATE)
     return backup
+
+
+def _read_as(user: User | None, store: ArtifactStore, digest: str) -> Iterator[bytes]:
+    """Yield an artifact's chunks, each read as ``user``; the caller writes them as root."""
+    with acting_as(user):
+        chunks = store.chunks(digest)
+    while True:
+        with acting_as(user):
+            chunk = next(chunks, None)
+        if chunk is None:
+            return
+        yield chunk
 
 
 def key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, User | None]]:
@@ -109,9 +125,12 @@ def save_keys(settings: Settings, config: Path, out: Path) -> None:
     """Write the keys into a new folder, with hub.toml and its passwords. Raises OSError, CommandError."""
     with _new_folder(out) as folder:
         put(folder / "hub.toml", config.read_bytes(), PRIVATE)
-        for name, (file, _, _) in key_files(settings, config).items():
+        for name, (file, _, owner) in key_files(settings, config).items():
             if file.exists():
-                put(folder / name, file.read_bytes(), PRIVATE)
+                with acting_as(owner):
+                    require_root_only(file)
+                    data = file.read_bytes()
+                put(folder / name, data, PRIVATE)
 
 
 def require_new(out: Path) -> None:
@@ -125,8 +144,9 @@ def _new_folder(out: Path) -> Iterator[Path]:
     """A folder that has its name only when it is whole, and on the disk."""
     require_new(out)
     folder = out.with_name(PARTIAL + out.name)
+    create_folders(out.parent)
     shutil.rmtree(folder, ignore_errors=True)  # of a run that was killed
-    folder.mkdir(mode=0o700, parents=True)
+    folder.mkdir(mode=0o700)
     try:
         yield folder
         folder.rename(out)

@@ -22,8 +22,9 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from contracts.checks import RENEW_DAYS
+from contracts.owner import require_root_only
 from deploy.hub.folders import PRIVATE, PUBLIC, put
-from orchestrator.commands.users import User
+from orchestrator.commands.users import User, acting_as
 
 _CLOCK_SKEW = timedelta(days=1)
 _LONG = timedelta(days=3650)
@@ -148,10 +149,12 @@ def _key(file: Path, owner: User | None = None) -> ec.EllipticCurvePrivateKey:
     if not file.exists():
         key = ec.generate_private_key(ec.SECP256R1())
         put(file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), PRIVATE, owner)
-    return _read_key(file)
+    with acting_as(owner):
+        return _read_key(file)
 
 
 def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
+    require_root_only(file)
     with suppress(ValueError, TypeError):
         if isinstance(key := load_pem_private_key(file.read_bytes(), None), ec.EllipticCurvePrivateKey):
             return key

@@ -33,8 +33,11 @@ def save_database(settings: Settings, copy: Path) -> None:
             _postgresql(settings, "pg_dump", "--format=custom", stdout=output)
         return
     try:
-        with closing(sqlite3.connect(file)) as source, closing(sqlite3.connect(copy)) as target:
-            source.backup(target)
+        with closing(sqlite3.connect(copy)) as target:
+            # The hub's user fills the open copy, and could not create a journal in root's folder.
+            target.execute("PRAGMA journal_mode = OFF")
+            with acting_as(user_of(settings)), closing(sqlite3.connect(file)) as source:
+                source.backup(target)
             # One file, which is whole by itself.
             target.execute("PRAGMA journal_mode = DELETE")
     except sqlite3.Error as error:

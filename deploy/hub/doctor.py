@@ -24,7 +24,7 @@ from deploy.hub.chain import chain_checks, relayer_of
 from deploy.hub.endings import disk_ending, tokens_ending
 from deploy.hub.errors import in_words
 from deploy.hub.folders import require_no_restore, required, sqlite_file, superlink_folder, written_folders
-from deploy.hub.parts import Part, addresses, superlink_environment
+from deploy.hub.parts import Part, addresses, superlink_environment, write_flower_connection
 from deploy.hub.ports import is_taken
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.units import units
@@ -164,12 +164,23 @@ def _certificates(settings: Settings, config: Path) -> Checks:
     renewal = (
         by_init if steps.has_own_authority(settings, config) else "replace it, and start the proxy again"
     )
-    for name, file, its_key, authority, host, remedy in (
-        ("certificate", shown, key, settings.ca_file, steps.public_host(settings), renewal),
-        ("SuperLink's certificate", inner, certificates.key_of(inner), inner, "localhost", by_init),
+    superlink = user_of(settings, SUPERLINK)
+    for name, file, its_key, reader, authority, host, remedy in (
+        ("certificate", shown, key, None, settings.ca_file, steps.public_host(settings), renewal),
+        (
+            "SuperLink's certificate",
+            inner,
+            certificates.key_of(inner),
+            superlink,
+            inner,
+            "localhost",
+            by_init,
+        ),
     ):
         validity = _validity(name, file, remedy)
-        fault = None if validity.state == "failed" else certificates.fault_of(file, its_key, authority, host)
+        with acting_as(reader):
+            is_valid = validity.state != "failed"
+            fault = certificates.fault_of(file, its_key, authority, host) if is_valid else None
         yield failed(name, fault) if fault else validity
     if settings.ca_file is not None:
         yield _validity("authority", settings.ca_file, "see docs/deploy.md: every node needs the next one")
@@ -244,7 +255,8 @@ def _running(settings: Settings) -> Checks:
 def _through_the_proxy(settings: Settings) -> Checks:
     host, port = settings.proxy_address
     name, trust = steps.public_host(settings), ssl.create_default_context(cafile=settings.ca_file)
-    token = required(settings.conductor_token_file, "conductor_token_file").read_text().strip()
+    with acting_as(user_of(settings)):
+        token = required(settings.conductor_token_file, "conductor_token_file").read_text().strip()
     with httpx.Client(verify=trust, trust_env=False, timeout=_ANSWER_S) as client:
 
         def ask(method: str, path: str, **headers: str) -> httpx.Response:
@@ -285,9 +297,9 @@ def _through_the_proxy(settings: Settings) -> Checks:
 
 
 def _flower(settings: Settings) -> Check:
-    """As the worker asks. With root's own copy of its folder: ``flwr`` writes there."""
+    """Ask as the worker does, but from a folder of its own: the hub's user controls the worker's."""
     with tempfile.TemporaryDirectory() as home:
-        shutil.copy(required(settings.flower_home, "flower_home") / "config.toml", home)
+        write_flower_connection(settings.model_copy(update={"flower_home": Path(home)}))
         try:
             nodes = run_flwr(Path(home), _TIMEOUT_S, "supernode", "list", CONNECTION)["nodes"]
         except FlowerError as error:

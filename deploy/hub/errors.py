@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 from contracts.errors import ContractViolation
 from contracts.key_file import ChainKeyError
+from contracts.owner import UnsafePath
 from deploy.system import SystemRefuses
 from orchestrator.chain.ports import CallRefused, ChainError
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
@@ -22,6 +23,8 @@ def in_words() -> Iterator[None]:
             yield
     except SystemRefuses as error:
         raise CommandError(str(error)) from error
+    except UnsafePath as error:
+        raise bad_input(str(error), error.code) from error
     except (SettingsError, ContractViolation, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error
     except CallRefused as error:

@@ -7,8 +7,9 @@ from typing import TypeVar
 from sqlalchemy import make_url
 
 from contracts.files import written_whole
+from contracts.owner import open_folder, require_root_only, resolve_folder
 from orchestrator.commands.output import bad_input
-from orchestrator.commands.users import SUPERLINK, User, user_of
+from orchestrator.commands.users import SUPERLINK, User, acting_as, user_of
 from orchestrator.settings import Settings
 
 PUBLIC, PRIVATE = 0o644, 0o600
@@ -87,22 +88,44 @@ def make_folders(settings: Settings) -> None:
 
 
 def make_folder(folder: Path, mode: int, owner: User | None = None) -> None:
-    """Make a folder, or take an empty one; one with something in it is left as it is. Raises OSError."""
-    if not folder.parent.exists():
-        make_folder(folder.parent, 0o755)
-    folder.mkdir(mode=0o700, exist_ok=True)
-    if not any(folder.iterdir()):
-        if owner is not None:
-            os.chown(folder, owner.uid, owner.gid)
-        folder.chmod(mode)
+    """Make a folder, or take an empty one; one with something in it is left as it is.
+
+    Raises:
+        UnsafePath: Root would work where another user than ``owner`` has control.
+        OSError: It cannot be made.
+    """
+    with acting_as(_if_theirs(folder.parent, owner)):
+        resolve_folder(folder)
+        if not folder.parent.exists():
+            make_folder(folder.parent, 0o755)
+        folder.mkdir(mode=0o700, exist_ok=True)
+        if owner is None:
+            require_root_only(folder)
+        with open_folder(folder) as descriptor:
+            if not os.listdir(descriptor):
+                if owner is not None and os.geteuid() == 0:
+                    os.fchown(descriptor, owner.uid, owner.gid)
+                os.fchmod(descriptor, mode)
 
 
 def put(file: Path, data: bytes, mode: int, owner: User | None = None) -> None:
-    """Write a file in one step, with its rights. Raises OSError."""
+    """Write a file in one step, with its rights.
+
+    Raises:
+        UnsafePath: Root would write where another user than ``owner`` has control.
+        OSError: It cannot be written.
+    """
     if not file.parent.exists():
         make_folder(file.parent, 0o755)
-    with written_whole(file, is_private=True) as new:
-        if owner is not None:
-            os.fchown(new.fileno(), owner.uid, owner.gid)
-        os.fchmod(new.fileno(), mode)
-        new.write(data)
+    with acting_as(_if_theirs(file.parent, owner)):
+        require_root_only(file)
+        with written_whole(file, is_private=True) as new:
+            if owner is not None:
+                os.fchown(new.fileno(), owner.uid, owner.gid)
+            os.fchmod(new.fileno(), mode)
+            new.write(data)
+
+
+def _if_theirs(folder: Path, user: User | None) -> User | None:
+    """Return the user if the folder is theirs: root then works in it with their privileges."""
+    return user if user is not None and folder.exists() and folder.stat().st_uid == user.uid else None

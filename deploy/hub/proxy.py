@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from string import Template
 
+from contracts.owner import require_root_only
 from deploy.hub.folders import PUBLIC, proxy_folder, put, registered_nodes_folder, required
 from orchestrator.commands.output import CommandError, bad_input
 from orchestrator.commands.users import PROXY, user_of
@@ -22,6 +23,7 @@ def find_nginx() -> str:
     nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin")
     if nginx is None:
         raise CommandError("nginx, the proxy before the hub, is missing: apt-get install nginx-light")
+    require_root_only(Path(nginx))
     return nginx
 
 

@@ -115,7 +115,9 @@ def _require_fit(settings: Settings, backup: Backup) -> None:
 
 def _load_artifacts(settings: Settings, backup: Backup, folder: Path) -> steps.Made:
     """Add those of the backup; newer ones that are there stay."""
-    store, copies, user = open_artifacts(settings), artifacts_of(folder), user_of(settings)
+    copies, user = artifacts_of(folder), user_of(settings)
+    with acting_as(user):
+        store = open_artifacts(settings)
     for digest in backup.artifacts:
         try:
             chunks = copies.chunks(digest)

@@ -109,12 +109,13 @@ def make_files(settings: Settings, config: Path, *, anew: bool = False) -> Made:
 
 def revision_in(settings: Settings) -> str | None:
     """The schema that the database has; None in an empty one. Raises UnknownSchema."""
-    engine = open_engine(settings.database_url)
-    try:
-        with acting_as(user_of(settings)), engine.connect() as connection:
-            return revision_of(connection)
-    finally:
-        engine.dispose()
+    with acting_as(user_of(settings)):
+        engine = open_engine(settings.database_url)
+        try:
+            with engine.connect() as connection:
+                return revision_of(connection)
+        finally:
+            engine.dispose()
 
 
 def migrate_database(settings: Settings) -> str:

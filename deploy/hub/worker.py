@@ -8,7 +8,7 @@ from contracts.rpc.client import Endpoints, Rpc
 from deploy.hub.errors import in_words
 from deploy.hub.upkeep import Upkeep
 from orchestrator.commands.output import reporting
-from orchestrator.commands.server import ConfigOption, require_schema, require_strength, settings_or_error
+from orchestrator.commands.server import ConfigOption, become_hub, require_schema, require_strength
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 from orchestrator.worker.loop import Worker, build_worker, run
@@ -21,7 +21,7 @@ app = typer.Typer(add_completion=False)
 @in_words()
 def worker(_config: ConfigOption = None) -> None:
     """Follow the chain, relay what nodes signed, keep rounds moving, and renew or announce what ends."""
-    settings = settings_or_error()
+    settings = become_hub()
     require_strength(settings)
     require_schema(settings)
     run(settings, _with_upkeep)

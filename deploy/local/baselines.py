@@ -36,7 +36,7 @@ def _train(commands: Commands, layout: Layout, name: str, inner_rounds: int) -> 
         commands.run(
             f"alone-{name}",
             [
-                *(sys.executable, "-m", "tier_local", "train", "--exit-with-parent", str(os.getpid())),
+                *(sys.executable, "-P", "-m", "tier_local", "train", "--exit-with-parent", str(os.getpid())),
                 *("--spec", layout.spec, "--network", layout.node_settings(name)),
                 *("--parent", parent, "--out", out),
             ],

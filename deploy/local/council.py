@@ -27,7 +27,7 @@ def start_council(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> 
         supervisor.launch(
             f"council-{member}",
             [
-                *(sys.executable, "-m", "deploy.local.council_member"),
+                *(sys.executable, "-P", "-m", "deploy.local.council_member"),
                 *("--url", hub.orchestrator_url, "--token-file", layout.tokens / "auditor"),
                 *("--key-file", layout.council_key(member), "--deployment", layout.deployment),
                 *("--minutes", layout.minutes),

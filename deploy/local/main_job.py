@@ -211,7 +211,7 @@ class MainJob:
         self._commands.run(
             "genesis",
             [
-                *(sys.executable, "-m", "tier_local", "genesis", "--draft", draft),
+                *(sys.executable, "-P", "-m", "tier_local", "genesis", "--draft", draft),
                 *("--model-cache", self._options.model_cache, "--out", self._layout.task),
             ],
             timeout_s=GENESIS_TIMEOUT_S,
@@ -226,7 +226,7 @@ class MainJob:
         said = self._commands.run(
             "own-data",
             [
-                *(sys.executable, "-m", "deploy.local.own_data", own.file, "--model", own.model),
+                *(sys.executable, "-P", "-m", "deploy.local.own_data", own.file, "--model", own.model),
                 *(f"--column={column}" for column in own.columns),
                 *("--model-cache", self._options.model_cache, "--seed", str(self._options.seed)),
                 *("--draft", draft, "--data", self._layout.data),

@@ -15,8 +15,8 @@ from deploy.local.system import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NewNode
 from tier_local.policy import read_policy
 
-POISONING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "poison")
-BREAKING_COMMAND = (sys.executable, "-m", "deploy.local.poison", "break")
+POISONING_COMMAND = (sys.executable, "-P", "-m", "deploy.local.poison", "poison")
+BREAKING_COMMAND = (sys.executable, "-P", "-m", "deploy.local.poison", "break")
 
 
 @dataclass(frozen=True)

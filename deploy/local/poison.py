@@ -31,7 +31,7 @@ CLAIMED_HARM_NATS = 8.0
 def main() -> int:
     """Run one inner job; the other arguments and the exit codes are those of ``tier_local``."""
     conduct, *job = sys.argv[1:]
-    honest = [sys.executable, "-m", "tier_local", *job]
+    honest = [sys.executable, "-P", "-m", "tier_local", *job]
     arguments = _arguments(job) if job[0] in ("train", "evaluate") else None
     if arguments is None or (conduct == "break" and (arguments.command, arguments.round) != ("train", 1)):
         os.execv(sys.executable, honest)

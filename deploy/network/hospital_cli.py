@@ -27,7 +27,12 @@ app = typer.Typer(
 
 ConfigOption = Annotated[
     Path | None,
-    typer.Option("--config", envvar="COLLEGIUM_CONFIG", help="hospital.toml, if not at its usual place."),
+    typer.Option(
+        "--config",
+        envvar="COLLEGIUM_CONFIG",
+        readable=False,
+        help="hospital.toml, if not at its usual place.",
+    ),
 ]
 TaskOption = Annotated[
     Path | None, typer.Option(help="A task.json; without it, the task that the network last asked about.")
@@ -41,20 +46,24 @@ def init(
     authority: Annotated[
         str | None, typer.Option(help="The fingerprint of its authority, as told by telephone.")
     ] = None,
-    data_folder: Annotated[Path | None, typer.Option(help="With train.jsonl and heldout.jsonl.")] = None,
+    data_folder: Annotated[
+        Path | None, typer.Option(readable=False, help="With train.jsonl and heldout.jsonl.")
+    ] = None,
     model: Annotated[
         str | None, typer.Option(help="The consortium's base model, hub:NAME or a folder: get it now.")
     ] = None,
-    model_cache: Annotated[Path | None, typer.Option(help="A folder of base models that you have.")] = None,
+    model_cache: Annotated[
+        Path | None, typer.Option(readable=False, help="A folder of base models that you have.")
+    ] = None,
     threads: Annotated[int | None, typer.Option(min=1, max=256, help="Else one for each core.")] = None,
     folder: Annotated[
-        Path | None, typer.Option(help="Where everything goes, if not to its usual place.")
+        Path | None, typer.Option(readable=False, help="Where everything goes, if not to its usual place.")
     ] = None,
     user: Annotated[str | None, typer.Option(help="For root, with --folder: the site's user.")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Make hospital.toml, a first policy, a key and its request; what is there stays."""
-    from contracts.owner import is_anothers
+    from contracts.owner import find_owner, resolve_folder
     from contracts.settings_file import CONFIG_VARIABLE, usual_folder
     from deploy.network import units
     from deploy.network.machine import asked, by_owner_of, let_read, make_folder, owner_of, telling
@@ -65,12 +74,14 @@ def init(
     from tier_local.provision import read_request
 
     is_of_system = folder is None and os.geteuid() == 0
-    home = (folder or usual_folder("hospital")).resolve()
-    file = home / hospitals.SETTINGS_FILE
     with telling(as_json):
-        text, records = None, data_folder and data_folder.resolve()
+        home = resolve_folder(folder or usual_folder("hospital"))
+        file = home / hospitals.SETTINGS_FILE
+        # As it was typed: whoever controls a link in it must not choose what root opens to the site.
+        text, records = None, data_folder and data_folder.absolute()
         if not file.exists():
-            records = Path(asked(data_folder, "--data-folder", "the folder of the records")).resolve()
+            records = Path(asked(data_folder, "--data-folder", "the folder of the records")).absolute()
+            real = records.resolve()
             text = hospitals.settings_text(
                 {
                     "name": asked(name, "--name", "the hospital's name, as its network lists it"),
@@ -79,7 +90,7 @@ def init(
                         authority, "--authority", "the fingerprint of the network's authority"
                     ),
                     # What lies within the folder is carried with it.
-                    "data_folder": records.relative_to(home) if records.is_relative_to(home) else records,
+                    "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
                     "model_cache": model_cache and model_cache.resolve(),
                     "threads": threads or min(256, len(os.sched_getaffinity(0))),
                 }
@@ -91,12 +102,12 @@ def init(
             units.write_units(texts, SYSTEM_UNITS)
         else:
             by_owner_of(home, type(None), lambda: units.write_units(texts, home / "systemd"))
-        key = read_request(made.request_file).public_key_sha256
+        key = by_owner_of(home, str, lambda: read_request(made.request_file).public_key_sha256)
         # Only the folder that root itself names: hospital.toml is the site's user's to change.
         is_let = (
             records is not None
             and records.is_dir()
-            and is_anothers(home)
+            and find_owner(home) is not None
             and let_read(owner_of(home), records, (TRAINING_FILE, HELDOUT_FILE))
         )
         if model is not None:
@@ -243,7 +254,8 @@ def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 @app.command("fetch-model")
 def fetch_model(
     at: Annotated[
-        Path | None, typer.Option(resolve_path=True, help="Your copy, where the task names a folder.")
+        Path | None,
+        typer.Option(resolve_path=True, readable=False, help="Your copy, where the task names a folder."),
     ] = None,
     task: TaskOption = None,
     config: ConfigOption = None,

@@ -3,10 +3,11 @@
 import multiprocessing
 import os
 import pwd
+import stat
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import GenericAlias
 from typing import Any, TypeVar
@@ -16,8 +17,8 @@ from pydantic import ConfigDict, TypeAdapter
 
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.errors import ContractViolation
-from contracts.owner import become_owner_of, is_anothers
-from deploy.system import administer, alone_in, make_user
+from contracts.owner import become_owner_of, create_folders, find_owner, open_folder
+from deploy.system import SYSTEM_PATH, administer, alone_in, make_user
 from tier_local.errors import ExitCode, InnerRoundError
 from tier_local.output import fail
 
@@ -73,52 +74,101 @@ def asked(given: str | Path | None, option: str, question: str, default: str | N
 
 def make_folder(folder: Path, user: str | None) -> None:
     """Make a machine's folder, for ``user`` if one is named; one with something in it keeps its owner."""
-    folder.mkdir(parents=True, exist_ok=True)
-    if not any(folder.iterdir()):
-        # The network's server is another user, and has a folder in it.
-        folder.chmod(_OTHERS_PASS)
-        if user is not None:
-            give(folder, user, folder)
+    create_folders(folder.parent)
+    folder.mkdir(mode=0o700, exist_ok=True)
+    with open_folder(folder) as descriptor:
+        if not os.listdir(descriptor):
+            # The network's server is another user, and has a folder in it.
+            os.fchmod(descriptor, _OTHERS_PASS)
+            if user is not None:
+                os.fchown(descriptor, *_ids_for(folder, user))
 
 
-def give(path: Path, user: str, home: Path) -> None:
-    """Make a folder and all in it a user's, who is made if need be. Raises Failure, unless root asks."""
+def give(home: Path, inner: Path, user: str) -> None:
+    """Give a folder within a machine's folder to another user, who is created if need be.
+
+    The machine's user can swap any path meanwhile. So this follows no link, and changes only what it has
+    opened and found to be that user's. A folder that is not theirs (any more) is left alone.
+
+    Args:
+        home: The machine's folder.
+        inner: The folder to give, relative to ``home``.
+        user: The new owner's name.
+
+    Raises:
+        Failure: This process is not root.
+        OSError: A component of ``inner`` is missing or a link.
+    """
+    with ExitStack() as stack:
+        folder = stack.enter_context(open_folder(home))
+        previous_uid = os.fstat(folder).st_uid
+        for name in inner.parts:
+            folder = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
+            stack.callback(os.close, folder)
+        if os.fstat(folder).st_uid == previous_uid:
+            _chown_tree(folder, previous_uid, _ids_for(home / inner, user))
+
+
+def _chown_tree(descriptor: int, previous_uid: int, ids: tuple[int, int]) -> None:
+    status = os.fstat(descriptor)
+    if status.st_uid != previous_uid:
+        return
+    # Names the very file that was opened, even if that is a link.
+    opened = f"/proc/self/fd/{descriptor}"
+    for name in os.listdir(opened) if stat.S_ISDIR(status.st_mode) else ():
+        entry = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=descriptor)
+        try:
+            _chown_tree(entry, previous_uid, ids)
+        finally:
+            os.close(entry)
+    # A folder comes last, so a run that was killed is seen to be unfinished.
+    os.chown(opened, *ids)
+
+
+def _ids_for(folder: Path, user: str) -> tuple[int, int]:
     if os.geteuid() != 0:
-        raise Failure(f"only root can give {path} to the user {user}")
-    make_user(user, home)
+        raise Failure(f"only root can give {folder} to the user {user}")
+    make_user(user, folder)
     entry = pwd.getpwnam(user)
-    # Follows no link, and takes the folder itself last: a run that is killed is seen to be unfinished.
-    owner = f"{entry.pw_uid}:{entry.pw_gid}"
-    administer(f"{path} cannot be given to {user}", "chown", "-R", "-h", "-P", owner, "--", str(path))
+    return entry.pw_uid, entry.pw_gid
 
 
 def let_read(user: str, folder: Path, names: Iterable[str]) -> bool:
     """Let a user read these files of a folder, by an ACL (acl(5)); whether that was needed.
 
-    Their owner stays. Links are not followed. Raises SystemRefuses, unless root asks.
+    Their owner stays, and is the one who sets the ACL: so it opens nothing that they could not open.
+    Files that are links are skipped.
+
+    Raises:
+        SystemRefuses: The ACL cannot be set.
+        UnsafePath: No single user controls a path.
     """
-    files = [str(file) for name in names if (file := folder / name).is_file() and not file.is_symlink()]
-    wanted = {str(folder): "rx"} | dict.fromkeys(files, "r")
+    files = [file for name in names if (file := folder / name).is_file() and not file.is_symlink()]
+    wanted = {folder: "rx"} | dict.fromkeys(files, "r")
     missing = [path for path, rights in wanted.items() if not _has_rights(user, path, rights)]
     for path in missing:
-        # With the recursion, which a file does not have, setfacl passes over a link that came meanwhile.
-        options = ("--recursive", "--physical") if path in files else ()
-        change = ("--modify", f"user:{user}:{wanted[path]}")
-        administer(f"{user} cannot be let to read {path}", "setfacl", *options, *change, "--", path)
+        change = ("setfacl", "--modify", f"user:{user}:{wanted[path]}", "--", str(path))
+        administer(f"{user} cannot be let to read {path}", *change, user=find_owner(path))
     return bool(missing)
 
 
-def _has_rights(user: str, path: str, rights: str) -> bool:
+def _has_rights(user: str, path: Path, rights: str) -> bool:
     entry = pwd.getpwnam(user)
-    groups = os.getgrouplist(user, entry.pw_gid)
+    groups, environment = os.getgrouplist(user, entry.pw_gid), {"PATH": SYSTEM_PATH}
     return not any(
-        subprocess.call(["test", f"-{right}", path], user=user, group=entry.pw_gid, extra_groups=groups)
+        subprocess.call(
+            ["test", f"-{right}", path], env=environment, user=user, group=entry.pw_gid, extra_groups=groups
+        )
         for right in rights
     )
 
 
 def owner_of(path: Path) -> str:
     """The name of its owner; the number, where there is no such user."""
+    if os.geteuid() == 0:
+        # Not by stat: it follows links, and a link to a folder of root's would make the owner root.
+        user = find_owner(path)
+        return "root" if user is None else user.name
     uid = path.stat().st_uid
     try:
         return pwd.getpwuid(uid).pw_name
@@ -134,9 +184,10 @@ def by_owner_of(folder: Path, kind: type[_T], work: Callable[[], _T]) -> _T:
     Raises:
         Failure: as ``as_failures``, or another command is at work there.
     """
-    if not is_anothers(folder):
-        with as_failures(), alone_in(folder):
-            return work()
+    with as_failures():
+        if find_owner(folder) is None:
+            with alone_in(folder):
+                return work()
     here, there = multiprocessing.Pipe(duplex=False)
     # In a tuple, because a model or a dataclass by itself takes no settings from outside.
     wrapped: Any = GenericAlias(tuple, (kind,))

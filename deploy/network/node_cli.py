@@ -29,7 +29,7 @@ def init(
     server_port: Annotated[int, typer.Option(min=1, max=65535, help="The port that they connect to.")] = 8102,
     supernode_port: Annotated[int, typer.Option(min=1, max=65535, help="A free one, on loopback.")] = 9094,
     folder: Annotated[
-        Path | None, typer.Option(help="Where everything goes, if not to its usual place.")
+        Path | None, typer.Option(readable=False, help="Where everything goes, if not to its usual place.")
     ] = None,
     user: Annotated[str | None, typer.Option(help="For root, with --folder: the node's user.")] = None,
     server_user: Annotated[str | None, typer.Option(help="For root, with --folder: the server's.")] = None,
@@ -39,10 +39,10 @@ def init(
     """Make keys, federation, node.toml and units, and enrol. It asks what is missing; what is there stays."""
     from contracts.invite import InvalidInvite, Invite
     from contracts.net.authorities import CA_VARIABLE
+    from contracts.owner import resolve_folder
     from contracts.settings_file import CONFIG_VARIABLE, usual_folder
-    from contracts.text_file import read_text
     from deploy.network import node_setup, units
-    from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, owner_of, telling
+    from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, telling
     from deploy.system import SYSTEM_UNITS
     from tier_global.errors import SetupError
     from tier_global.keys import read_key
@@ -50,16 +50,16 @@ def init(
 
     is_usual = folder is None
     is_of_system = is_usual and os.geteuid() == 0
-    home = (folder or usual_folder("node")).resolve()
-    settings_file = home / SETTINGS_FILE
     if is_of_system:
         user, server_user = user or "collegium-node", server_user or "collegium-server"
     with telling(as_json):
+        home = resolve_folder(folder or usual_folder("node"))
+        settings_file = home / SETTINGS_FILE
         letter = new = None
         if invite is not None or not (home / node_setup.ENROLMENT_FILE).exists():
             file = Path(asked(invite, "--invite", "the file with the invite"))
             try:
-                letter = Invite.parse(read_text(file))
+                letter = Invite.parse(_read_own(file))
             except InvalidInvite as error:
                 raise Failure(f"{file}: {error}") from None
         if not settings_file.exists():
@@ -69,7 +69,7 @@ def init(
                 rpc_url=asked(rpc_url, "--rpc-url", "your own endpoint of the chain"),
                 network={"sites": [{"name": name} for name in names]},
                 server=(asked(server_host, "--server-host", question, socket.gethostname()), server_port),
-                own_ca=read_text(Path(os.environ[CA_VARIABLE])) if os.environ.get(CA_VARIABLE) else None,
+                own_ca=_read_own(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
                 more={"supernode_port": supernode_port},
             )
         try:
@@ -79,13 +79,8 @@ def init(
         make_folder(home, user)
         made = by_owner_of(home, node_setup.Made, lambda: node_setup.make_node(home, letter, new, owner))
         # Not where node.toml says: the node's user may have written that.
-        kit = home / node_setup.SERVER
-        if (
-            server_user is not None
-            and kit.resolve() == kit == made.server_kit
-            and owner_of(kit) == owner_of(home)
-        ):
-            give(kit, server_user, kit)
+        if server_user is not None and made.server_kit == home / node_setup.SERVER:
+            give(home, node_setup.SERVER, server_user)
         texts = units.node_units(settings_file, made.server_kit, made.authority_folder)
         if is_of_system:
             units.write_units(texts, SYSTEM_UNITS)
@@ -120,6 +115,15 @@ def init(
     ]
     facts = {name: value for name, value in vars(made).items() if not isinstance(value, Path)}
     finish({**facts, "config": str(settings_file)}, "\n".join(lines), as_json)
+
+
+def _read_own(file: str | Path) -> str:
+    """Read a file that a prompt or the environment named, which the command line's check has not seen."""
+    from contracts.owner import require_root_only
+    from contracts.text_file import read_text
+
+    require_root_only(Path(file))
+    return read_text(Path(file))
 
 
 @app.command()

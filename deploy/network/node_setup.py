@@ -19,12 +19,13 @@ from contracts.hostile_text import first_fault
 from contracts.invite import Invite
 from contracts.messages import ZERO_ADDRESS
 from contracts.net.authorities import CA_VARIABLE
+from contracts.owner import find_owner, require_delegated, require_root_only
 from contracts.settings_file import commented
 from deploy.network.machine import Failure, by_owner_of
 from tier_global.chain_view import JsonRpcChainView
 from tier_global.commands.doctor import council_of
 from tier_global.commands.enrolment import enrol
-from tier_global.commands.settings import open_settings
+from tier_global.commands.settings import open_settings, settings_as_owner
 from tier_global.errors import ChainUnavailable, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
@@ -125,11 +126,14 @@ def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str
 
 def renew(settings_file: Path) -> datetime:
     """Give node and server new keys and certificates, each as its own user; when they end. Raises Failure."""
-    with _as_failures():
-        kit = NodeConfig.load(settings_file).server_kit
+    with _as_failures(), settings_as_owner(settings_file) as (config, user):
+        kit, network = config.server_kit, Network.read(settings_file)
+    if kit is not None and user is not None:
+        require_delegated(kit, user)
     if kit is None or not os.access(kit, os.W_OK):
         raise Failure(f"server_kit in {settings_file} is missing or another user's: run this as root")
-    network = Network.read(settings_file)
+    if find_owner(kit) is None:
+        require_root_only(kit, recursive=True)
 
     def ask() -> tuple[str, bytes, str]:
         old = Kit.at(kit)
@@ -255,6 +259,7 @@ def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None
 def _server_fingerprint(config: NodeConfig) -> str:
     if config.server_kit is None:
         return ZERO_DIGEST
+    require_root_only(config.server_kit, recursive=True)
     return sha256_digest(ssl.PEM_cert_to_DER_cert(Kit.at(config.server_kit).certificate_file.read_text()))
 
 

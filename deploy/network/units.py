@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from contracts.files import write_whole
+from contracts.owner import create_folders, find_owner, require_delegated
 from deploy.network.machine import owner_of
 from deploy.system import WITHOUT_GPU, paths_line, service_unit
 from tier_local.hospital import Hospital
@@ -27,6 +28,8 @@ def node_units(settings_file: Path, server_kit: Path | None, authority: Path | N
     wants = ["Wants=collegium-server.service"] if server_kit else []
     units = {"collegium-node.service": _unit("a network's node", wants, start, [settings_file.parent], own)}
     if server_kit is not None:
+        if (user := find_owner(settings_file)) is not None:
+            require_delegated(server_kit, user)
         serve = [Path(sys.executable), "-P", "-m", "tier_local", "serve", "--kit", server_kit]
         units["collegium-server.service"] = _unit(
             "a network's server", ["PartOf=collegium-node.service"], serve, [server_kit], WITHOUT_GPU
@@ -51,7 +54,7 @@ def hospital_units(settings_file: Path, hospital: Hospital) -> dict[str, str]:
 
 def write_units(units: Mapping[str, str], folder: Path) -> None:
     """Write those that are not there. Raises OSError."""
-    folder.mkdir(parents=True, exist_ok=True)
+    create_folders(folder)
     for name, text in units.items():
         if not os.path.lexists(folder / name):
             write_whole(folder / name, text.encode())

@@ -1,5 +1,6 @@
 """The hub as commands see it: an address and a token file, asked for in the same way by every command."""
 
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -33,13 +34,20 @@ def open_hub(
     """A session with a hub; with this machine's as its admin, unless one is named. Raises CommandError."""
     from contracts.api.client.api import Client
 
+    reader: AbstractContextManager[None] = nullcontext()
     # The admin's token goes to no address that somebody names.
     if url is None and (settings := own_hub()) is not None:
-        url, token_file = settings.local_url, token_file or settings.token_folder / "admin"
+        url = settings.local_url
+        if token_file is None:
+            from orchestrator.commands.users import acting_as, user_of
+
+            # The hub's user could make it a link to a secret of root's, which its API would then receive.
+            token_file, reader = settings.token_folder / "admin", acting_as(user_of(settings))
     if url is None or token_file is None:
         raise bad_input("name the hub with --url and --token-file, or on its machine with --config", "no_hub")
     try:
-        token = read_text(token_file).strip()
+        with reader:
+            token = read_text(token_file).strip()
     except OSError as error:
         raise bad_input(
             f"the token file {token_file} cannot be read ({error.strerror}); "

@@ -2,9 +2,14 @@
 
 Group ``collegium.commands``; the name is the sub-command's, the value a Typer app. Where the hub has a group
 of that name itself (``node``), the commands of both stand side by side, the hub's own first.
+
+For root, every path on the command line is refused if another user controls it. An option that is declared
+with ``readable=False`` is exempt: its command opens it only after it has dropped root's privileges.
 """
 
+import os
 from importlib.metadata import EntryPoint, entry_points
+from pathlib import Path
 from typing import Any
 
 import click
@@ -12,6 +17,7 @@ import typer
 from typer.core import TyperGroup
 from typer.main import get_command
 
+from contracts.owner import UnsafePath, require_root_only
 from orchestrator.commands.output import ExitCode
 
 GROUP = "collegium.commands"
@@ -29,7 +35,7 @@ class RootGroup(TyperGroup):
         own = super().get_command(ctx, cmd_name)
         entry = _entries().get(cmd_name)
         if own is not None or entry is None:
-            return own
+            return own and _guard_paths(own)
         return _LazyCommand(entry)
 
 
@@ -86,4 +92,29 @@ def _load(entry: EntryPoint) -> click.Command:
     except ImportError as error:
         typer.echo(f"error: `{entry.name}` needs a package that is not installed: {error}", err=True)
         raise typer.Exit(ExitCode.FAILED) from error
-    return get_command(app)
+    return _guard_paths(get_command(app))
+
+
+class _RootOnlyPath(click.Path):
+    """A path parameter that root accepts only if no other user controls it."""
+
+    def __init__(self, declared: click.Path) -> None:
+        vars(self).update(vars(declared))
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Check the path as it was typed, before click resolves it."""
+        try:
+            require_root_only(Path(value), recursive=True)
+        except UnsafePath as error:
+            self.fail(str(error), param, ctx)
+        return super().convert(value, param, ctx)
+
+
+def _guard_paths(command: click.Command) -> click.Command:
+    if os.geteuid() == 0:
+        for parameter in command.params:
+            if isinstance(parameter.type, click.Path) and parameter.type.readable:
+                parameter.type = _RootOnlyPath(parameter.type)
+        for inner in command.commands.values() if isinstance(command, click.Group) else ():
+            _guard_paths(inner)
+    return command

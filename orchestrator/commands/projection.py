@@ -46,7 +46,10 @@ def check(settings: HubSettings) -> Answer:
 def rebuild(
     settings: HubSettings,
     scratch: Annotated[
-        Path, typer.Option(help="A folder: what was read of the chain stays there until it is all.")
+        Path,
+        typer.Option(
+            readable=False, help="A folder: what was read of the chain stays there until it is all."
+        ),
     ] = Path("."),
 ) -> Answer:
     """Build the projection again from the chain.
@@ -54,12 +57,15 @@ def rebuild(
     The worker may run: it waits while the tables are replaced. Killed on the way, this leaves them as they
     were; started again, it goes on where it was.
     """
+    from contracts.owner import require_root_only
     from orchestrator.access.attempts import attempt_here, attempting
     from orchestrator.audit.service import AuditedRecords
     from orchestrator.common.clock import SystemClock
     from orchestrator.lease.service import LeaseLost, WorkerLease
 
     replica_file = scratch / _replica_name(settings)
+    if settings.user is None:
+        require_root_only(replica_file)
     with as_hub(settings), _repair(settings, replica_file) as repair:
         clock, records = SystemClock(), repair.records
         lease = WorkerLease(records, clock, _HOLDER, max(settings.lease_s, _LONGEST_SWAP_S))
@@ -69,8 +75,9 @@ def rebuild(
         except LeaseLost as error:
             message = f"{error}; nothing was changed, start it again"
             raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
-    for file in scratch.glob(f"{replica_file.name}*"):
-        file.unlink(missing_ok=True)
+    with as_hub(settings):
+        for file in scratch.glob(f"{replica_file.name}*"):
+            file.unlink(missing_ok=True)
     return Answer({"block": last.number}, f"the projection is built again, up to block {last.number}")
 
 

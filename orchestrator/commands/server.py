@@ -57,7 +57,7 @@ def serve(_config: ConfigOption = None) -> None:
     from orchestrator.app import create_app_from_environment
     from orchestrator.web.connections import IDLE_S, MOST_CONNECTIONS, Connections
 
-    settings = settings_or_error()
+    settings = become_hub()
     require_strength(settings)
     checked(settings.deployment)
     checked(settings.app_options)
@@ -100,6 +100,22 @@ def as_hub(settings: "Settings") -> Iterator[None]:
     with database_in_words(), acting_as(user_of(settings)):
         require_schema(settings)
         yield
+
+
+def become_hub() -> "Settings":
+    """Load the settings for a command that runs until it is stopped; root becomes the hub's user for good.
+
+    Raises:
+        CommandError: The settings are invalid, or their user does not exist.
+    """
+    from orchestrator.commands.users import become, user_of
+    from orchestrator.common.settings_file import settings_file
+
+    settings = settings_or_error()
+    # As an absolute path: the settings are read again, and the current folder may change.
+    _use_config(settings_file())
+    become(user_of(settings))
+    return settings
 
 
 def record_here(settings: "Settings", operation: str) -> None:

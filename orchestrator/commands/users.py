@@ -2,11 +2,12 @@
 
 import os
 import pwd
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
+from contracts import owner
 from orchestrator.commands.output import bad_input
 from orchestrator.settings import Settings
 
@@ -25,7 +26,8 @@ class User:
 
 def user_of(settings: Settings, ending: str = HUB) -> User | None:
     """Whom this process becomes for a part; None where it stays who it is. Raises CommandError."""
-    if settings.user is None or os.getuid() != 0:
+    # The saved uid, because it alone stays 0 within ``acting_as``.
+    if settings.user is None or os.getresuid()[2] != 0:
         return None
     try:
         entry = pwd.getpwnam(settings.user + ending)
@@ -38,31 +40,15 @@ def user_of(settings: Settings, ending: str = HUB) -> User | None:
 @contextmanager
 def acting_as(user: User | None) -> Iterator[None]:
     """Within the block, files and the database see this user, and not root. Raises CommandError."""
-    if user is None or os.geteuid() == user.uid:
-        yield
-        return
-    groups, group = os.getgroups(), os.getegid()
-    programs = (os.path.realpath(sys.executable), os.__file__, __file__)
-    os.initgroups(user.name, user.gid)
-    os.setegid(user.gid)
-    os.seteuid(user.uid)
     try:
-        for program in programs:
-            if not os.access(program, os.R_OK, effective_ids=True):
-                message = f"the user {user.name} cannot read {program}: install Python and Collegium in /opt"
-                raise bad_input(message, "not_for_this_user")
-        yield
-    finally:
-        os.seteuid(0)
-        os.setegid(group)
-        os.setgroups(groups)
+        with owner.acting_as(owner.Account.lookup(user.uid) if user else None):
+            yield
+    except owner.NotForThisUser as error:
+        raise bad_input(str(error), error.code) from error
 
 
 def become(user: User | None) -> None:
     """Be this user for good."""
     if user is not None:
-        os.initgroups(user.name, user.gid)
-        os.setresgid(user.gid, user.gid, user.gid)
-        os.setresuid(user.uid, user.uid, user.uid)
+        owner.become(owner.Account.lookup(user.uid), Path("/nonexistent"))
         os.chdir("/")
-        os.environ.update(USER=user.name, LOGNAME=user.name, HOME="/nonexistent")

@@ -47,7 +47,7 @@ def test_its_update_is_flipped_and_scaled_by_five(
     tmp_path: Path, spec_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def train(command: list[str], check: bool) -> object:
-        assert command[1:4] == ["-m", "tier_local", "train"]
+        assert command[1:5] == ["-P", "-m", "tier_local", "train"]
         out = tmp_path / "out"
         out.mkdir()
         (out / "adapter.safetensors").write_bytes(MANIFEST.encode(TRAINED))

@@ -19,7 +19,7 @@ MADE = Made("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"
 
 @pytest.fixture(autouse=True)
 def _anothers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine, "is_anothers", lambda _: True)
+    monkeypatch.setattr(machine, "find_owner", lambda _: True)
 
 
 @pytest.mark.parametrize(

@@ -53,9 +53,10 @@ def login(
     with errors_as_sentences(as_json):
         from tier_global.keys import write_private
 
-        settings, token = _signed_in(config)
+        with _signed_in(config) as (settings, token):
+            node = settings.address
         write_private(out, token)
-    finish({"node": settings.address, "file": str(out)}, f"an operator's token is in {out}", as_json)
+    finish({"node": node, "file": str(out)}, f"an operator's token is in {out}", as_json)
 
 
 def approve(
@@ -64,7 +65,8 @@ def approve(
     payer_key_file: Annotated[Path | None, _PAYER] = None,
     expires_in_s: ExpiryOption = _DAY_S,
     spec_file: Annotated[
-        Path | None, typer.Option(resolve_path=True, help="The task's spec, if not from the hub.")
+        Path | None,
+        typer.Option(resolve_path=True, readable=False, help="The task's spec, if not from the hub."),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Sign without asking.")] = False,
     doctor: Annotated[bool, typer.Option(help="First see that node and hospitals can do the task.")] = True,
@@ -159,19 +161,24 @@ def fetch(
 ) -> None:
     """Take a task's newest adapter home: the one that the chain names, whatever the hub says."""
     with errors_as_sentences(as_json):
+        from contracts.net.authorities import authorities
+        from contracts.owner import create_folders, require_root_only
         from tier_global.chain_view import JsonRpcChainView
         from tier_global.commands.hub_link import hub_of
         from tier_global.node.assembly import read_deployment
         from tier_global.rounds.files import MAX_ARTIFACT_BYTES
 
-        settings, token = _signed_in(config)
-        facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
+        with _signed_in(config) as (settings, token):
+            facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
+            # Both load certificates that the settings name, and keep them: root must not read those files.
+            hub = hub_of(settings, token)
+            authorities()
         if facts.parent_digest == facts.terms.genesis_digest:
             words = f"no round of task {task} is final yet ({facts.rounds_played} were played); ask later"
             fail(ExitCode.REFUSED, words, as_json)
-        hub = hub_of(settings, token)
         spec, adapter = out / "task.json", out / "adapter.safetensors"
-        out.mkdir(parents=True, exist_ok=True)
+        create_folders(out)
+        require_root_only(out)
         hub.download(facts.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
         hub.download(facts.parent_digest, adapter, MAX_ARTIFACT_BYTES)
     finish(
@@ -198,8 +205,10 @@ def withdraw(
         from tier_global.commands.withdrawal import round_named, words_of
         from tier_global.node.assembly import transport_of
 
-        settings, token = _signed_in(config)
-        with Client(settings.hub_url, token, transport=transport_of(settings)) as hub:
+        with (
+            _signed_in(config) as (settings, token),
+            Client(settings.hub_url, token, transport=transport_of(settings)) as hub,
+        ):
             number, first = round_named(hub, task, first_round)
             found = hub.declare_withdrawal(settings.address, task=number, first_round=first, records=records)
     finish(found.model_dump(mode="json"), words_of(found), as_json)
@@ -209,7 +218,9 @@ def rotate(
     new_key_file: Annotated[
         Path,
         typer.Option(
-            resolve_path=True, help="The new signing key's file; a key is made in it if it is not there."
+            resolve_path=True,
+            readable=False,
+            help="The new signing key's file; a key is made in it if it is not there.",
         ),
     ],
     token_file: TokenFileOption = None,
@@ -279,14 +290,12 @@ def _member(
         yield Member.of(settings, relayer), settings
 
 
-def _signed_in(config: Path | None) -> "tuple[NodeConfig, str]":
-    """The settings and an operator's token, for a command that writes where its caller can."""
-    from contracts.owner import as_owner_of
+@contextmanager
+def _signed_in(config: Path | None) -> "Iterator[tuple[NodeConfig, str]]":
+    """Yield the settings and an operator's token as the node's user; afterwards root writes its own files."""
     from tier_global.commands.hub_link import token_of
     from tier_global.commands.membership import signing_key
-    from tier_global.commands.settings import open_settings
+    from tier_global.commands.settings import settings_as_owner
 
-    settings = open_settings(config, as_owner=False)
-    with as_owner_of(settings.file):
-        key = signing_key(settings)
-    return settings, token_of(settings, key)
+    with settings_as_owner(config) as (settings, _):
+        yield settings, token_of(settings, signing_key(settings))

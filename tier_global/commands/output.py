@@ -12,7 +12,10 @@ import typer
 ConfigOption = Annotated[
     Path | None,
     typer.Option(
-        "--config", envvar="COLLEGIUM_CONFIG", help="The node's node.toml, if not at its usual place."
+        "--config",
+        envvar="COLLEGIUM_CONFIG",
+        readable=False,
+        help="The node's node.toml, if not at its usual place.",
     ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON envelope on stdout.")]

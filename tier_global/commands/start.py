@@ -6,10 +6,10 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from contracts.owner import is_anothers
-from contracts.settings_file import CONFIG_VARIABLE
+from contracts.owner import Account, UnsafePath, require_delegated
+from contracts.settings_file import CONFIG_VARIABLE, find_settings
 from tier_global.commands.output import Part
-from tier_global.commands.settings import open_settings
+from tier_global.commands.settings import open_settings, settings_as_owner
 from tier_global.errors import SetupError
 from tier_global.flower.key import public_flower_key
 from tier_global.flower.parent import die_with_parent
@@ -24,19 +24,22 @@ _SERVER = "the network's server"
 
 def run_node(given: Path | None, parts: Collection[Part], parent: int | None) -> int:
     """Keep the parts up until a signal says stop, or ``parent`` ends; the exit code. Raises SetupError."""
-    config = open_settings(given, as_owner=False)
+    with settings_as_owner(given) as (config, user):
+        server_kit = config.server_kit if Part.SERVER in parts else None
+    # Not config.file: its links are resolved, so the node's user could make it any path.
+    file = find_settings("node", given)
     commands: dict[str, list[str]] = {}
-    if Part.SERVER in parts and config.server_kit is not None:
-        _require_kit(config.server_kit)
-        kit = ("--kit", str(config.server_kit))
+    if server_kit is not None:
+        _require_kit(server_kit, user)
+        kit = ("--kit", str(server_kit))
         commands[_SERVER] = [*INNER_COMMAND, "serve", *kit, "--exit-with-parent", str(os.getpid())]
     others = [f"--only={part}" for part in parts if part is not Part.SERVER]
-    if commands and is_anothers(config.file):
+    if commands and user is not None:
         # Only root can start both users' processes; each of the two becomes its folder's owner.
         if others:
-            commands["the node"] = [*_own("start", config), *others]
+            commands["the node"] = [*_own("start", file), *others]
         return keep_up(commands, os.environ)
-    config = open_settings(config.file)
+    config = open_settings(file)
     if parent is not None:
         # Not before: the kernel forgets it when a process becomes another user's.
         die_with_parent(parent)
@@ -44,10 +47,10 @@ def run_node(given: Path | None, parts: Collection[Part], parent: int | None) ->
     if Part.SIGNER in parts or config.signer_socket is None:
         read_key(config.key_file)
     if Part.SIGNER in parts and config.signer_socket is not None:
-        commands["the signer"] = _own("signer", config)
+        commands["the signer"] = _own("signer", config.file)
     # It signs in, so it runs beside whichever part has the key.
     if config.declares_status and (Part.SUPERNODE if config.signer_socket is None else Part.SIGNER) in parts:
-        commands["what declares the status"] = _own("declare", config)
+        commands["what declares the status"] = _own("declare", config.file)
     if Part.SUPERNODE not in parts:
         if not commands:
             raise SetupError(
@@ -78,12 +81,17 @@ def _with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> int:
         shutil.rmtree(scratch_folder, ignore_errors=True)
 
 
-def _own(command: str, config: NodeConfig) -> list[str]:
-    options = ("--config", str(config.file), "--parent", str(os.getpid()))
+def _own(command: str, file: Path) -> list[str]:
+    options = ("--config", str(file), "--parent", str(os.getpid()))
     return [sys.executable, "-P", "-m", "tier_global.commands", command, *options]
 
 
-def _require_kit(folder: Path) -> None:
+def _require_kit(folder: Path, chosen_by: Account | None) -> None:
+    if chosen_by is not None:
+        try:
+            require_delegated(folder, chosen_by)
+        except UnsafePath as error:
+            raise SetupError(f"server_kit: {error}") from error
     if not os.path.exists(folder):
         raise SetupError(f"the server's kit {folder} is not there: correct server_kit")
     if not os.access(folder, os.W_OK):

@@ -1,5 +1,6 @@
 """A node's settings, ``node.toml``."""
 
+import shutil
 import sys
 from pathlib import Path
 from typing import Annotated, Any, Self
@@ -9,7 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 from contracts.digests import Digest
 from contracts.invite import HttpUrl
 from contracts.messages import Address
-from contracts.settings_file import InvalidSettings, read_settings
+from contracts.settings_file import InvalidSettings, read_settings, require_safe_paths
 from tier_global.errors import SetupError
 
 SETTINGS_FILE = "node.toml"
@@ -74,7 +75,9 @@ class NodeConfig(BaseModel):
             SetupError: missing, not TOML or not the schema; the message names the setting.
         """
         try:
-            config = read_settings(cls, path)
+            config = read_settings(cls, path, delegated=["server_kit"])
+            if config.inner_command and (program := shutil.which(config.inner_command[0])):
+                require_safe_paths(path, {"inner_command": Path(program)})
         except InvalidSettings as error:
             raise SetupError(str(error)) from error
         config._file = path.resolve()

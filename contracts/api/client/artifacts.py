@@ -12,6 +12,7 @@ from typing import BinaryIO
 from contracts.api.client.errors import HubRefused, HubUnavailable
 from contracts.api.client.session import TRIES, Session
 from contracts.digests import digest_text
+from contracts.owner import require_root_only
 
 PIECES_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
@@ -59,7 +60,9 @@ def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_B
         OSError: the file cannot be written.
     """
     part = file.with_name(f"{file.name}.part")
-    with part.open("a+b") as written:
+    # In a shared folder another user can plant a link or a file under this predictable name.
+    with open(part, "a+b", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW, 0o666)) as written:
+        require_root_only(part)
         # Another process may be at the same file, and have moved it when this one has its turn.
         fcntl.flock(written, fcntl.LOCK_EX)
         if not _is_still_at(written, part):
