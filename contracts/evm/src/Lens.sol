@@ -4,14 +4,18 @@ pragma solidity ^0.8.30;
 import {ILens} from "./interfaces/ILens.sol";
 import {IRounds} from "./interfaces/IRounds.sol";
 import {Signatures} from "./libraries/Signatures.sol";
-import {Header, Results, RoundState, Seat} from "./RoundState.sol";
+import {Header, Participant, Results} from "./RoundState.sol";
 import "./Types.sol";
 
-/// Whole tasks and rounds for readers, in one call each, and the check of a signature. It holds nothing.
+/// @title Lens
+/// @notice Read-only views that return a whole task or round in one call.
+/// @dev It has no storage, and no other contract depends on it.
 contract Lens is ILens {
     /// @inheritdoc ILens
     IRounds public immutable rounds;
 
+    /// @notice Connects the lens to a deployment.
+    /// @param rounds_ The rounds contract to read.
     constructor(IRounds rounds_) {
         rounds = rounds_;
     }
@@ -32,10 +36,10 @@ contract Lens is ILens {
 
     /// @inheritdoc ILens
     function roundOf(uint64 task, uint32 round) external view returns (RoundView memory result) {
-        (Header memory header, bytes32 aggregateDigest) = rounds.headerOf(task, round);
+        Header memory header = rounds.headerOf(task, round);
         result.phase = header.phase;
         result.parentDigest = header.parentDigest;
-        result.aggregateDigest = aggregateDigest;
+        result.aggregateDigest = header.aggregateDigest;
         result.seedBlock = header.seedBlock;
         result.seed = header.seed;
         result.context = header.context;
@@ -43,18 +47,19 @@ contract Lens is ILens {
         result.closedAt = header.closedAt;
         result.isVoided = header.isVoided;
         result.seats = rounds.seatsOf(task, round);
-        result.proposers = new address[](header.proposers);
-        result.voters = new address[](header.voters);
-        result.seals = new SealView[](header.seals - header.openings);
-        result.proposals = new ProposalView[](header.openings);
-        result.votes = new VoteView[](header.voters);
-        result.attestations = new AttestationView[](header.voters);
+
+        Participant[] memory participants = new Participant[](result.seats.length);
+        for (uint256 i; i < participants.length; ++i) {
+            participants[i] = rounds.participantOf(task, round, result.seats[i]);
+        }
+        _addProposers(result, header, participants);
+        _addVoters(result, header, participants);
+
         Results memory settled = rounds.resultsOf(task, round);
         result.results = new ResultView[](settled.nodes.length);
         for (uint256 i; i < settled.nodes.length; ++i) {
             result.results[i] = ResultView(settled.nodes[i], settled.points[i], settled.faults[i]);
         }
-        _addDrawn(result, task, round, header.firstDrawn);
     }
 
     /// @inheritdoc ILens
@@ -67,33 +72,55 @@ contract Lens is ILens {
         return account != address(0) && Signatures.isBy(account, digest, signature);
     }
 
-    /// Fills in the roles and messages of the drawn seats, from `node` on.
-    function _addDrawn(RoundView memory result, uint64 task, uint32 round, address node) private view {
-        uint256 seals;
-        uint256 openings;
-        while (node != address(0)) {
-            (Seat memory seat, bytes32 attested) = rounds.seatOf(task, round, node);
-            if (seat.proposerRank != 0) result.proposers[seat.proposerRank - 1] = node;
-            if (seat.hasOpened) {
-                result.proposals[openings++] = ProposalView(node, seat.proposal, seat.standing, seat.effectMicronats);
-            } else if (seat.proposal != 0) {
-                result.seals[seals++] = SealView(node, seat.proposal);
+    /// @dev Fills in `proposers`, `seals` and `proposals`. `participants` is in the order of `result.seats`.
+    function _addProposers(RoundView memory result, Header memory header, Participant[] memory participants)
+        private
+        pure
+    {
+        result.proposers = new address[](header.proposers);
+        result.seals = new SealView[](header.seals - header.openings);
+        result.proposals = new ProposalView[](header.openings);
+        uint256 nextSeal;
+        uint256 nextProposal;
+        for (uint256 i; i < participants.length; ++i) {
+            Participant memory proposer = participants[i];
+            if (proposer.proposerRank == 0) continue;
+            address node = result.seats[i];
+
+            result.proposers[proposer.proposerRank - 1] = node;
+            if (proposer.adapterDigest != 0) {
+                result.proposals[nextProposal++] =
+                    ProposalView(node, proposer.adapterDigest, proposer.standing, proposer.effectMicronats);
+            } else if (proposer.seal != 0) {
+                result.seals[nextSeal++] = SealView(node, proposer.seal);
             }
-            if (seat.voterRank != 0) {
-                uint256 place = seat.voterRank - 1;
-                result.voters[place] = node;
-                result.votes[place] = _vote(node, seat, result.proposals.length);
-                result.attestations[place] = AttestationView(node, attested != 0, attested, seat.attestedMicronats);
-            }
-            node = seat.nextDrawn;
         }
     }
 
-    function _vote(address node, Seat memory seat, uint256 proposals) private pure returns (VoteView memory) {
-        if (!seat.hasRevealed) return VoteView(node, seat.ballot[0] != 0, seat.ballot[0], false, new int32[](0));
-        int32[] memory scores = new int32[](proposals);
-        for (uint256 i; i < proposals; ++i) {
-            scores[i] = RoundState.scoreIn(seat.ballot[i / 8], i);
+    /// @dev Fills in `voters`, `votes` and `attestations`. `participants` is in the order of `result.seats`.
+    function _addVoters(RoundView memory result, Header memory header, Participant[] memory participants) private pure {
+        result.voters = new address[](header.voters);
+        result.votes = new VoteView[](header.voters);
+        result.attestations = new AttestationView[](header.voters);
+        for (uint256 i; i < participants.length; ++i) {
+            Participant memory voter = participants[i];
+            if (voter.voterRank == 0) continue;
+            address node = result.seats[i];
+
+            uint256 position = voter.voterRank - 1;
+            result.voters[position] = node;
+            result.votes[position] = _vote(node, voter, header.openings);
+            result.attestations[position] =
+                AttestationView(node, voter.attestedDigest != 0, voter.attestedDigest, voter.attestedMicronats);
+        }
+    }
+
+    function _vote(address node, Participant memory voter, uint256 openings) private pure returns (VoteView memory) {
+        if (!voter.hasRevealed) return VoteView(node, voter.commitment != 0, voter.commitment, false, new int32[](0));
+
+        int32[] memory scores = new int32[](openings);
+        for (uint256 i; i < openings; ++i) {
+            scores[i] = voter.scores[i];
         }
         return VoteView(node, true, 0, true, scores);
     }

@@ -14,9 +14,8 @@ import {NodeView} from "./Types.sol";
 /// @title Registry
 /// @notice Stores the nodes, their signing keys and their groups.
 contract Registry is IRegistry, Governed, SignedOnce {
-    /// @dev The fields are documented at `IRegistry.admissionOf`. `group` is 0 for a node that was never admitted.
+    /// @dev The fields are documented at `NodeView`. `group` is 0 for a node that was never admitted.
     struct Admission {
-        uint32 index;
         uint64 group;
         bool admitted;
         uint64 admittedAt;
@@ -31,11 +30,7 @@ contract Registry is IRegistry, Governed, SignedOnce {
     /// @inheritdoc IRegistry
     address public helper;
     /// @inheritdoc IRegistry
-    address[] public nodeAt;
-    /// @inheritdoc IRegistry
     mapping(address node => address) public signerOf;
-    /// @inheritdoc IRegistry
-    mapping(address node => Admission) public admissionOf;
     /// @inheritdoc IRegistry
     mapping(uint64 group => address) public ownerOf;
     /// @inheritdoc IRegistry
@@ -43,6 +38,9 @@ contract Registry is IRegistry, Governed, SignedOnce {
 
     /// @dev Keyed by owner rather than by group, so that a former owner's consents do not bind its successor.
     mapping(address owner => mapping(address member => Consent)) private _consents;
+
+    address[] private _nodes;
+    mapping(address node => Admission) private _admissions;
 
     /// @param council_ The council that governs this registry.
     /// @param helper_ The first helper, or 0 for none.
@@ -58,13 +56,12 @@ contract Registry is IRegistry, Governed, SignedOnce {
     function admit(address node, address signer, uint64 group) external onlyCouncil {
         if (node == address(0) || signer == address(0)) revert Errors.ZeroAddress();
         if (group == 0) revert Errors.ZeroGroup();
-        Admission storage admission = admissionOf[node];
+        Admission storage admission = _admissions[node];
 
         if (admission.group == 0) {
-            admission.index = uint32(nodeAt.length);
             admission.group = group;
             signerOf[node] = signer;
-            nodeAt.push(node);
+            _nodes.push(node);
         } else if (admission.admitted || admission.group != group || signerOf[node] != signer) {
             revert Errors.NodeKnown(node);
         }
@@ -84,7 +81,7 @@ contract Registry is IRegistry, Governed, SignedOnce {
 
     /// @inheritdoc IRegistry
     function dismiss(address node) external onlyCouncil {
-        Admission storage admission = admissionOf[node];
+        Admission storage admission = _admissions[node];
         if (admission.group == 0) revert Errors.NodeUnknown(node);
         if (!admission.admitted) revert Errors.NotAdmitted(node);
 
@@ -144,7 +141,7 @@ contract Registry is IRegistry, Governed, SignedOnce {
     function changeOwner(OwnerChange calldata message, bytes calldata signature) external {
         _requireOwner(message.node, message.group);
         // Whoever stole the owner's key can sign this too, so the new owner must be one that the council has admitted.
-        Admission storage successor = admissionOf[message.owner];
+        Admission storage successor = _admissions[message.owner];
         if (!successor.admitted || successor.group != message.group) revert Errors.NotInGroup(message.owner);
         bytes32 hash = keccak256(abi.encode(OWNER_CHANGE_TYPEHASH, message));
         _use(message.node, message.node, hash, message.nonce, message.expiry, signature);
@@ -171,13 +168,13 @@ contract Registry is IRegistry, Governed, SignedOnce {
 
     /// @inheritdoc IRegistry
     function nodeOf(address node) external view returns (NodeView memory) {
-        Admission storage admission = admissionOf[node];
+        Admission storage admission = _admissions[node];
         return NodeView(node, signerOf[node], admission.group, admission.admitted, admission.admittedAt);
     }
 
     /// @inheritdoc IRegistry
     function nodes() external view returns (address[] memory) {
-        return nodeAt;
+        return _nodes;
     }
 
     // ------------------------------------------------------------------------------------------------ steps and checks
@@ -195,7 +192,7 @@ contract Registry is IRegistry, Governed, SignedOnce {
     }
 
     function _isDismissed(address account) private view returns (bool) {
-        Admission storage admission = admissionOf[account];
+        Admission storage admission = _admissions[account];
         return admission.group != 0 && !admission.admitted;
     }
 }

@@ -1,140 +1,135 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {Fault, MAX_SEATS, Phase, Standing} from "./Types.sol";
+import {Fault, MAX_PROPOSERS, Phase, Standing} from "./Types.sol";
 
-// How rounds lie in storage. A new slot costs as much as a whole transaction, so there are few, and some serve twice.
-
-/// What the rounds keep of a task. All but the mappings is one slot; it repeats the terms that an `advance` needs.
+/// @notice The rounds of one task, and the points that they have credited.
+/// @param requested The number of rounds that were requested, which is the number of the latest round.
+/// @param closed The number of closed rounds. A round is open while this is less than `requested`.
+/// @param earned The sum of the positive balances.
+/// @param terms The terms that the phases depend on, copied at the first request.
+/// @param balances The points of each group.
+/// @param rounds The rounds by number, from 1.
 struct Series {
     uint32 requested;
     uint32 closed;
-    /// The sum of the balances above 0.
-    int32 earned;
-    uint8 proposers;
-    uint8 voters;
-    uint24 toleranceMicronats;
-    uint24 trainingSeconds;
-    uint24 committingSeconds;
-    uint24 revealingSeconds;
-    uint24 attestingSeconds;
-    /// Points: groups 1 to 8 share a slot, and so on. MAX_ROUNDS · ROUND_POINTS fits an int32.
-    mapping(uint256 slot => int32[8]) balances;
+    uint64 earned;
+    RoundTerms terms;
+    mapping(uint64 group => int64) balances;
     mapping(uint32 number => Round) rounds;
 }
 
-/// A message reads and writes the first slot only, which ends with `isVoided`.
+/// @notice The part of a task's `Terms` that `advance` reads. Terms never change, so the copy cannot become stale.
+/// @param proposers The number of proposers to draw.
+/// @param voters The number of voters to draw.
+/// @param toleranceMicronats The harm that an accepted adapter may do.
+/// @param trainingSeconds The longest duration of Requested, and of Training.
+/// @param committingSeconds The longest duration of Committing.
+/// @param revealingSeconds The longest duration of Opening, and of Revealing.
+/// @param attestingSeconds The longest duration of Attesting.
+struct RoundTerms {
+    uint8 proposers;
+    uint8 voters;
+    uint32 toleranceMicronats;
+    uint32 trainingSeconds;
+    uint32 committingSeconds;
+    uint32 revealingSeconds;
+    uint32 attestingSeconds;
+}
+
+/// @notice The state of one round.
+/// @param header Its phase, counters and digests.
+/// @param seats The seated nodes, ascending by address. Fixed by the request.
+/// @param participants The roles, messages and results of the drawn nodes. Empty for any other address.
+struct Round {
+    Header header;
+    Seat[] seats;
+    mapping(address node => Participant) participants;
+}
+
+/// @notice The phase, counters and digests of a round. A field is zero until it is known.
+/// @param phase The current phase, or the outcome of a closed round.
+/// @param deadline The last second in which the phase accepts messages. Zero once the round is closed.
+/// @param context The value that the messages of this phase must carry.
+/// @param proposers The number of drawn proposers.
+/// @param voters The number of drawn voters.
+/// @param seals The number of sealed proposals received.
+/// @param openings The number of openings received.
+/// @param commits The number of commitments received.
+/// @param reveals The number of reveals received.
+/// @param attestations The number of attestations received.
+/// @param seedBlock The block that the seed belongs to.
+/// @param closedAt The time at which the round closed.
+/// @param isVoided Whether the council has taken the round's points back.
+/// @param parentDigest The digest of the adapter that the round starts from.
+/// @param seed The seed of the draw.
+/// @param aggregateDigest The digest of the new model. Set only in a Final round.
 struct Header {
     Phase phase;
-    uint40 deadline;
+    uint64 deadline;
     bytes16 context;
     uint8 proposers;
     uint8 voters;
     uint8 seals;
     uint8 openings;
     uint8 commits;
-    /// Whether `advance` has closed it. A round that was cut short has no faults.
-    bool hasRunOut;
-    /// Of a final round: its key in `Round.aggregates`.
-    uint8 aggregateKey;
+    uint8 reveals;
+    uint8 attestations;
+    uint64 seedBlock;
+    uint64 closedAt;
     bool isVoided;
-    /// The drawn seats are a linked list that ascends by node.
-    address firstDrawn;
-    uint16 seatCount;
-    uint40 seedBlock;
-    uint40 closedAt;
     bytes32 parentDigest;
     bytes32 seed;
+    bytes32 aggregateDigest;
 }
 
-/// A drawn seat: one slot, and its messages.
+/// @notice A node that the request has seated.
+/// @param node The node's account.
+/// @param group The group that receives the node's points.
+/// @param isInDebt Whether the group's balance was negative at the request. It is recorded then, so that voiding an
+/// earlier round once the seed is known cannot change the draw.
 struct Seat {
-    address nextDrawn;
-    /// Places in the draw, from 1; 0 without that role.
+    address node;
+    uint64 group;
+    bool isInDebt;
+}
+
+/// @notice The roles, messages and results of a drawn node. A digest is zero until its message is received.
+/// @param proposerRank Its position among the proposers in draw order, from 1. Zero if it is not a proposer.
+/// @param voterRank Its position among the voters in draw order, from 1. Zero if it is not a voter.
+/// @param hasRevealed Whether it has revealed its scores.
+/// @param standing The standing of its proposal, set by the tally.
+/// @param effectMicronats The effect of its proposal, set by the tally.
+/// @param attestedMicronats The score in its attestation.
+/// @param points Its points, set by the tally. They count only if the round is Final. Voiding does not clear them.
+/// @param fault Its fault, set when the round closes.
+/// @param seal The seal of its proposal.
+/// @param adapterDigest The digest of the adapter that it opened.
+/// @param commitment The commitment to its scores.
+/// @param attestedDigest The aggregate digest in its attestation.
+/// @param scores Its revealed scores, one for each opened proposal. The remaining entries are zero.
+struct Participant {
     uint8 proposerRank;
     uint8 voterRank;
-    bool hasOpened;
     bool hasRevealed;
     Standing standing;
-    int24 effectMicronats;
-    /// The key in `Round.aggregates` of what it attested; 0 before.
-    uint8 aggregateKey;
-    int24 attestedMicronats;
-    /// The seal; once opened, the adapter's digest.
-    bytes32 proposal;
-    /// The commitment; once revealed, the scores, eight to a word.
-    bytes32[2] ballot;
+    int32 effectMicronats;
+    int32 attestedMicronats;
+    int32 points;
+    Fault fault;
+    bytes32 seal;
+    bytes32 adapterDigest;
+    bytes32 commitment;
+    bytes32 attestedDigest;
+    int32[MAX_PROPOSERS] scores;
 }
 
-struct Round {
-    Header header;
-    /// The seated nodes, ascending, each by its index in the registry.
-    uint32[MAX_SEATS] seated;
-    /// Bit i: the group of `seated[i]` had points below 0 at the request.
-    uint256 inDebt;
-    mapping(address node => Seat) seats;
-    /// Key 1 is the digest that was attested first. Only who differs from it needs a slot of its own.
-    mapping(uint8 key => bytes32) aggregates;
-}
-
-/// The nodes of a closed round that have points or a fault, ascending. Not stored: they follow from what is.
+/// @notice The nodes of a closed round that have points or a fault.
+/// @param nodes The nodes, ascending.
+/// @param points The points of each node.
+/// @param faults The fault of each node.
 struct Results {
     address[] nodes;
     int32[] points;
     Fault[] faults;
-}
-
-using RoundState for Series global;
-using RoundState for Round global;
-
-/// Reads and writes what is packed.
-library RoundState {
-    function latest(Series storage series) internal view returns (Round storage) {
-        return series.rounds[series.requested];
-    }
-
-    function balanceOf(Series storage series, uint64 group) internal view returns (int32) {
-        return series.balances[(uint256(group) + 7) / 8][group % 8];
-    }
-
-    function credit(Series storage series, uint64 group, int32 points) internal {
-        int32 before = balanceOf(series, group);
-        int32 balance = before + points;
-        series.balances[(uint256(group) + 7) / 8][group % 8] = balance;
-        series.earned += (balance > 0 ? balance : int32(0)) - (before > 0 ? before : int32(0));
-    }
-
-    /// The nodes with a role, ascending. Nobody has two roles while a seat has none.
-    function drawn(Round storage round) internal view returns (address[] memory nodes) {
-        uint256 roles = round.header.proposers + round.header.voters;
-        nodes = new address[](roles < round.header.seatCount ? roles : round.header.seatCount);
-        address node = round.header.firstDrawn;
-        for (uint256 i; i < nodes.length; ++i) {
-            nodes[i] = node;
-            node = round.seats[node].nextDrawn;
-        }
-    }
-
-    /// How many have answered in Revealing, or in Attesting. Their ends read all seats anyway, so no count is kept.
-    function answersIn(Round storage round, Phase phase) internal view returns (uint256 count) {
-        for (address node = round.header.firstDrawn; node != address(0); node = round.seats[node].nextDrawn) {
-            if (phase == Phase.Revealing ? round.seats[node].hasRevealed : round.seats[node].aggregateKey != 0) {
-                ++count;
-            }
-        }
-    }
-
-    function writeScores(bytes32[2] storage ballot, int32[] calldata scores) internal {
-        uint256[2] memory words;
-        for (uint256 i; i < scores.length; ++i) {
-            words[i / 8] |= uint256(uint32(scores[i])) << ((i % 8) << 5);
-        }
-        ballot[0] = bytes32(words[0]);
-        if (words[1] != 0) ballot[1] = bytes32(words[1]);
-    }
-
-    /// The score of proposal `i`, out of word `i / 8` of a ballot.
-    function scoreIn(bytes32 word, uint256 i) internal pure returns (int32) {
-        return int32(uint32(uint256(word) >> ((i % 8) << 5)));
-    }
 }

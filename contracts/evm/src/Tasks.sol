@@ -115,7 +115,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
     }
 
     /// @inheritdoc ITasks
-    function countRound(uint64 task, bool isPlayed) external {
+    function countRound(uint64 task, bool isPlayed, bool mustPause) external {
         if (msg.sender != rounds) revert Errors.OnlyRounds();
         TaskStatus storage status = _tasks[task].status;
 
@@ -128,7 +128,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
         }
 
         if (status.isCancelled || status.roundsPlayed == _tasks[task].terms.rounds) _end(task);
-        else if (status.abortsInARow == ABORTS_TO_PAUSE) _setPaused(task, true);
+        else if (mustPause || status.abortsInARow == ABORTS_TO_PAUSE) _setPaused(task, true);
     }
 
     // ------------------------------------------------------------------------------------------------------- approvals

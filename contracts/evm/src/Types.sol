@@ -7,15 +7,15 @@ int32 constant BROKEN_SCORE = type(int32).min;
 int32 constant UNAVAILABLE_SCORE = type(int32).min + 1;
 // Scores are clipped to ±8 nats.
 int32 constant SCORE_LIMIT_MICRONATS = 8_000_000;
-// The most that a final round credits.
+// The most points that a Final round credits.
 uint256 constant ROUND_POINTS = 1_000_000;
-// Bounds, so that no loop runs out of gas and no balance overflows.
+// Limits that keep every transaction within a block's gas.
 uint256 constant MAX_PROPOSERS = 16;
 uint256 constant MAX_VOTERS = 64;
 uint256 constant MAX_SEATS = 256;
 uint256 constant MAX_ROUNDS = 1000;
 
-/// The states of a round; see `IRounds`. None: the round was never requested.
+/// @notice The states of a round; `IRounds` describes the transitions. None: the round was never requested.
 enum Phase {
     None,
     Requested,
@@ -29,25 +29,32 @@ enum Phase {
     Aborted
 }
 
-/// What is known of a seed: Pending until its block is sealed, Lost when it can no longer be read.
+/// @notice The state of a seed: Pending until it is known, then Ready, and Lost once it can no longer be read.
 enum SeedStatus {
     Pending,
     Ready,
     Lost
 }
 
-/// What the tally says of a proposal. Unscored: too few could score it. Forfeited: its proposer was to vote too, and
-/// did not reveal.
+/// @notice The tally's result for a proposal. Its judges are the drawn voters without its proposer.
+/// @dev The first that applies, in this order:
+/// - Broken: more than half of the judges, and at least two, revealed BROKEN.
+/// - Refused: more than half of the judges revealed BROKEN or a score below the negated tolerance.
+/// - Accepted: at least half of the judges revealed a score at or above the negated tolerance.
+/// - Undecided: the judges that did not reveal could have made it Accepted.
+/// - Unscored: otherwise; too many judges revealed UNAVAILABLE.
 enum Standing {
     None,
     Unscored,
     Refused,
     Accepted,
     Broken,
-    Forfeited
+    Undecided
 }
 
-/// From light to grave: a node did not answer, it committed and did not reveal, its adapter was proven broken.
+/// @notice What a node did wrong in a round, from least to most serious.
+/// @dev Silent: it did not propose, open or commit. Unrevealed: it committed and did not reveal. Broken: its proposal
+/// has that standing.
 enum Fault {
     None,
     Silent,
@@ -55,34 +62,48 @@ enum Fault {
     Broken
 }
 
-/// All that the council fixes for a task. An approval signs keccak256(abi.encode(terms)).
+/// @notice Everything that the council fixes for a task. An approval signs `keccak256(abi.encode(terms))`.
+/// @param specDigest The SHA-256 of the specification of what is trained.
+/// @param genesisDigest The SHA-256 of the initial adapter, which is the first round's parent.
+/// @param rounds The number of rounds to play. An aborted round does not count.
+/// @param proposers The number of proposers to draw. With fewer seats, all are drawn.
+/// @param voters The number of voters to draw. With fewer seats, all are drawn.
+/// @param minSeats The fewest seats with which a round may be requested.
+/// @param toleranceMicronats The harm that an accepted adapter may do.
+/// @param trainingSeconds The longest duration of Requested, and of Training.
+/// @param committingSeconds The longest duration of Committing.
+/// @param revealingSeconds The longest duration of Opening, and of Revealing.
+/// @param attestingSeconds The longest duration of Attesting.
+/// @param appealSeconds How long the council may void a round or waive a fine.
+/// @param noticeSeconds How long a node waits for a seat if it was admitted after the task's creation.
+/// @param notBefore The earliest time at which a round may be requested.
+/// @param gate An `IGate`, or zero for a task without money.
 struct Terms {
     bytes32 specDigest;
     bytes32 genesisDigest;
-    /// How many rounds are played. An aborted round is not played.
     uint32 rounds;
-    /// Upper bounds: with fewer seats, all are drawn.
     uint8 proposers;
     uint8 voters;
     uint16 minSeats;
-    /// How much an accepted adapter may harm.
     uint32 toleranceMicronats;
-    /// Bounds the wait for the draw too.
     uint32 trainingSeconds;
     uint32 committingSeconds;
-    /// The length of Opening too.
     uint32 revealingSeconds;
     uint32 attestingSeconds;
-    /// How long the council may void a round or waive a fine.
     uint32 appealSeconds;
-    /// How long a node waits for a seat if it was admitted after the task's creation.
     uint32 noticeSeconds;
     uint64 notBefore;
-    /// An `IGate`, or 0 for a task without money.
     address gate;
 }
 
-/// What changes of a task; one slot. A time is 0 until the thing has happened.
+/// @notice The mutable state of a task. A time is zero until its event has happened.
+/// @param createdAt The time of the task's creation.
+/// @param lastPlayedAt The time at which the latest Final or Rejected round closed.
+/// @param endedAt The time at which the task ended.
+/// @param roundsPlayed The number of Final and Rejected rounds.
+/// @param abortsInARow The number of aborted rounds since the last played round or `unpause`.
+/// @param isPaused Whether requests for rounds are refused.
+/// @param isCancelled Whether the council has cancelled the task.
 struct TaskStatus {
     uint64 createdAt;
     uint64 lastPlayedAt;
@@ -93,6 +114,12 @@ struct TaskStatus {
     bool isCancelled;
 }
 
+/// @notice A node's entry in the registry.
+/// @param node The node's account.
+/// @param signer Its current signing key.
+/// @param group The number of its group.
+/// @param admitted Whether it is admitted now.
+/// @param admittedAt The time of its latest admission.
 struct NodeView {
     address node;
     address signer;
@@ -101,10 +128,20 @@ struct NodeView {
     uint64 admittedAt;
 }
 
+/// @notice A whole task, as the lens returns it.
+/// @param terms Its terms.
+/// @param createdAt The time of its creation.
+/// @param endedAt The time at which it ended, or zero.
+/// @param roundsRequested The number of requested rounds.
+/// @param roundsClosed The number of closed rounds.
+/// @param roundsPlayed The number of Final and Rejected rounds.
+/// @param isPaused Whether requests for rounds are refused.
+/// @param isCancelled Whether the council has cancelled it.
+/// @param parentDigest The digest that the next round starts from.
+/// @param approved The nodes that approve it, ascending.
 struct TaskView {
     Terms terms;
     uint64 createdAt;
-    /// 0 while the task is not over.
     uint64 endedAt;
     uint32 roundsRequested;
     uint32 roundsClosed;
@@ -115,11 +152,19 @@ struct TaskView {
     address[] approved;
 }
 
+/// @notice A proposal that is sealed and not opened.
+/// @param node The proposer.
+/// @param seal Its seal.
 struct SealView {
     address node;
     bytes32 seal;
 }
 
+/// @notice An opened proposal.
+/// @param node The proposer.
+/// @param adapterDigest The digest of its adapter.
+/// @param standing Its standing. None before the tally.
+/// @param effectMicronats Its effect. Zero before the tally.
 struct ProposalView {
     address node;
     bytes32 adapterDigest;
@@ -127,15 +172,25 @@ struct ProposalView {
     int32 effectMicronats;
 }
 
+/// @notice The vote of a drawn voter.
+/// @param node The voter.
+/// @param committed Whether it has committed.
+/// @param commitment Its commitment. Zero before it has committed, and once it has revealed.
+/// @param revealed Whether it has revealed.
+/// @param scores One score for each opened proposal. Empty until it has revealed.
 struct VoteView {
     address node;
     bool committed;
-    /// 0 once revealed.
     bytes32 commitment;
     bool revealed;
     int32[] scores;
 }
 
+/// @notice The attestation of a drawn voter.
+/// @param node The voter.
+/// @param attested Whether it has attested.
+/// @param aggregateDigest The digest that it attested.
+/// @param score The score that it attested, in micronats.
 struct AttestationView {
     address node;
     bool attested;
@@ -143,14 +198,34 @@ struct AttestationView {
     int32 score;
 }
 
+/// @notice A node's result in a closed round.
+/// @param node The node.
+/// @param points Its points.
+/// @param fault Its fault.
 struct ResultView {
     address node;
     int32 points;
     Fault fault;
 }
 
-/// A whole round. Arrays ascend by node, except `proposers` and `voters`, which are in the order of the draw, and `votes`
-/// and `attestations`, which follow `voters`.
+/// @notice A whole round, as the lens returns it. A field is zero or empty until it is known.
+/// @param phase The current phase, or the outcome.
+/// @param parentDigest The digest that the round starts from.
+/// @param aggregateDigest The digest of the new model. Set only in a Final round.
+/// @param seedBlock The block that the seed belongs to.
+/// @param seed The seed of the draw.
+/// @param context The value that the messages of this phase must carry.
+/// @param deadline The last second of the phase. Zero once the round is closed.
+/// @param closedAt The time at which the round closed.
+/// @param isVoided Whether the council has taken the round's points back.
+/// @param seats The seated nodes, ascending.
+/// @param proposers The drawn proposers, in draw order.
+/// @param voters The drawn voters, in draw order.
+/// @param seals The proposals that are sealed and not opened, ascending by node.
+/// @param proposals The opened proposals, ascending by node.
+/// @param votes The votes, in the order of `voters`.
+/// @param attestations The attestations, in the order of `voters`.
+/// @param results The contents of the `Settled` event, also if the round was voided.
 struct RoundView {
     Phase phase;
     bytes32 parentDigest;
@@ -164,11 +239,9 @@ struct RoundView {
     address[] seats;
     address[] proposers;
     address[] voters;
-    /// Only those that are not opened.
     SealView[] seals;
     ProposalView[] proposals;
     VoteView[] votes;
     AttestationView[] attestations;
-    /// As in `Settled`, of a voided round too.
     ResultView[] results;
 }

@@ -21,21 +21,41 @@ contract AdvanceTest is Base {
         rounds.advance(task);
     }
 
-    function testFuzz_ALostSeedAborts(uint16 blocks) public {
+    function testFuzz_ALostSeedAbortsAndPauses(uint16 blocks) public {
         c.request();
         vm.roll(block.number + 258 + blocks);
+        vm.expectEmit();
+        emit IRounds.RoundClosed(task, 1, Phase.Aborted, GENESIS, uint64(block.timestamp));
+        vm.expectEmit();
+        emit ITasks.TaskPauseChanged(task, true);
         rounds.advance(task);
-        assertPhase(Phase.Aborted);
         assertFaults(0, 0, 0);
     }
 
-    function test_ARequestIsDrawnUntilItsDeadline() public {
-        c.request();
-        vm.warp(c.deadline() + 1);
-        vm.assertTrue(c.step(0) == Phase.Aborted);
+    function test_ASeedThatIsStillPendingAfterTheDeadlineAbortsAndPauses() public {
         c.request();
         vm.warp(c.deadline());
+        vm.assertFalse(rounds.isDue(task));
+        vm.warp(block.timestamp + 1);
+        vm.assertTrue(rounds.advance(task) == Phase.Aborted);
+        vm.assertTrue(tasks.statusOf(task).isPaused);
+    }
+
+    function test_ALostSeedEndsACancelledTaskWithoutPausingIt() public {
+        c.request();
+        vm.prank(COUNCIL);
+        tasks.cancel(task);
+        vm.roll(block.number + 258);
+        rounds.advance(task);
+        TaskStatus memory status = tasks.statusOf(task);
+        vm.assertTrue(status.endedAt != 0 && !status.isPaused);
+    }
+
+    function test_AReadySeedIsDrawnEvenAfterTheDeadline() public {
+        c.request();
+        vm.warp(c.deadline() + 1);
         vm.assertTrue(c.step(0) == Phase.Training);
+        vm.assertEq(c.deadline(), block.timestamp + 400);
     }
 
     function test_EachPhaseWaitsForItsLastMessageUntilItsDeadline() public {
@@ -65,14 +85,19 @@ contract AdvanceTest is Base {
         }
     }
 
-    function test_OneProposalIsEnoughAndNoneIsNot() public {
+    function test_MostProposersAreEnoughAndHalfAreNot() public {
         for (uint256 i; i < 2; ++i) {
-            c.playWith(Phase(2 + i), 0);
-            assertPhase(Phase.Aborted);
-            vm.assertEq(c.header().commits, uint256(0));
-            c.playWith(Phase(2 + i), only(1));
+            c.playTo(Phase(2 + i));
+            vm.assertTrue(c.step(first(2)) == Phase.Aborted);
+            c.playWith(Phase(2 + i), first(3));
             assertPhase(Phase.Final);
         }
+    }
+
+    function test_OpeningsAreCountedAgainstTheDrawnAndNotTheSeals() public {
+        c.playTo(Phase.Training);
+        c.step(first(3));
+        vm.assertTrue(c.step(first(2)) == Phase.Aborted);
     }
 
     function test_MostVotersAreEnoughAndHalfAreNot() public {

@@ -51,6 +51,7 @@ contract AttacksTest is Funded {
     }
 
     function test_03_ARivalsSealOrDigestCannotBeCopied() public {
+        task = c.start(5, 5, 5);
         c.playTo(Phase.Training);
         Opening memory stolen = c.opening(3);
         c.sendProposal(Proposal(node(0), task, 1, stolen.context, c.proposal(stolen).seal));
@@ -237,7 +238,7 @@ contract AttacksTest is Funded {
         vm.assertEq(held(3), 80 * TOKEN);
     }
 
-    function test_Remains_OneOfThreeKeepsRivalsOutThoughItsPayStays() public {
+    function test_Remains_OneOfThreeBringsItsRivalsEffectsToZeroThoughItsPayStays() public {
         c.start(3, 4, 4);
         c.play();
         vm.assertEq(c.points(0), 100_000 + 133_333);
@@ -245,16 +246,8 @@ contract AttacksTest is Funded {
         c.score(only(0), 1, UNAVAILABLE_SCORE);
         c.score(only(0), 2, UNAVAILABLE_SCORE);
         c.play();
-        assertStanding(1, Standing.Unscored, 0);
+        assertStanding(1, Standing.Accepted, 0);
         vm.assertEq(c.points(0), 100_000);
         assertFaults(0, 0, 0);
-    }
-
-    function test_Remains_NotRevealingIsCheaperThanABrokenAdapter() public {
-        c.score(ALL, 3, BROKEN_SCORE);
-        c.playWith(Phase.Revealing, first(3));
-        c.windUp();
-        vm.assertEq(held(3), 95 * TOKEN);
-        vm.assertEq(c.points(3), 0);
     }
 }

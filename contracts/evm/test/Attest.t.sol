@@ -62,19 +62,29 @@ contract AttestTest is Base {
         c.attest(0, AGGREGATE, -1);
         c.attest(1, AGGREGATE, -1);
         c.attest(2, "another", 8e6);
-        vm.assertTrue(c.step(ALL) == Phase.Rejected);
+        vm.assertTrue(c.step(ALL) == Phase.Aborted);
         vm.assertEq(rounds.parentOf(task), GENESIS);
+    }
+
+    function test_HalfOfTheDrawnMakeItFinalAndMoreThanHalfRejectIt() public {
+        for (uint256 good; good <= 4; ++good) {
+            for (uint256 bad; good + bad <= 4; ++bad) {
+                uint256 before = vm.snapshotState();
+                for (uint256 i; i < good + bad; ++i) {
+                    c.attest(i, AGGREGATE, i < good ? int32(0) : -1);
+                }
+                c.step(0);
+                if (good >= 2 && good + bad >= 3) assertPhase(Phase.Final);
+                else assertPhase(bad >= 3 ? Phase.Rejected : Phase.Aborted);
+                vm.revertToState(before);
+            }
+        }
     }
 
     function test_TwoAgainstTwoIsAborted() public {
         c.attest(0, "another", 1);
         c.attest(1, "another", 1);
         vm.assertTrue(c.step(ALL) == Phase.Aborted);
-    }
-
-    function test_EqualDigestsAreStoredOnce() public {
-        c.answer(first(2));
-        vm.assertTrue(c.seat(0).aggregateKey == c.seat(1).aggregateKey);
     }
 
     function test_ManyWhoOnlyProposeDoNotOutvoteTheVoters() public {

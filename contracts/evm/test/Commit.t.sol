@@ -16,7 +16,7 @@ contract CommitTest is Base {
         vm.expectEmit();
         emit IRounds.Committed(task, 1, node(0), commitment, signature);
         c.sendCommit(message);
-        vm.assertEq(c.seat(0).ballot[0], commitment);
+        vm.assertEq(c.seat(0).commitment, commitment);
         message.commitment = "another";
         vm.expectRevert(abi.encodeWithSelector(Errors.AlreadySent.selector, node(0)));
         c.sendCommit(message);

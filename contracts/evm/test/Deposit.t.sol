@@ -30,6 +30,7 @@ contract DepositTest is Funded {
         task = c.create(terms, ALL);
         c.score(ALL, 3, BROKEN_SCORE);
         for (uint256 i; i < 4; ++i) {
+            if (i == 2) c.score(ALL, 3, 400_000);
             c.playWith(Phase.Revealing, i < 2 ? ALL : first(3));
             treasury.book(task);
         }

@@ -27,10 +27,13 @@ contract FaultsTest is Base {
         c.playTo(Phase.Training);
         c.step(first(3));
         c.step(first(2));
+        assertPhase(Phase.Aborted);
+        assertFaults(only(2) | only(3), 0, 0);
+        c.playTo(Phase.Committing);
         c.step(first(3));
         c.step(only(1) | only(2));
         assertPhase(Phase.Aborted);
-        assertFaults(only(2) | only(3), only(0), 0);
+        assertFaults(only(3), only(0), 0);
     }
 
     function test_EachPhaseIsJudgedByItself() public {

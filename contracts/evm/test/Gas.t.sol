@@ -4,16 +4,17 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 import "./helpers/OddGate.sol";
 
-/// The largest rounds: 256 seats, 16 proposers, 64 voters, a gate. No step may cost 10 million gas; `-vv` shows each.
+/// The largest rounds: 256 seats, 16 proposers, 64 voters, a gate. Every step must stay below the limit of a
+/// transaction's gas (EIP-7825); `-vv` shows each.
 /// forge-config: default.isolate = true
 contract GasTest is Base {
     event log_named_uint(string key, uint256 value);
 
-    /// No two groups share a slot, and they are in the order that costs most to sort.
+    /// The groups are in the reverse order of their nodes.
     function setUp() public override {
         deploy(COUNCIL);
         for (uint256 i; i < 256; ++i) {
-            c.admit(i, uint64(8 * (256 - i)));
+            c.admit(i, uint64(256 - i));
         }
     }
 
@@ -24,7 +25,7 @@ contract GasTest is Base {
         _request();
     }
 
-    function test_AllAnswerAndEveryAttestationHasItsOwnSlot() public {
+    function test_AllAnswer() public {
         _draw();
         _scoreDescending();
         for (uint256 i; i < 4; ++i) {
@@ -58,11 +59,11 @@ contract GasTest is Base {
 
     function test_AsManyAsCanBeAreFined() public {
         _draw();
+        _step(_owing(12));
         _step(_owing(9));
-        _step(_owing(5));
         _step(_owing(33));
         _step(_owing(17));
-        vm.assertEq(rounds.resultsOf(task, 1).nodes.length, 58);
+        vm.assertEq(rounds.resultsOf(task, 1).nodes.length, 54);
         _book();
     }
 
@@ -76,13 +77,13 @@ contract GasTest is Base {
     function _draw() private {
         c.useMoney("TestToken.sol:TestToken", COLLATERAL);
         Terms memory terms = c.terms();
-        (terms.proposers, terms.voters) = (16, 64);
+        (terms.proposers, terms.voters, terms.toleranceMicronats) = (16, 64, 250_000);
         task = c.create(terms, ALL);
         _request();
         _step(0);
     }
 
-    /// Below 0, where an effect needs both middle scores.
+    /// All proposals are accepted, with different effects, so that every voter's ranking is evaluated in full.
     function _scoreDescending() private {
         for (uint256 p; p < 256; ++p) {
             if (!c.owes(p)) continue;
@@ -116,6 +117,6 @@ contract GasTest is Base {
     function _check(string memory step) private {
         uint256 spent = vm.lastCallGas().gasTotalUsed;
         emit log_named_uint(step, spent);
-        vm.assertLt(spent, 10_000_000);
+        vm.assertLt(spent, 2 ** 24);
     }
 }

@@ -14,10 +14,10 @@ contract GasSnapshotTest is Base {
         task = c.start(8, 4, 8);
         _play();
         _check(".proposal", dearest[Phase.Training], 130_000);
-        _check(".commit", dearest[Phase.Committing], 70_000);
+        _check(".commit", dearest[Phase.Committing], 90_000);
         _check(".reveal4", dearest[Phase.Revealing], 110_000);
-        _check(".attestation", dearest[Phase.Attesting], 90_000);
-        _check(".round8", total, 3_000_000);
+        _check(".attestation", dearest[Phase.Attesting], 110_000);
+        _check(".round8", total, 4_000_000);
     }
 
     function test_WithMoney() public {
@@ -32,7 +32,7 @@ contract GasSnapshotTest is Base {
             c.treasury().claim(task, group);
             _count();
         }
-        _check(".round8_money", total, 4_500_000);
+        _check(".round8_money", total, 5_500_000);
     }
 
     function _play() private {

@@ -75,6 +75,7 @@ contract Handler {
     }
 
     function _renew(uint256 dice) private {
+        c.useTolerance(uint32(dice % 3) * 150_000);
         c.start(0, uint8(2 + dice % 4), uint8(3 + dice % 3));
         for (uint256 i; i < NODES; ++i) {
             _try(address(c), abi.encodeCall(c.join, (i)));
@@ -175,9 +176,9 @@ contract InvariantsTest is Funded {
         bytes32 parent = GENESIS;
         uint256 played;
         for (uint32 round = 1; round <= closed; ++round) {
-            (Header memory header, bytes32 aggregate) = rounds.headerOf(each, round);
+            Header memory header = rounds.headerOf(each, round);
             vm.assertEq(header.parentDigest, parent);
-            if (header.phase == Phase.Final) parent = aggregate;
+            if (header.phase == Phase.Final) parent = header.aggregateDigest;
             if (header.phase != Phase.Aborted) ++played;
             if (header.isVoided) continue;
             uint256 given = _add(balances, rounds.resultsOf(each, round));

@@ -53,25 +53,25 @@ contract LensTest is Base {
     }
 
     function test_ProposalsAndTallyAreFixedInTheContexts() public {
-        (address[] memory nodes, bytes32[] memory adapters) = (new address[](2), new bytes32[](2));
-        (Standing[] memory standings, int32[] memory effects) = (new Standing[](2), new int32[](2));
+        (address[] memory nodes, bytes32[] memory adapters) = (new address[](3), new bytes32[](3));
+        (Standing[] memory standings, int32[] memory effects) = (new Standing[](3), new int32[](3));
         c.playTo(Phase.Opening);
-        for (uint256 i; i < 2; ++i) {
-            (nodes[i], adapters[i]) = (node(2 * i + 1), c.opening(2 * i + 1).adapterDigest);
-            (standings[i], effects[i]) = (Standing.Accepted, int32(uint32(200_000 * (i + 1))));
+        for (uint256 i; i < 3; ++i) {
+            (nodes[i], adapters[i]) = (node(i + 1), c.opening(i + 1).adapterDigest);
+            (standings[i], effects[i]) = (Standing.Accepted, int32(uint32(100_000 * (i + 2))));
         }
         bytes16 context = bytes16(keccak256(abi.encode(c.context(), nodes, adapters)));
-        c.step(only(1) | only(3));
+        c.step(~only(0));
         vm.assertEq(c.context(), context);
         vm.expectEmit();
         emit IRounds.Tallied(task, 1, nodes, standings, effects);
         c.playTo(Phase.Attesting);
         RoundView memory round = _round();
         vm.assertEq(round.context, bytes16(keccak256(abi.encode(context, standings, effects))));
-        vm.assertEq(round.seals.length, 2);
-        for (uint256 i; i < 2; ++i) {
+        vm.assertEq(round.seals.length, 1);
+        vm.assertEq(abi.encode(round.seals[0]), abi.encode(node(0), c.proposal(c.opening(0)).seal));
+        for (uint256 i; i < 3; ++i) {
             vm.assertEq(abi.encode(round.proposals[i]), abi.encode(nodes[i], adapters[i], standings[i], effects[i]));
-            vm.assertEq(abi.encode(round.seals[i]), abi.encode(node(2 * i), c.proposal(c.opening(2 * i)).seal));
         }
     }
 
@@ -86,14 +86,14 @@ contract LensTest is Base {
         c.attest(1, "another", -8e6);
         vm.assertEq(_round().aggregateDigest, 0);
         c.step(~only(0));
-        int256 points = c.points(15);
+        (int256 pointsOfTheSilent, int256 points) = (c.points(0), c.points(15));
         vm.prank(COUNCIL);
         rounds.voidRound(task, 1);
         RoundView memory round = _round();
         _checkVoter(round, 0, VoteView(node(0), false, 0, false, new int32[](0)), 0, 0);
         _checkVoter(round, 1, VoteView(node(1), true, commitment, false, new int32[](0)), "another", -8e6);
         _checkVoter(round, 2, VoteView(node(2), true, 0, true, c.reveal(2).scores), AGGREGATE, 1000);
-        vm.assertEq(abi.encode(round.results[0]), abi.encode(node(0), 0, Fault.Silent));
+        vm.assertEq(abi.encode(round.results[0]), abi.encode(node(0), pointsOfTheSilent, Fault.Silent));
         vm.assertEq(abi.encode(round.results[15]), abi.encode(node(15), points, Fault.Broken));
         vm.assertEq(abi.encode(round.parentDigest, round.aggregateDigest), abi.encode(GENESIS, AGGREGATE));
         vm.assertTrue(round.isVoided && round.closedAt == block.timestamp);

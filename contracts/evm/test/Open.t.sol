@@ -15,13 +15,13 @@ contract OpenTest is Base {
         vm.expectEmit();
         emit IRounds.Opened(task, 1, node(0), adapter, report);
         rounds.open(message);
-        vm.assertEq(c.seat(0).proposal, adapter);
+        vm.assertEq(c.seat(0).adapterDigest, adapter);
     }
 
     function test_NothingElse() public {
         Opening memory message = _sealed("adapter", "report");
         message.reportDigest = "another";
-        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSeal.selector, c.seat(0).proposal));
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSeal.selector, c.seat(0).seal));
         rounds.open(message);
         message.node = node(1);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotSealed.selector, node(1)));
@@ -40,7 +40,6 @@ contract OpenTest is Base {
         rounds.open(message);
     }
 
-    /// The adapter's digest takes the seal's slot.
     function test_ASealInsideASealIsNotOpened() public {
         Opening memory inner = c.opening(0);
         rounds.open(_sealed(c.proposal(inner).seal, 0));
@@ -55,7 +54,7 @@ contract OpenTest is Base {
         c.playTo(Phase.Training);
         (message.round, message.context) = (2, c.context());
         c.sendProposal(Proposal(node(0), task, 2, message.context, seal));
-        c.step(0);
+        c.step(only(2) | only(3));
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSeal.selector, seal));
         rounds.open(message);
     }
@@ -63,6 +62,6 @@ contract OpenTest is Base {
     function _sealed(bytes32 adapter, bytes32 report) private returns (Opening memory message) {
         message = Opening(node(0), task, 1, c.context(), adapter, report);
         c.sendProposal(c.proposal(message));
-        c.step(0);
+        c.step(only(2) | only(3));
     }
 }

@@ -19,15 +19,61 @@ contract PointsTest is Base {
         vm.assertEq(rounds.earnedOf(task), 2 * ROUND_POINTS);
     }
 
-    function test_AlwaysTheSameScoreEarnsNothingAndTheReverseCosts() public {
+    function test_AVoterEarnsTheShareOfTheGapsThatItRanksCorrectly() public {
         for (uint256 i; i < 4; ++i) {
             c.score(only(0), i, 8e6);
         }
         c.play();
         vm.assertEq(c.points(0), 60_000);
-        c.score(only(0), 3, 0);
+        // Of the gaps 1-2, 1-3 and 2-3, of 0.1, 0.2 and 0.1 nats, the first two are now in the right order.
+        c.score(only(0), 1, 0);
         c.play();
-        vm.assertEq(c.points(0), 60_000 + 60_000 - 100_000);
+        vm.assertEq(c.points(0), 60_000 + 60_000 + 75_000);
+    }
+
+    function test_AVoterEarnsTheShareOfTheStandingsThatItAgreesWith() public {
+        c.score(only(0), 1, -1);
+        c.play();
+        vm.assertEq(c.points(0), 60_000 + 66_666);
+    }
+
+    function test_UnavailableNeitherAgreesNorRanks() public {
+        c.score(only(0), 1, UNAVAILABLE_SCORE);
+        c.play();
+        vm.assertEq(c.points(0), 60_000 + 16_666);
+    }
+
+    function test_WithThreeVotersTheRankingDoesNotCount() public {
+        c.start(3, 4, 4);
+        c.score(only(0), 1, 400_000);
+        c.play();
+        vm.assertEq(c.points(0), 100_000 + 133_333);
+    }
+
+    function test_TheToleranceIsAddedToEveryEffect() public {
+        c.useTolerance(250_000);
+        c.start(4, 4, 4);
+        c.play();
+        for (uint256 i; i < 4; ++i) {
+            vm.assertEq(c.points(i), 105_000 + 30_000 * int256(i) + 100_000);
+        }
+    }
+
+    function test_AMissingProposalKeepsTheWeightOfTheTolerance() public {
+        c.useTolerance(200_000);
+        c.start(4, 4, 4);
+        c.playWith(Phase.Opening, first(3));
+        vm.assertEq(c.points(2), 214_285 + 100_000);
+        vm.assertEq(c.points(3), 100_000);
+    }
+
+    function test_AnUnscoredProposalEarnsNothingAndIsLeftOutOfTheVotersPoints() public {
+        c.useTolerance(200_000);
+        c.start(4, 4, 4);
+        c.score(ALL, 3, UNAVAILABLE_SCORE);
+        c.play();
+        vm.assertEq(c.points(2), 214_285 + 100_000);
+        vm.assertEq(c.points(3), 100_000);
     }
 
     function test_HarmCostsAndADebtIsNotEarned() public {
@@ -64,21 +110,17 @@ contract PointsTest is Base {
         }
     }
 
-    function test_AProposerThatIsNoVoterPraisesNobody() public {
+    function test_AProposerThatIsNoVoterIsWeighedAgainstThePlainEffects() public {
         c.start(5, 2, 3);
         c.playTo(Phase.Committing);
-        uint256 proposer = c.idle();
-        uint256 voter;
-        while (!c.owes(voter)) ++voter;
+        uint256 voters = first(5) & ~c.proposers();
         for (uint256 i; i < 5; ++i) {
-            c.score(ALL, i, 900);
-            c.score(only(voter), i, 100);
+            for (uint256 n; n < 3; ++n) {
+                c.score(only(nth(voters, n)), i, int32(uint32(100 + 400 * n)));
+            }
         }
-        do {
-            ++voter;
-        } while (!c.owes(voter));
-        c.playWith(Phase.Committing, ~only(voter));
-        vm.assertEq(c.points(proposer), 300_000);
+        c.play();
+        vm.assertEq(c.points(nth(c.proposers(), 0)), 300_000);
     }
 
     function test_GroupsKeepTheirOwnBalances() public {

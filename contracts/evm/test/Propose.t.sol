@@ -16,7 +16,7 @@ contract ProposeTest is Base {
         vm.expectEmit();
         emit IRounds.Proposed(task, 1, node(0), seal, signature);
         c.sendProposal(message);
-        vm.assertEq(c.seat(0).proposal, seal);
+        vm.assertEq(c.seat(0).seal, seal);
         message.seal = "another";
         vm.expectRevert(abi.encodeWithSelector(Errors.AlreadySent.selector, node(0)));
         c.sendProposal(message);

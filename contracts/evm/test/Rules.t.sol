@@ -1,17 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {Arrays} from "@openzeppelin/contracts/utils/Arrays.sol";
-
-import {Rules, Scores} from "../src/libraries/Rules.sol";
-import {BROKEN_SCORE, UNAVAILABLE_SCORE} from "../src/Types.sol";
+import {Ballot, Rules, Tally, Verdict} from "../src/libraries/Rules.sol";
+import {Sorting} from "../src/libraries/Sorting.sol";
+import {Seat} from "../src/RoundState.sol";
+import {BROKEN_SCORE, Standing, UNAVAILABLE_SCORE} from "../src/Types.sol";
 import {bound, vm} from "./helpers/Vm.sol";
 
-/// The arithmetic, against the same rules written the slow and plain way.
+/// Properties of the pure rules. The Python suite compares their exact results with a second implementation.
 contract RulesTest {
-    uint256 private constant NOBODY = type(uint256).max;
-    uint256 private constant NO_VOTER = 1;
     uint256[] private list;
+    address[] private expected;
 
     function testFuzz_TheShuffleTakesEachSeatOutOfThoseLeft(bytes32 seed, uint8 size) public {
         size %= 24;
@@ -26,115 +25,143 @@ contract RulesTest {
         }
     }
 
-    function testFuzz_RolesFollowTheShuffle(bytes32 seed, uint256 size, uint256 proposers, uint256 voters) public {
+    function testFuzz_RolesFollowTheShuffle(bytes32 seed, uint256 size, uint256 proposerCount, uint256 voterCount)
+        public
+    {
         size = bound(size, 2, 12);
-        (proposers, voters) = (bound(proposers, 2, size), bound(voters, 2, size));
-        uint256 inDebt = uint256(keccak256(abi.encode(seed)));
-        uint256[] memory shuffled = Rules.shuffle(seed, size);
-        (uint256[] memory asProposer, uint256[] memory asVoter) = Rules.ranks(shuffled, inDebt, proposers, voters);
-        for (uint256 debt; debt < 2; ++debt) {
+        (proposerCount, voterCount) = (bound(proposerCount, 2, size), bound(voterCount, 2, size));
+        Seat[] memory seats = new Seat[](size);
+        for (uint256 i; i < size; ++i) {
+            seats[i] = Seat(_node(i), uint64(i + 1), _random(uint256(seed), i) % 2 == 0);
+        }
+        (address[] memory proposers, address[] memory voters) = Rules.draw(seed, seats, proposerCount, voterCount);
+        list = Rules.shuffle(seed, size);
+
+        for (uint256 pass; pass < 2; ++pass) {
             for (uint256 i; i < size; ++i) {
-                if ((inDebt >> shuffled[i]) % 2 == debt) list.push(shuffled[i]);
+                if (seats[list[i]].isInDebt == (pass == 1)) expected.push(_node(list[i]));
             }
         }
+        _assertFirstExpected(proposers, proposerCount);
+
+        delete expected;
         for (uint256 i; i < size; ++i) {
-            vm.assertEq(asProposer[list[i]], i < proposers ? i + 1 : 0);
-            if (asProposer[shuffled[i]] == 0) list.push(shuffled[i]);
+            if (!_contains(proposers, _node(list[i]))) expected.push(_node(list[i]));
         }
-        for (uint256 i; i < proposers; ++i) {
-            list.push(list[i]);
+        for (uint256 i; i < proposerCount; ++i) {
+            expected.push(proposers[i]);
         }
-        for (uint256 i; i < size; ++i) {
-            vm.assertEq(asVoter[list[size + i]], i < voters ? i + 1 : 0);
+        _assertFirstExpected(voters, voterCount);
+    }
+
+    function testFuzz_ReplacingAValueEqualsSortingAgain(uint256 seed, uint8 count, uint8 judge) public pure {
+        int256[] memory values = new int256[](bound(count, 1, 9));
+        for (uint256 i; i < values.length; ++i) {
+            values[i] = int256(_random(seed, i) % 9) - 4;
+        }
+        int256[] memory sorted = _sortedCopy(values);
+        int256 removed = values[judge % values.length];
+        for (int256 inserted = -5; inserted <= 5; ++inserted) {
+            values[judge % values.length] = inserted;
+            vm.assertEq(Rules.effectWith(sorted, removed, inserted), Rules.effect(_sortedCopy(values)));
         }
     }
 
-    function testFuzz_PointsAreThoseOfThePlainRules(uint256 seed) public pure {
-        (Scores[] memory all, uint256 size) = _round(seed);
-        int32[] memory points = Rules.points(all, size, size);
+    function testFuzz_PointsStayWithinTheirPools(uint256 seed) public pure {
+        Tally memory result = _randomTally(seed);
         int256 earned;
-        for (uint256 i; i < size; ++i) {
-            vm.assertEq(points[i], _forAdding(all, i) + _telling(all, i) * (400_000 / int256(size)));
-            if (points[i] > 0) earned += points[i];
+        for (uint256 p; p < result.verdicts.length; ++p) {
+            int256 points = Rules.proposerPoints(result, p);
+            if (result.verdicts[p].standing == Standing.Accepted) vm.assertTrue(points >= 0);
+            else vm.assertTrue(points <= 0 && points >= -600_000);
+            if (points > 0) earned += points;
         }
-        vm.assertTrue(earned <= 1_000_000);
+        vm.assertTrue(earned <= 600_000);
+        for (uint256 i; i < result.ballots.length; ++i) {
+            int256 points = Rules.voterPoints(result, i);
+            vm.assertTrue(points >= 0 && points * int256(result.ballots.length) <= 400_000);
+        }
     }
 
-    function testFuzz_NoVoteChangesItsVotersPayAsAProposer(uint256 seed, uint256 other) public pure {
-        (Scores[] memory all, uint256 size) = _round(seed);
-        // With so many voters their part is 0.
-        int32 before = Rules.points(all, size, 1e6)[0];
-        for (uint256 p = 1; p < all.length; ++p) {
-            all[p].given[0] = _score(other, p);
-            all[p].ordered = Rules.order(all[p].given);
+    function testFuzz_NoVoteChangesItsVotersPointsAsAProposer(uint256 seed, uint256 otherSeed) public pure {
+        Tally memory result = _randomTally(seed);
+        int256 before = Rules.proposerPoints(result, 0);
+        result.ballots[0] = _randomBallot(otherSeed, 0, result.verdicts.length);
+        vm.assertEq(Rules.proposerPoints(_tallyAgain(result), 0), before);
+    }
+
+    function testFuzz_WithholdingABallotMovesEffectsOnlyTowardsZero(uint256 seed, uint8 voter) public pure {
+        Tally memory result = _randomTally(seed);
+        Ballot memory ballot = result.ballots[voter % result.ballots.length];
+        delete ballot.hasRevealed;
+        delete ballot.scores;
+        Verdict[] memory verdicts = _tallyAgain(result).verdicts;
+        for (uint256 p; p < verdicts.length; ++p) {
+            (int256 complete, int256 censored) = (result.verdicts[p].effect, verdicts[p].effect);
+            vm.assertTrue((0 <= censored && censored <= complete) || (complete <= censored && censored <= 0));
         }
-        vm.assertEq(Rules.points(all, size, 1e6)[0], before);
     }
 
     function testFuzz_AMinorityCannotMoveTheEffect(uint256 seed, int24 truth, uint8 count) public pure {
-        int256[] memory given = new int256[](bound(count, 3, 64));
-        for (uint256 i; i < given.length; ++i) {
-            given[i] = 2 * (i + 1) < given.length ? _score(seed, i) : truth / 2;
+        int256[] memory values = new int256[](bound(count, 3, 64));
+        for (uint256 i; i < values.length; ++i) {
+            values[i] = 2 * (i + 1) < values.length ? int256(_random(seed, i) % 16e6) - 8e6 : truth / 2;
         }
-        vm.assertEq(Rules.effect(Rules.order(given)), truth / 2);
+        vm.assertEq(Rules.effect(Sorting.ascending(values)), truth / 2);
     }
 
-    /// The first nodes propose, and all vote but the second.
-    function _round(uint256 seed) private pure returns (Scores[] memory all, uint256 size) {
-        seed = uint256(keccak256(abi.encode(seed)));
-        size = 2 + seed % 6;
-        all = new Scores[](1 + (seed >> 8) % size);
-        for (uint256 p; p < all.length; ++p) {
-            int256[] memory given = new int256[](size);
-            for (uint256 i; i < size; ++i) {
-                given[i] = i == p || i == NO_VOTER ? UNAVAILABLE_SCORE : _score(seed, 8 * p + i);
-            }
-            all[p] = Scores(p, p != NO_VOTER, given, Rules.order(given));
+    /// Node i casts ballot i and makes proposal i. There can be more proposals than ballots.
+    function _randomTally(uint256 seed) private pure returns (Tally memory result) {
+        result.verdicts = new Verdict[](1 + _random(seed, 0) % 5);
+        result.drawnProposers = result.verdicts.length + _random(seed, 1) % 2;
+        result.tolerance = int256(_random(seed, 2) % 3) * 1e6;
+        result.ballots = new Ballot[](2 + _random(seed, 3) % 6);
+        for (uint256 i; i < result.ballots.length; ++i) {
+            result.ballots[i] = _randomBallot(_random(seed, 4 + i), i, result.verdicts.length);
+        }
+        return _tallyAgain(result);
+    }
+
+    function _tallyAgain(Tally memory result) private pure returns (Tally memory) {
+        address[] memory proposers = new address[](result.verdicts.length);
+        for (uint256 p; p < proposers.length; ++p) {
+            proposers[p] = _node(p);
+        }
+        return Rules.tally(proposers, result.ballots, result.drawnProposers, uint32(uint256(result.tolerance)));
+    }
+
+    /// Ties, limits and the two special values are frequent.
+    function _randomBallot(uint256 seed, uint256 voter, uint256 proposals) private pure returns (Ballot memory ballot) {
+        ballot.voter = _node(voter);
+        ballot.hasRevealed = _random(seed, proposals) % 8 != 0;
+        int32[8] memory edges = [BROKEN_SCORE, UNAVAILABLE_SCORE, -8e6, 8e6, -1e6, -1, 0, 1];
+        for (uint256 p; ballot.hasRevealed && p < proposals; ++p) {
+            uint256 dice = _random(seed, p);
+            ballot.scores[p] = dice % 11 < 8 ? edges[dice % 11] : int32(uint32(dice % 16e6)) - 8e6;
         }
     }
 
-    /// Ties, edges and sentinels are frequent.
-    function _score(uint256 seed, uint256 i) private pure returns (int256) {
-        uint256 dice = uint256(keccak256(abi.encode(seed, i)));
-        int32[8] memory edges = [BROKEN_SCORE, UNAVAILABLE_SCORE, -8e6, 8e6, -1, 0, 1, 2];
-        return dice % 11 < 8 ? edges[dice % 11] : int256(dice % 16e6) - 8e6;
+    function _sortedCopy(int256[] memory values) private pure returns (int256[] memory) {
+        return Sorting.ascending(abi.decode(abi.encode(values), (int256[])));
     }
 
-    function _effect(int256[] memory given, uint256 praisedBy) private pure returns (int256) {
-        uint256[] memory raised = new uint256[](given.length);
-        uint256 count;
-        for (uint256 i; i < given.length; ++i) {
-            if (i == NO_VOTER || (given[i] == UNAVAILABLE_SCORE && i != praisedBy)) continue;
-            raised[count++] = i == praisedBy ? 16e6 : given[i] < -8e6 ? 0 : uint256(given[i] + 8e6);
-        }
-        if (count < 2) return 0;
-        raised = Arrays.sort(Arrays.slice(raised, 0, count));
-        (int256 lower, int256 upper) = (int256(raised[(count - 1) / 2]) - 8e6, int256(raised[count / 2]) - 8e6);
-        return lower > 0 ? lower : upper < 0 ? upper : int256(0);
+    function _assertFirstExpected(address[] memory actual, uint256 count) private {
+        while (expected.length > count) expected.pop();
+        vm.assertEq(actual, expected);
     }
 
-    function _forAdding(Scores[] memory all, uint256 node) private pure returns (int256) {
-        int256 own = node < all.length ? _effect(all[node].given, NOBODY) : int256(0);
-        if (own == 0) return 0;
-        int256 rivals;
-        for (uint256 p; p < all.length; ++p) {
-            int256 rival = _effect(all[p].given, node);
-            if (p != node && rival > 0) rivals += rival;
+    function _contains(address[] memory nodes, address node) private pure returns (bool) {
+        for (uint256 i; i < nodes.length; ++i) {
+            if (nodes[i] == node) return true;
         }
-        return own > 0 ? 600_000 * own / (own + rivals) : -(600_000 * -own / (rivals - own));
+        return false;
     }
 
-    function _telling(Scores[] memory all, uint256 voter) private pure returns (int256) {
-        (uint256 best, uint256 worst) = (NOBODY, NOBODY);
-        int256[] memory found = new int256[](all.length);
-        for (uint256 p; p < all.length; ++p) {
-            if (all[p].given[voter] == UNAVAILABLE_SCORE) continue;
-            found[p] = _effect(all[p].given, voter);
-            if (best == NOBODY || found[p] > found[best]) best = p;
-            if (worst == NOBODY || found[p] < found[worst]) worst = p;
-        }
-        if (best == NOBODY || found[best] == found[worst]) return 0;
-        int256 gap = all[best].given[voter] - all[worst].given[voter];
-        return gap > 0 ? int256(1) : gap < 0 ? -1 : int256(0);
+    function _node(uint256 i) private pure returns (address) {
+        return address(uint160(i + 1));
+    }
+
+    function _random(uint256 seed, uint256 index) private pure returns (uint256) {
+        return uint256(keccak256(abi.encode(seed, index)));
     }
 }

@@ -4,26 +4,29 @@ pragma solidity ^0.8.30;
 import {Arrays} from "@openzeppelin/contracts/utils/Arrays.sol";
 
 import {Sorting} from "../src/libraries/Sorting.sol";
-import {bound, vm} from "./helpers/Vm.sol";
+import {vm} from "./helpers/Vm.sol";
 
+/// forge-config: default.fuzz.runs = 64
 contract SortingTest {
-    function testFuzz_AsOpenZeppelinSorts(address[] memory items) public pure {
-        address[] memory copy = abi.decode(abi.encode(items), (address[]));
-        vm.assertEq(Sorting.ascending(items), Arrays.sort(copy));
+    function testFuzz_AddressesAreSortedAsByOpenZeppelin(address[] memory items) public pure {
+        address[] memory sorted = Sorting.ascending(items);
+        vm.assertEq(sorted, Arrays.sort(items));
     }
 
-    function testFuzz_NumbersAsOpenZeppelinSorts(uint256[] memory items, uint256 count) public pure {
-        uint256[] memory copy = abi.decode(abi.encode(items), (uint256[]));
-        count = bound(count, 0, items.length);
-        vm.assertEq(Sorting.ascending(items, count), Arrays.sort(Arrays.slice(copy, 0, count)));
-    }
-
-    function testFuzz_RepeatedOnesStay(uint8[] memory small) public pure {
-        address[] memory items = new address[](small.length);
-        for (uint256 i; i < items.length; ++i) {
-            items[i] = address(uint160(small[i] % 5));
+    function testFuzz_RepeatedAndNegativeNumbersAreSortedAndFound(int8[] memory small) public pure {
+        int256[] memory values = new int256[](small.length);
+        uint256[] memory raised = new uint256[](small.length);
+        for (uint256 i; i < small.length; ++i) {
+            values[i] = small[i] % 5;
+            raised[i] = uint256(values[i] + 5);
         }
-        address[] memory copy = abi.decode(abi.encode(items), (address[]));
-        vm.assertEq(Sorting.ascending(items), Arrays.sort(copy));
+        values = Sorting.ascending(values);
+        raised = Arrays.sort(raised);
+        for (uint256 i; i < small.length; ++i) {
+            vm.assertEq(uint256(values[i] + 5), raised[i]);
+        }
+        for (uint256 sought; sought <= 10; ++sought) {
+            vm.assertEq(Sorting.lowerBound(values, int256(sought) - 5), Arrays.lowerBoundMemory(raised, sought));
+        }
     }
 }

@@ -4,6 +4,12 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract TallyTest is Base {
+    function setUp() public override {
+        deploy(COUNCIL);
+        c.useTolerance(250_000);
+        task = c.start(4, 4, 4);
+    }
+
     function test_TheToleranceIsTheLastThatIsAccepted() public {
         c.score(ALL, 0, -250_000);
         c.score(ALL, 3, -250_001);
@@ -14,7 +20,7 @@ contract TallyTest is Base {
         assertFaults(0, 0, 0);
     }
 
-    function test_TheOwnScoreAndUnavailableAreLeftOut() public {
+    function test_TheOwnScoreIsLeftOutAndUnavailableCountsAsZero() public {
         c.score(only(0), 0, 8e6);
         c.score(only(1), 0, UNAVAILABLE_SCORE);
         c.score(only(2), 0, 5);
@@ -22,75 +28,81 @@ contract TallyTest is Base {
         assertStanding(0, Standing.Accepted, 5);
     }
 
-    function test_WithheldBytesAreUnscoredAndNoFault() public {
+    function test_AWithheldFileIsUnscoredAndNoFault() public {
         c.score(first(3), 0, UNAVAILABLE_SCORE);
         c.play();
         assertStanding(0, Standing.Unscored, 0);
+        assertPhase(Phase.Final);
         assertFaults(0, 0, 0);
     }
 
-    function test_HalfOfTheJudgesAreTooFew() public {
-        c.start(6, 2, 4);
-        c.playTo(Phase.Committing);
-        uint256 proposer = c.idle();
-        for ((uint256 i, uint256 left) = (0, 2); left != 0; ++i) {
-            c.score(only(i), proposer, UNAVAILABLE_SCORE);
-            if (c.owes(i)) --left;
-        }
+    function test_HalfOfTheJudgesAcceptAndItTakesMoreToRefuse() public {
+        c.start(5, 5, 5);
+        c.score(first(2), 3, -300_000);
+        c.score(first(3), 4, -300_000);
         c.play();
-        assertStanding(proposer, Standing.Unscored, 100_000 * int256(proposer + 1));
+        assertStanding(3, Standing.Accepted, 0);
+        assertStanding(4, Standing.Refused, -300_000);
     }
 
-    function test_BrokenNeedsTwoVotersAndNoNumber() public {
-        c.score(ALL, 0, BROKEN_SCORE);
-        c.score(only(1), 0, UNAVAILABLE_SCORE);
-        c.score(first(3), 1, BROKEN_SCORE);
-        c.score(ALL, 2, UNAVAILABLE_SCORE);
-        c.score(only(0), 2, BROKEN_SCORE);
+    function test_BrokenNeedsMostOfTheJudges() public {
+        c.start(5, 5, 5);
+        c.score(first(3), 3, BROKEN_SCORE);
+        c.score(first(2), 4, BROKEN_SCORE);
+        c.score(only(2), 4, -300_000);
         c.play();
-        assertStanding(0, Standing.Broken, -8e6);
-        assertStanding(1, Standing.Refused, -8e6);
-        assertStanding(2, Standing.Unscored, 0);
-        assertFaults(0, 0, only(0));
+        assertStanding(3, Standing.Broken, -8e6);
+        assertStanding(4, Standing.Refused, -300_000);
+        assertFaults(0, 0, only(3));
     }
 
-    function test_WhoDoesNotVoteForfeitsItsProposal() public {
+    function test_AProposersOwnVoteDoesNotChangeItsStanding() public {
         c.playWith(Phase.Revealing, first(3));
-        assertStanding(3, Standing.Forfeited, 0);
-        vm.assertEq(c.points(3), 0);
-        vm.assertEq(c.points(2), 300_000 + 100_000);
+        assertStanding(3, Standing.Accepted, 400_000);
+        vm.assertEq(c.points(3), 195_000);
     }
 
-    function test_WithNothingAcceptedOneUnscoredAbortsAndNoneRejects() public {
-        for (uint256 i; i < 3; ++i) {
-            c.score(ALL, i, UNAVAILABLE_SCORE);
-        }
-        c.playWith(Phase.Revealing, first(3));
-        assertPhase(Phase.Aborted);
+    function test_AProposalThatAMissingVoteWouldDecideAbortsTheRound() public {
+        c.score(only(1), 0, -300_000);
+        c.playTo(Phase.Revealing);
+        vm.assertTrue(c.step(first(3)) == Phase.Aborted);
+        assertStanding(0, Standing.Undecided, 0);
+        assertStanding(1, Standing.Accepted, 200_000);
+    }
+
+    function test_MostProposalsRefusedRejectTheRoundEvenIfOneIsUndecided() public {
+        c.score(only(1), 0, -300_000);
+        c.score(ALL, 1, -300_000);
+        c.score(ALL, 2, -300_000);
         c.score(ALL, 3, BROKEN_SCORE);
-        for (uint256 i; i < 3; ++i) {
-            if (i != 1) c.play();
-            assertPhase(Phase.Aborted);
-            c.score(ALL, i, -300_000);
-        }
         c.playTo(Phase.Revealing);
         bytes16 context = c.context();
-        c.play();
-        assertPhase(Phase.Rejected);
+        vm.assertTrue(c.step(first(3)) == Phase.Rejected);
+        assertStanding(0, Standing.Undecided, 0);
         vm.assertEq(c.context(), context);
         assertFaults(0, 0, only(3));
         vm.assertEq(c.points(3), 0);
     }
 
-    function test_AllForfeitedAborts() public {
-        c.playTo(Phase.Training);
-        c.step(only(3));
-        c.playWith(Phase.Revealing, first(3));
-        assertStanding(3, Standing.Forfeited, 0);
-        assertPhase(Phase.Aborted);
+    /// The remaining proposals are Unscored.
+    function test_TheOutcomeFollowsFromTheNumbersOfAcceptedAndRefusedProposals() public {
+        c.playTo(Phase.Committing);
+        for (uint256 accepted; accepted <= 4; ++accepted) {
+            for (uint256 refused; accepted + refused <= 4; ++refused) {
+                uint256 before = vm.snapshotState();
+                for (uint256 i = accepted; i < 4; ++i) {
+                    c.score(ALL, i, i < accepted + refused ? int32(-300_000) : UNAVAILABLE_SCORE);
+                }
+                c.step(ALL);
+                c.step(ALL);
+                if (accepted >= 2 && accepted + refused >= 3) assertPhase(Phase.Attesting);
+                else assertPhase(refused >= 3 ? Phase.Rejected : Phase.Aborted);
+                vm.revertToState(before);
+            }
+        }
     }
 
-    function test_TwoPartnersJudgeEachOtherWithoutPoints() public {
+    function test_TwoPartnersJudgeEachOtherWithoutEffectsOrFines() public {
         task = c.start(2, 4, 4);
         c.score(ALL, 0, -250_000);
         c.score(ALL, 1, BROKEN_SCORE);
@@ -98,15 +110,17 @@ contract TallyTest is Base {
         assertStanding(0, Standing.Accepted, 0);
         assertStanding(1, Standing.Refused, 0);
         assertPhase(Phase.Final);
-        vm.assertEq(rounds.resultsOf(task, 1).nodes.length, 0);
+        assertFaults(0, 0, 0);
+        vm.assertEq(c.points(0), 300_000 + 200_000);
+        vm.assertEq(c.points(1), 200_000);
     }
 
-    function test_APoisonerAndALateNodeDoNotSinkTheHonest() public {
+    function test_OnePoisonerDoesNotSinkTheHonest() public {
         c.score(ALL, 2, -3e6);
         c.score(only(2), 0, -8e6);
         c.score(only(2), 1, -8e6);
-        c.playWith(Phase.Committing, first(3));
-        assertStanding(0, Standing.Accepted, 0);
+        c.play();
+        assertStanding(0, Standing.Accepted, 100_000);
         assertStanding(2, Standing.Refused, -3e6);
         assertPhase(Phase.Final);
         vm.assertTrue(c.points(2) < 0);

@@ -11,7 +11,7 @@ contract WiringTest is Base {
         vm.expectRevert(Errors.OnlyTasks.selector);
         rounds.abort(task);
         vm.expectRevert(Errors.OnlyRounds.selector);
-        tasks.countRound(task, true);
+        tasks.countRound(task, true, false);
     }
 
     function test_RoundsNeedTasksThatExpectThem() public {

@@ -145,18 +145,6 @@ interface IRegistry is IGoverned {
     /// @return Its signing key, or 0 if it was never admitted.
     function signerOf(address node) external view returns (address);
 
-    /// @notice Returns the facts that decide whether a node is eligible for a seat.
-    /// @param node The node's account.
-    /// @return index Its position in `nodes()`.
-    /// @return group Its group, or 0 if it was never admitted.
-    /// @return admitted Whether it is admitted now.
-    /// @return since The time of its latest admission, in unix seconds.
-    function admissionOf(address node) external view returns (uint32 index, uint64 group, bool admitted, uint64 since);
-
     /// @return Every node that was ever admitted, in the order of first admission.
     function nodes() external view returns (address[] memory);
-
-    /// @param index A position in `nodes()`.
-    /// @return The node at that position.
-    function nodeAt(uint256 index) external view returns (address);
 }

@@ -2,34 +2,47 @@
 pragma solidity ^0.8.30;
 
 import {Attestation, Commit, Opening, Proposal, Reveal} from "../Messages.sol";
-import {Header, Results, Seat} from "../RoundState.sol";
+import {Header, Participant, Results} from "../RoundState.sol";
 import {Fault, Phase, Standing} from "../Types.sol";
 import {IGoverned} from "./IGoverned.sol";
 import {IRandomness} from "./IRandomness.sol";
 import {IRegistry} from "./IRegistry.sol";
 import {ITasks} from "./ITasks.sol";
 
-/// The rounds: phases, messages and points. EIP-712: domain `Collegium`, version `2`, this contract. Messages are signed
-/// by the node's signing key (an account, or an ERC-1271 contract that answers within 100,000 gas); anyone relays them.
+/// @title IRounds
+/// @notice The rounds of all tasks: their phases, the nodes' messages, and the points and faults that follow.
+/// @dev Messages are EIP-712 typed data with the domain `Collegium`, version `2`, and this contract. The node's signing
+/// key signs them: an account, or an ERC-1271 contract that responds within 100,000 gas. Anyone may submit them.
 ///
-/// A phase takes messages up to and including its deadline. `advance` ends it when all are in, or after the deadline:
+/// A phase accepts messages up to and including its deadline. `advance` ends it once all have arrived, or after the
+/// deadline. With P drawn proposers and V drawn voters:
 ///
-/// - Requested → Training; Aborted if the seed is lost or the deadline has passed.
-/// - Training → Opening → Committing; each Aborted if nobody answered.
-/// - Committing → Revealing → Attesting → Final; each Aborted unless more than half of the drawn voters answered.
-/// - If the tally accepts nothing: Aborted if any proposal is Unscored or all are Forfeited, else Rejected.
-/// - Aborted unless most drawn voters attest one digest; Final if their scores have an effect ≥ 0, else Rejected.
+/// - Requested → Training if the seed is ready, also after the deadline. Otherwise Aborted, and the task is paused.
+/// - Training → Opening → Committing, each if more than P/2 proposers sent their message. Otherwise Aborted.
+/// - Committing → Revealing → the tally, each if more than V/2 voters sent their message. Otherwise Aborted.
+/// - The tally → Rejected if more than P/2 proposals are Refused or Broken. Attesting if none is Undecided, at least
+///   P/2 are Accepted, and more than P/2 are Accepted, Refused or Broken. Otherwise Aborted.
+/// - Attesting → Aborted unless more than V/2 voters attested the same digest. Final if at least V/2 gave that digest a
+///   score of 0 or more. Rejected if more than V/2 gave it a negative score. Otherwise Aborted.
 ///
-/// "The proposals" are the opened ones, ascending by node. Messages carry the round's `context`, the first 16 bytes of
-/// keccak256(abi.encode(…)) of
+/// Opened proposals are always listed ascending by proposer. Every message carries the round's `context`, which is the
+/// first 16 bytes of `keccak256(abi.encode(...))` of:
 ///
-/// - Training and Opening: chain id, this contract, task, round, parent digest, seed, proposers, voters;
-/// - Committing and Revealing: the last context, the proposals' nodes, their adapter digests;
-/// - Attesting: the last context, the proposals' standings, their effects.
+/// - Training and Opening: chain id, this contract, task, round, parent digest, seed, proposers, voters.
+/// - Committing and Revealing: the previous context, the opened proposals' nodes, their adapter digests.
+/// - Attesting: the previous context, the opened proposals' standings, their effects.
 ///
-/// It is 0 while Requested, and a closed round keeps its last one.
+/// The context is zero in Requested, and a closed round keeps its last one.
 interface IRounds is IGoverned {
-    /// `seats` ascend.
+    // ---------------------------------------------------------------------------------------------------------- events
+
+    /// @notice Emitted when a round is requested.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param parentDigest The digest that the round starts from.
+    /// @param seedBlock The block that the seed will belong to.
+    /// @param deadline The last second for which the round waits for its seed.
+    /// @param seats The seated nodes, ascending.
     event RoundRequested(
         uint64 indexed task,
         uint32 indexed round,
@@ -38,25 +51,76 @@ interface IRounds is IGoverned {
         uint64 deadline,
         address[] seats
     );
-    /// Both lists are in the order of the draw.
+
+    /// @notice Emitted when the roles are drawn.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param seed The seed of the draw.
+    /// @param proposers The proposers, in draw order.
+    /// @param voters The voters, in draw order.
     event Drawn(uint64 indexed task, uint32 indexed round, bytes32 seed, address[] proposers, address[] voters);
-    /// At every change after Requested. `deadline` is 0 of a closed round.
+
+    /// @notice Emitted at every change of phase after the request.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param phase The new phase.
+    /// @param context The value that the messages of this phase must carry.
+    /// @param deadline The last second of the phase. Zero if the round has closed.
     event PhaseChanged(uint64 indexed task, uint32 indexed round, Phase phase, bytes16 context, uint64 deadline);
+
+    /// @notice Emitted when a sealed proposal is accepted.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param node The proposer.
+    /// @param seal The seal.
+    /// @param signature The signature of the node's signing key.
     event Proposed(uint64 indexed task, uint32 indexed round, address indexed node, bytes32 seal, bytes signature);
-    /// The report's digest is kept nowhere else.
+
+    /// @notice Emitted when a proposal is opened.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param node The proposer.
+    /// @param adapterDigest The digest of the adapter.
+    /// @param reportDigest The digest of the training report, which is not stored.
     event Opened(
         uint64 indexed task, uint32 indexed round, address indexed node, bytes32 adapterDigest, bytes32 reportDigest
     );
+
+    /// @notice Emitted when a voter commits to its scores.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param node The voter.
+    /// @param commitment The commitment.
+    /// @param signature The signature of the node's signing key.
     event Committed(
         uint64 indexed task, uint32 indexed round, address indexed node, bytes32 commitment, bytes signature
     );
-    /// `scores` follow the proposals.
+
+    /// @notice Emitted when a voter reveals its scores.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param node The voter.
+    /// @param scores One score for each opened proposal.
+    /// @param salt The salt of the commitment.
     event Revealed(uint64 indexed task, uint32 indexed round, address indexed node, int32[] scores, bytes32 salt);
-    /// The arrays follow the proposals.
+
+    /// @notice Emitted when the votes are tallied, whichever phase follows.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param nodes The proposers of the opened proposals, ascending.
+    /// @param standings The standing of each proposal.
+    /// @param effectsMicronats The effect of each proposal.
     event Tallied(
         uint64 indexed task, uint32 indexed round, address[] nodes, Standing[] standings, int32[] effectsMicronats
     );
-    /// `score` is what the aggregate adds to the parent, in millionths of a nat.
+
+    /// @notice Emitted when a voter attests an aggregate.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param node The voter.
+    /// @param aggregateDigest The digest of the aggregate.
+    /// @param score The parent's loss minus the aggregate's loss, in micronats.
+    /// @param signature The signature of the node's signing key.
     event Attested(
         uint64 indexed task,
         uint32 indexed round,
@@ -65,61 +129,159 @@ interface IRounds is IGoverned {
         int32 score,
         bytes signature
     );
-    /// At every close: the nodes with points or a fault, ascending. Points go to the node's group.
+
+    /// @notice Emitted whenever a round closes.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param nodes The nodes that have points or a fault, ascending.
+    /// @param points The points of each node. They are credited to its group.
+    /// @param faults The fault of each node.
     event Settled(uint64 indexed task, uint32 indexed round, address[] nodes, int32[] points, Fault[] faults);
-    /// `parentDigest` is what the next round starts from.
+
+    /// @notice Emitted whenever a round closes, after `Settled`.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param phase Final, Rejected or Aborted.
+    /// @param parentDigest The digest that the next round starts from.
+    /// @param closedAt The time of the block.
     event RoundClosed(uint64 indexed task, uint32 indexed round, Phase phase, bytes32 parentDigest, uint64 closedAt);
-    /// The round's points are taken back.
+
+    /// @notice Emitted when the council takes a round's points back.
+    /// @param task The task's number.
+    /// @param round The round's number.
     event RoundVoided(uint64 indexed task, uint32 indexed round);
-    /// An item of a batch was refused; `reason` is the selector of its error.
+
+    /// @notice Emitted when a call in a batch reverts.
+    /// @param index The call's position in the batch.
+    /// @param messageHash The keccak256 of the encoded call.
+    /// @param reason The selector of the error.
     event RelaySkipped(uint256 indexed index, bytes32 indexed messageHash, bytes4 reason);
 
-    /// Opens the next round and freezes its seats; the helper, or the account or signing key of an eligible node. A node is
-    /// eligible if it is admitted, approves, has waited out its notice, and passes the gate.
+    // ------------------------------------------------------------------------------------------------------- lifecycle
+
+    /// @notice Opens the task's next round and fixes its seats.
+    /// @dev Only the helper, or the account or signing key of an eligible node. A node is eligible if it is admitted,
+    /// approves the task, has served its notice period and passes the task's gate.
+    /// @param task The task's number.
+    /// @return round The new round's number.
     function requestRound(uint64 task) external returns (uint32 round);
-    /// Ends the open round's phase; anyone. Reverts `NotDue` if it is neither complete nor past its deadline.
+
+    /// @notice Ends the current phase of the open round. Anyone may call it.
+    /// @dev Reverts with `NotDue` if the phase is neither complete nor past its deadline.
+    /// @param task The task's number.
+    /// @return phase The new phase.
     function advance(uint64 task) external returns (Phase phase);
-    /// Closes the open round, if there is one, as Aborted without faults; the tasks contract only.
+
+    /// @notice Closes the open round, if there is one, as Aborted and without faults. Only the tasks contract.
+    /// @param task The task's number.
     function abort(uint64 task) external;
-    /// Takes a final round's points back, within the appeal window; council only. Its model and its faults stay.
+
+    /// @notice Takes back the points of a Final round. Its model and its faults stay.
+    /// @dev Only the council, once, within `appealSeconds` of the round's close.
+    /// @param task The task's number.
+    /// @param round The round's number.
     function voidRound(uint64 task, uint32 round) external;
 
-    /// Binds a drawn proposer to an adapter that it does not name yet.
+    // -------------------------------------------------------------------------------------------------------- messages
+
+    /// @notice Records a drawn proposer's seal, in Training.
+    /// @param proposal The message.
+    /// @param signature The signature of the node's signing key.
     function propose(Proposal calldata proposal, bytes calldata signature) external;
-    /// Shows the digests behind a seal. The adapter may not repeat the parent.
+
+    /// @notice Records the adapter behind a seal, in Opening. It must differ from the parent.
+    /// @param opening The message.
     function open(Opening calldata opening) external;
-    /// Binds a drawn voter to scores that it does not show yet.
+
+    /// @notice Records a drawn voter's commitment, in Committing.
+    /// @param message The message.
+    /// @param signature The signature of the node's signing key.
     function commit(Commit calldata message, bytes calldata signature) external;
-    /// Shows the scores behind a commitment: one for each proposal, within ±8 nats or a sentinel. The voter's score of its
-    /// own proposal is ignored.
+
+    /// @notice Records the scores behind a commitment, in Revealing.
+    /// @dev A voter's score of its own proposal is recorded, and never counted.
+    /// @param message The message.
     function reveal(Reveal calldata message) external;
-    /// Records a drawn voter's word on the aggregate.
+
+    /// @notice Records a drawn voter's attestation, in Attesting.
+    /// @param attestation The message.
+    /// @param signature The signature of the node's signing key.
     function attest(Attestation calldata attestation, bytes calldata signature) external;
-    /// Relays encoded calls of the five functions above. What is refused is skipped with an event, so that nobody can
-    /// spoil a batch by sending one of its items first.
+
+    /// @notice Submits several messages in one transaction.
+    /// @dev A call that reverts is skipped with `RelaySkipped`, so that nobody can make a batch fail by submitting one
+    /// of its messages first.
+    /// @param messages Encoded calls of `propose`, `open`, `commit`, `reveal` and `attest`.
     function relay(bytes[] calldata messages) external;
 
-    /// Whether `advance(task)` would move the open round now.
+    // ----------------------------------------------------------------------------------------------------------- views
+
+    /// @notice Checks whether the task's open round can be advanced.
+    /// @param task The task's number.
+    /// @return Whether `advance(task)` would succeed now.
     function isDue(uint64 task) external view returns (bool);
-    /// The group's balance in the task.
+
+    /// @notice Returns a group's balance in a task.
+    /// @param task The task's number.
+    /// @param group The group's number.
+    /// @return The sum of its points in the rounds that are not voided. It can be negative.
     function pointsOf(uint64 task, uint64 group) external view returns (int64);
-    /// The sum of the task's balances above 0.
+
+    /// @notice Returns the points that a task owes payment for.
+    /// @param task The task's number.
+    /// @return The sum of the positive balances.
     function earnedOf(uint64 task) external view returns (uint64);
-    /// A round is open while the two differ.
+
+    /// @notice Counts a task's rounds. A round is open while the two numbers differ.
+    /// @param task The task's number.
+    /// @return requested The number of requested rounds.
+    /// @return closed The number of closed rounds.
     function progressOf(uint64 task) external view returns (uint32 requested, uint32 closed);
-    /// What the next round starts from.
+
+    /// @notice Returns the task's current model.
+    /// @param task The task's number.
+    /// @return The aggregate digest of the latest Final round, or the digest of the initial adapter.
     function parentOf(uint64 task) external view returns (bytes32);
-    /// Whom a request would seat now, ascending.
+
+    /// @notice Returns the nodes that a request would seat now.
+    /// @param task The task's number.
+    /// @return The nodes, ascending.
     function nextSeatsOf(uint64 task) external view returns (address[] memory);
-    /// Whom the round's request has seated, ascending.
+
+    /// @notice Returns the nodes that a round's request has seated.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @return The nodes, ascending.
     function seatsOf(uint64 task, uint32 round) external view returns (address[] memory);
-    /// What `Settled` said; nothing before the round is closed.
+
+    /// @notice Returns the points and faults of a round.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @return The contents of its `Settled` event. Empty until the round is closed.
     function resultsOf(uint64 task, uint32 round) external view returns (Results memory);
-    /// As stored. The Lens shows a whole round in one call.
-    function headerOf(uint64 task, uint32 round) external view returns (Header memory header, bytes32 aggregateDigest);
-    /// As stored; empty for a node that was not drawn.
-    function seatOf(uint64 task, uint32 round, address node) external view returns (Seat memory, bytes32 attested);
+
+    /// @notice Returns the phase, counters and digests of a round.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @return The header. All zero if the round was never requested.
+    function headerOf(uint64 task, uint32 round) external view returns (Header memory);
+
+    /// @notice Returns a node's roles, messages and results in a round.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param node The node's account.
+    /// @return The node's record. All zero if it was not drawn.
+    function participantOf(uint64 task, uint32 round, address node) external view returns (Participant memory);
+
+    /// @notice Returns the registry of nodes.
+    /// @return The registry.
     function registry() external view returns (IRegistry);
+
+    /// @notice Returns the contract that holds the terms and approvals.
+    /// @return The tasks contract.
     function tasks() external view returns (ITasks);
+
+    /// @notice Returns the source of the seeds.
+    /// @return The source.
     function randomness() external view returns (IRandomness);
 }

@@ -37,7 +37,8 @@ interface ITasks is IGoverned {
     /// @param signature The signing key's signature of the `Revocation`.
     event Revoked(uint64 indexed task, address indexed node, uint256 nonce, uint64 expiry, bytes signature);
 
-    /// @notice Emitted when the council pauses or unpauses a task, and when the fourth consecutive abort pauses it.
+    /// @notice Emitted when the council pauses or unpauses a task. The fourth consecutive abort pauses it too, and so
+    /// does a round that is aborted for lack of a seed.
     /// @param task The task.
     /// @param isPaused Whether it is paused now.
     event TaskPauseChanged(uint64 indexed task, bool isPaused);
@@ -76,7 +77,8 @@ interface ITasks is IGoverned {
     /// @notice Counts a round that closed through `advance`, which may end or pause the task. Rounds contract only.
     /// @param task The task.
     /// @param isPlayed True for a Final or Rejected round, false for an Aborted one.
-    function countRound(uint64 task, bool isPlayed) external;
+    /// @param mustPause Whether to pause the task without waiting for the fourth consecutive abort.
+    function countRound(uint64 task, bool isPlayed, bool mustPause) external;
 
     /// @notice Records an admitted node's approval of a task's terms.
     /// @param approval The message. Its `expiry` limits the signature's validity, not the approval's.

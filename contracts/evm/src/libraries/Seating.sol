@@ -5,80 +5,108 @@ import {GateStarved} from "../Errors.sol";
 import {IGate} from "../interfaces/IGate.sol";
 import {IRegistry} from "../interfaces/IRegistry.sol";
 import {ITasks} from "../interfaces/ITasks.sol";
-import {Round, Series} from "../RoundState.sol";
-import {Terms} from "../Types.sol";
+import {NodeView, Terms} from "../Types.sol";
 import {cappedCall} from "./CappedCall.sol";
 import {Sorting} from "./Sorting.sol";
 
-/// Who sits in a round. A node is one word here, so that it can be sorted: an eligible one is group ‖ node ‖ index in the
-/// registry (64, 160 and 32 bits), a seated one is node ‖ index ‖ group.
+/// @title Seating
+/// @notice Decides which nodes are eligible for a round, and which of them get a seat.
 library Seating {
+    /// @dev The gas that a task's gate may use for one node.
     uint256 private constant GATE_GAS = 10_000;
-    /// Covers the call itself, and the 64th part that the EVM keeps back.
+    /// @dev Covers the call itself, and the 1/64 of the gas that the EVM withholds from it (EIP-150).
     uint256 private constant GATE_MARGIN_GAS = 5000;
 
-    /// Those who approve, are admitted, have waited out their notice, and pass the gate; ascending by group and node.
-    function eligible(ITasks tasks, uint64 task, Terms memory terms) internal view returns (uint256[] memory words) {
-        IRegistry registry = tasks.registry();
+    /// @notice Returns the nodes that approve the task, are admitted, have served their notice period and pass the
+    /// task's gate, ascending by address.
+    function eligibleNodes(IRegistry registry, ITasks tasks, uint64 task, Terms memory terms)
+        internal
+        view
+        returns (NodeView[] memory)
+    {
         uint64 createdAt = tasks.statusOf(task).createdAt;
         address[] memory approved = tasks.approvedOf(task);
-        words = new uint256[](approved.length);
-        uint256 count;
+        NodeView[] memory nodes = new NodeView[](approved.length);
+        bool[] memory isEligible = new bool[](approved.length);
         for (uint256 i; i < approved.length; ++i) {
-            (uint32 index, uint64 group, bool admitted, uint64 admittedAt) = registry.admissionOf(approved[i]);
-            if (!admitted) continue;
-            if (admittedAt > createdAt && block.timestamp < admittedAt + terms.noticeSeconds) continue;
-            if (terms.gate != address(0) && !_passes(terms.gate, task, approved[i])) continue;
-            words[count++] = uint256(group) << 192 | uint256(uint160(approved[i])) << 32 | index;
+            NodeView memory node = registry.nodeOf(approved[i]);
+            bool hasServedNotice =
+                node.admittedAt <= createdAt || block.timestamp >= node.admittedAt + terms.noticeSeconds;
+            nodes[i] = node;
+            isEligible[i] = node.admitted && hasServedNotice && _passesGate(terms.gate, task, node.node);
         }
-        return Sorting.ascending(words, count);
+        return _filter(nodes, isEligible);
     }
 
-    /// Whether `sender` is the helper, or the account or signing key of one of the eligible.
-    function mayRequest(IRegistry registry, uint256[] memory words, address sender) internal view returns (bool) {
+    /// @notice Returns whether `sender` is the helper, or the account or signing key of an eligible node.
+    function mayRequest(IRegistry registry, NodeView[] memory eligible, address sender) internal view returns (bool) {
         if (sender == registry.helper()) return true;
-        for (uint256 i; i < words.length; ++i) {
-            address node = address(uint160(words[i] >> 32));
-            if (sender == node || sender == registry.signerOf(node)) return true;
+        for (uint256 i; i < eligible.length; ++i) {
+            if (sender == eligible[i].node || sender == eligible[i].signer) return true;
         }
         return false;
     }
 
-    /// The seats, ascending by node. The eligible nodes of a group take its seat in turn.
-    function onePerGroup(uint256[] memory words, uint256 roundNumber) internal pure returns (uint256[] memory seats) {
-        seats = new uint256[](words.length);
-        uint256 count;
-        uint256 first;
-        for (uint256 end = 1; end <= words.length; ++end) {
-            if (end < words.length && words[end] >> 192 == words[first] >> 192) continue;
-            uint256 word = words[first + roundNumber % (end - first)];
-            seats[count++] = word << 64 | word >> 192;
-            first = end;
+    /// @notice Returns one node of each group, in the order of `eligible`.
+    /// @dev A group's nodes take turns: of its m eligible nodes, number `roundNumber % m` gets the seat.
+    function onePerGroup(NodeView[] memory eligible, uint256 roundNumber) internal pure returns (NodeView[] memory) {
+        uint256[] memory groupIndex = _indexGroups(eligible);
+        uint256[] memory groupSize = new uint256[](eligible.length);
+        uint256[] memory positionInGroup = new uint256[](eligible.length);
+        for (uint256 i; i < eligible.length; ++i) {
+            positionInGroup[i] = groupSize[groupIndex[i]]++;
         }
-        return Sorting.ascending(seats, count);
+
+        bool[] memory isSeated = new bool[](eligible.length);
+        for (uint256 i; i < eligible.length; ++i) {
+            isSeated[i] = positionInGroup[i] == roundNumber % groupSize[groupIndex[i]];
+        }
+        return _filter(eligible, isSeated);
     }
 
-    function nodesOf(uint256[] memory seats) internal pure returns (address[] memory nodes) {
-        nodes = new address[](seats.length);
-        for (uint256 i; i < seats.length; ++i) {
-            nodes[i] = address(uint160(seats[i] >> 96));
-        }
-    }
-
-    /// Stores the latest round's seats, and who is in debt: a round that is voided once the seed is known must not change
-    /// the draw.
-    function freeze(Series storage series, uint256[] memory seats) internal {
-        Round storage round = series.latest();
-        round.header.seatCount = uint16(seats.length);
-        for (uint256 i; i < seats.length; ++i) {
-            round.seated[i] = uint32(seats[i] >> 64);
-            if (series.balanceOf(uint64(seats[i])) < 0) round.inDebt |= 1 << i;
+    /// @notice Returns the accounts of `nodes`.
+    function accounts(NodeView[] memory nodes) internal pure returns (address[] memory result) {
+        result = new address[](nodes.length);
+        for (uint256 i; i < nodes.length; ++i) {
+            result[i] = nodes[i].node;
         }
     }
 
-    /// The gate gets all of its gas, or a requester could choose seats by its gas limit.
-    function _passes(address gate, uint64 task, address node) private view returns (bool) {
+    /// @dev Reverts unless the gate can be given all of its gas. Otherwise a requester could choose the seats through
+    /// the gas limit of its transaction.
+    function _passesGate(address gate, uint64 task, address node) private view returns (bool) {
+        if (gate == address(0)) return true;
+        bytes memory query = abi.encodeCall(IGate.maySit, (task, node));
         if (gasleft() < GATE_GAS + GATE_MARGIN_GAS) revert GateStarved();
-        return uint256(cappedCall(gate, abi.encodeCall(IGate.maySit, (task, node)), GATE_GAS)) == 1;
+        return uint256(cappedCall(gate, query, GATE_GAS)) == 1;
+    }
+
+    /// @dev Returns an index below `nodes.length` for each node. Two nodes have the same index exactly if they are in
+    /// the same group. It stands in for a mapping by group, which Solidity does not have in memory.
+    function _indexGroups(NodeView[] memory nodes) private pure returns (uint256[] memory indices) {
+        int256[] memory groups = new int256[](nodes.length);
+        for (uint256 i; i < nodes.length; ++i) {
+            groups[i] = int256(uint256(nodes[i].group));
+        }
+
+        groups = Sorting.ascending(groups);
+        indices = new uint256[](nodes.length);
+        for (uint256 i; i < nodes.length; ++i) {
+            indices[i] = Sorting.lowerBound(groups, int256(uint256(nodes[i].group)));
+        }
+    }
+
+    /// @dev Returns the nodes whose entry in `keep` is true.
+    function _filter(NodeView[] memory nodes, bool[] memory keep) private pure returns (NodeView[] memory kept) {
+        uint256 count;
+        for (uint256 i; i < nodes.length; ++i) {
+            if (keep[i]) ++count;
+        }
+
+        kept = new NodeView[](count);
+        uint256 next;
+        for (uint256 i; i < nodes.length; ++i) {
+            if (keep[i]) kept[next++] = nodes[i];
+        }
     }
 }

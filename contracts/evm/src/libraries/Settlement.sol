@@ -1,207 +1,229 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {IRegistry} from "../interfaces/IRegistry.sol";
+import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
+import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
+
 import {IRounds} from "../interfaces/IRounds.sol";
-import {Results, Round, RoundState, Seat, Series} from "../RoundState.sol";
-import {Fault, Phase, Standing, UNAVAILABLE_SCORE} from "../Types.sol";
-import {Rules, Scores} from "./Rules.sol";
+import {Header, Participant, Results, Round, Seat, Series} from "../RoundState.sol";
+import {Fault, Phase, ResultView, Standing} from "../Types.sol";
+import {Ballot, Rules, Tally} from "./Rules.sol";
 
-/// Applies the `Rules` to a stored round: draw, tally, points and faults. It is linked to the rounds contract and runs in
-/// its storage and name, so that each stays below the size limit.
+/// @title Settlement
+/// @notice Applies the `Rules` to a stored round, and stores what follows from them.
+/// @dev A linked library, which keeps `Rounds` below the contract size limit. `Rounds` reaches it by DELEGATECALL, so
+/// it works on that contract's storage and emits events in its name. `Rounds` checks the phase before every call.
 library Settlement {
-    /// Gives the round's seats their roles, by its seed, and sets the context of Training.
-    function draw(Round storage round, uint64 task, uint32 number, IRegistry registry) external {
-        _assignRoles(round, registry);
-        (address[] memory proposers, address[] memory voters) = _roles(round);
-        (bytes32 parent, bytes32 seed) = (round.header.parentDigest, round.header.seed);
-        bytes memory facts = abi.encode(block.chainid, address(this), task, number, parent, seed, proposers, voters);
-        round.header.context = bytes16(keccak256(facts));
+    using SafeCast for int256;
+    using SafeCast for uint256;
 
-        emit IRounds.Drawn(task, number, seed, proposers, voters);
-    }
+    /// @notice Draws the proposers and voters, sets the context of Training, and emits `Drawn`.
+    /// @param round The round, in Requested, with its seed set.
+    /// @param task The task's number.
+    /// @param number The round's number.
+    /// @param maxProposers The most proposers that the terms allow.
+    /// @param maxVoters The most voters that the terms allow.
+    function draw(Round storage round, uint64 task, uint32 number, uint8 maxProposers, uint8 maxVoters) external {
+        Header storage header = round.header;
+        header.proposers = Math.min(maxProposers, round.seats.length).toUint8();
+        header.voters = Math.min(maxVoters, round.seats.length).toUint8();
 
-    /// Sets the context of Committing, which names the proposals.
-    function fixProposals(Round storage round) external {
-        address[] memory nodes = new address[](round.header.openings);
-        bytes32[] memory adapterDigests = new bytes32[](nodes.length);
-        address node = round.header.firstDrawn;
-        for (uint256 count; count < nodes.length; node = round.seats[node].nextDrawn) {
-            if (!round.seats[node].hasOpened) continue;
-            nodes[count] = node;
-            adapterDigests[count++] = round.seats[node].proposal;
+        (address[] memory proposers, address[] memory voters) =
+            Rules.draw(header.seed, round.seats, header.proposers, header.voters);
+        for (uint8 i; i < proposers.length; ++i) {
+            round.participants[proposers[i]].proposerRank = i + 1;
         }
-        round.header.context = bytes16(keccak256(abi.encode(round.header.context, nodes, adapterDigests)));
+        for (uint8 i; i < voters.length; ++i) {
+            round.participants[voters[i]].voterRank = i + 1;
+        }
+        header.context = _context(
+            abi.encode(block.chainid, address(this), task, number, header.parentDigest, header.seed, proposers, voters)
+        );
+
+        emit IRounds.Drawn(task, number, header.seed, proposers, voters);
     }
 
-    /// Gives the latest round's proposals their standings, and says what follows. Sets the context if that is Attesting.
-    function tally(Series storage series, uint64 task) external returns (Phase) {
-        Round storage round = series.latest();
-        address[] memory nodes = _judge(round, series.toleranceMicronats);
+    /// @notice Sets the context of Committing, which binds the votes to the opened proposals.
+    /// @param round The round, at the end of Opening.
+    function fixProposals(Round storage round) external {
+        address[] memory nodes = _openedProposers(round);
+        bytes32[] memory adapterDigests = new bytes32[](nodes.length);
+        for (uint256 i; i < nodes.length; ++i) {
+            adapterDigests[i] = round.participants[nodes[i]].adapterDigest;
+        }
+        round.header.context = _context(abi.encode(round.header.context, nodes, adapterDigests));
+    }
+
+    /// @notice Stores each proposal's standing and effect, and emits `Tallied`.
+    /// @dev If Attesting follows, also sets its context and stores the points that the round will give if it is Final.
+    /// @param round The round, at the end of Revealing.
+    /// @param task The task's number.
+    /// @param number The round's number.
+    /// @param toleranceMicronats The harm that an accepted proposal may do.
+    /// @return next Attesting, Rejected or Aborted.
+    function tally(Round storage round, uint64 task, uint32 number, uint32 toleranceMicronats)
+        external
+        returns (Phase next)
+    {
+        Tally memory result = _computeTally(round, toleranceMicronats);
+        address[] memory nodes = new address[](result.verdicts.length);
         Standing[] memory standings = new Standing[](nodes.length);
         int32[] memory effects = new int32[](nodes.length);
-        uint256[6] memory counts;
         for (uint256 i; i < nodes.length; ++i) {
-            (standings[i], effects[i]) = (round.seats[nodes[i]].standing, round.seats[nodes[i]].effectMicronats);
-            ++counts[uint8(standings[i])];
+            nodes[i] = result.verdicts[i].proposer;
+            standings[i] = result.verdicts[i].standing;
+            effects[i] = result.verdicts[i].effect.toInt32();
+            round.participants[nodes[i]].standing = standings[i];
+            round.participants[nodes[i]].effectMicronats = effects[i];
         }
-        emit IRounds.Tallied(task, series.requested, nodes, standings, effects);
 
-        if (counts[uint8(Standing.Accepted)] != 0) {
-            round.header.context = bytes16(keccak256(abi.encode(round.header.context, standings, effects)));
-            return Phase.Attesting;
+        next = Rules.phaseAfterTally(result);
+        if (next == Phase.Attesting) {
+            round.header.context = _context(abi.encode(round.header.context, standings, effects));
+            _storePoints(round, result);
         }
-        // The hub may have kept bytes or votes back: that must not use a round up.
-        bool isUndecided = counts[uint8(Standing.Unscored)] != 0 || counts[uint8(Standing.Forfeited)] == nodes.length;
-        return isUndecided ? Phase.Aborted : Phase.Rejected;
+
+        emit IRounds.Tallied(task, number, nodes, standings, effects);
     }
 
-    /// The outcome, by the attestations. Notes the aggregate if Final.
-    function decide(Round storage round) external returns (Phase) {
-        address[] memory nodes = round.drawn();
-        uint8 key = _leadingKey(round, nodes);
-        if (key == 0) return Phase.Aborted;
-        bytes32 digest = round.aggregates[key];
-        int256[] memory given = new int256[](nodes.length);
-        for (uint256 i; i < nodes.length; ++i) {
-            Seat storage seat = round.seats[nodes[i]];
-            given[i] = round.aggregates[seat.aggregateKey] == digest ? seat.attestedMicronats : UNAVAILABLE_SCORE;
+    /// @notice Decides the round by its attestations, and stores the aggregate's digest if it is Final.
+    /// @param round The round, at the end of Attesting.
+    /// @return outcome Final, Rejected or Aborted.
+    function decide(Round storage round) external returns (Phase outcome) {
+        address[] memory voters = _voters(round);
+        bytes32[] memory digests = new bytes32[](voters.length);
+        int32[] memory scores = new int32[](voters.length);
+        for (uint256 i; i < voters.length; ++i) {
+            digests[i] = round.participants[voters[i]].attestedDigest;
+            scores[i] = round.participants[voters[i]].attestedMicronats;
         }
-        uint256[] memory ordered = Rules.order(given);
-        if (!Rules.isMost(ordered.length, round.header.voters)) return Phase.Aborted;
-        if (Rules.effect(ordered) < 0) return Phase.Rejected;
-
-        round.header.aggregateKey = key;
-        return Phase.Final;
+        (outcome, round.header.aggregateDigest) = Rules.decide(digests, scores);
     }
 
-    /// Credits the points of a closed round, or takes them back if it is voided.
-    function credit(Series storage series, uint32 number, IRegistry registry) external returns (Results memory all) {
-        all = resultsOf(series.rounds[number]);
-        int32 sign = series.rounds[number].header.isVoided ? -1 : int32(1);
-        for (uint256 i; i < all.nodes.length; ++i) {
-            (, uint64 group,,) = registry.admissionOf(all.nodes[i]);
-            series.credit(group, sign * all.points[i]);
+    /// @notice Adds the points of a Final round to the groups' balances.
+    /// @param series The task's rounds.
+    /// @param round The round.
+    function creditPoints(Series storage series, Round storage round) external {
+        for (uint256 i; i < round.seats.length; ++i) {
+            Seat storage seat = round.seats[i];
+            _credit(series, seat.group, round.participants[seat.node].points);
         }
     }
 
-    /// Empty unless `advance` has closed the round.
-    function resultsOf(Round storage round) public view returns (Results memory) {
-        address[] memory nodes = round.header.hasRunOut ? round.drawn() : new address[](0);
-        Fault[] memory faults = _faults(round, nodes);
-        int32[] memory points = round.header.phase == Phase.Final
-            ? Rules.points(_scores(round, nodes), nodes.length, round.header.voters)
-            : new int32[](nodes.length);
+    /// @notice Subtracts the points of a Final round from the groups' balances.
+    /// @param series The task's rounds.
+    /// @param round The round.
+    function revokePoints(Series storage series, Round storage round) external {
+        for (uint256 i; i < round.seats.length; ++i) {
+            Seat storage seat = round.seats[i];
+            _credit(series, seat.group, -round.participants[seat.node].points);
+        }
+    }
+
+    /// @notice Stores the most serious fault of each drawn node.
+    /// @param round The round, whose last phase has ended.
+    function recordFaults(Round storage round) external {
+        Header memory header = round.header;
+        for (uint256 i; i < round.seats.length; ++i) {
+            Participant storage participant = round.participants[round.seats[i].node];
+            Fault fault = _fault(header, participant);
+            if (fault != Fault.None) participant.fault = fault;
+        }
+    }
+
+    /// @notice Lists the nodes that have points or a fault.
+    /// @param round The round.
+    /// @return results The nodes, ascending, with their points and faults. Empty until the round is closed.
+    function listResults(Round storage round) external view returns (Results memory results) {
+        bool isFinal = round.header.phase == Phase.Final;
+        ResultView[] memory found = new ResultView[](round.header.proposers + round.header.voters);
         uint256 count;
-        for (uint256 i; i < nodes.length; ++i) {
-            if (points[i] == 0 && faults[i] == Fault.None) continue;
-            (nodes[count], points[count], faults[count]) = (nodes[i], points[i], faults[i]);
-            ++count;
+        for (uint256 i; i < round.seats.length; ++i) {
+            address node = round.seats[i].node;
+            Participant storage participant = round.participants[node];
+            int32 points = isFinal ? participant.points : int32(0);
+            Fault fault = participant.fault;
+            if (points != 0 || fault != Fault.None) found[count++] = ResultView(node, points, fault);
         }
-        assembly ("memory-safe") {
-            mstore(nodes, count)
-            mstore(points, count)
-            mstore(faults, count)
-        }
-        return Results(nodes, points, faults);
-    }
 
-    /// Each node's gravest fault. An answer is owed only if most of those asked gave one: else the hub failed.
-    function _faults(Round storage round, address[] memory nodes) private view returns (Fault[] memory faults) {
-        faults = new Fault[](nodes.length);
-        // A phase that was never reached has no answers, so nobody owes one.
-        bool owesSeal = Rules.isMost(round.header.seals, round.header.proposers);
-        bool owesOpening = Rules.isMost(round.header.openings, round.header.seals);
-        bool owesCommit = Rules.isMost(round.header.commits, round.header.voters);
-        bool owesReveal = Rules.isMost(round.answersIn(Phase.Revealing), round.header.commits);
-        for (uint256 i; i < nodes.length; ++i) {
-            Seat storage seat = round.seats[nodes[i]];
-            bool lacksProposal = seat.proposerRank != 0 && !seat.hasOpened;
-            if (lacksProposal && (seat.proposal == 0 ? owesSeal : owesOpening)) faults[i] = Fault.Silent;
-            if (owesCommit && _withheldVote(seat) && seat.ballot[0] == 0) faults[i] = Fault.Silent;
-            if (owesReveal && _withheldVote(seat) && seat.ballot[0] != 0) faults[i] = Fault.Unrevealed;
-            if (seat.standing == Standing.Broken) faults[i] = Fault.Broken;
+        results = Results(new address[](count), new int32[](count), new Fault[](count));
+        for (uint256 i; i < count; ++i) {
+            results.nodes[i] = found[i].node;
+            results.points[i] = found[i].points;
+            results.faults[i] = found[i].fault;
         }
     }
 
-    function _assignRoles(Round storage round, IRegistry registry) private {
-        uint256[] memory shuffled = Rules.shuffle(round.header.seed, round.header.seatCount);
-        (uint256[] memory asProposer, uint256[] memory asVoter) =
-            Rules.ranks(shuffled, round.inDebt, round.header.proposers, round.header.voters);
-        // From the last seat to the first, so that each can point to the next.
-        for (uint256 i = asVoter.length; i != 0;) {
-            --i;
-            if (asProposer[i] == 0 && asVoter[i] == 0) continue;
-            address node = registry.nodeAt(round.seated[i]);
-            Seat storage seat = round.seats[node];
-            seat.nextDrawn = round.header.firstDrawn;
-            seat.proposerRank = uint8(asProposer[i]);
-            seat.voterRank = uint8(asVoter[i]);
-            round.header.firstDrawn = node;
+    /// @dev A missing message is a fault only if most of the nodes that were asked for it did send theirs. Otherwise
+    /// the hub or the chain is taken to have failed. A phase that was never reached has no messages, and so no faults.
+    function _fault(Header memory header, Participant storage participant) private view returns (Fault) {
+        if (participant.standing == Standing.Broken) return Fault.Broken;
+
+        if (participant.voterRank != 0 && !participant.hasRevealed) {
+            bool hasCommitted = participant.commitment != 0;
+            if (hasCommitted && Rules.isMajority(header.reveals, header.commits)) return Fault.Unrevealed;
+            if (!hasCommitted && Rules.isMajority(header.commits, header.voters)) return Fault.Silent;
+        }
+        if (participant.proposerRank != 0 && participant.adapterDigest == 0) {
+            bool hasSealed = participant.seal != 0;
+            if (hasSealed && Rules.isMajority(header.openings, header.seals)) return Fault.Silent;
+            if (!hasSealed && Rules.isMajority(header.seals, header.proposers)) return Fault.Silent;
+        }
+        return Fault.None;
+    }
+
+    function _storePoints(Round storage round, Tally memory result) private {
+        for (uint256 i; i < result.verdicts.length; ++i) {
+            round.participants[result.verdicts[i].proposer].points += Rules.proposerPoints(result, i).toInt32();
+        }
+        for (uint256 i; i < result.ballots.length; ++i) {
+            round.participants[result.ballots[i].voter].points += Rules.voterPoints(result, i).toInt32();
         }
     }
 
-    function _roles(Round storage round) private view returns (address[] memory proposers, address[] memory voters) {
-        (proposers, voters) = (new address[](round.header.proposers), new address[](round.header.voters));
-        for (address node = round.header.firstDrawn; node != address(0); node = round.seats[node].nextDrawn) {
-            Seat storage seat = round.seats[node];
-            if (seat.proposerRank != 0) proposers[seat.proposerRank - 1] = node;
-            if (seat.voterRank != 0) voters[seat.voterRank - 1] = node;
+    /// @dev Adds `points` to a group's balance, and keeps `series.earned` the sum of the positive balances.
+    function _credit(Series storage series, uint64 group, int32 points) private {
+        if (points == 0) return;
+        int64 oldBalance = series.balances[group];
+        int64 newBalance = oldBalance + points;
+
+        series.balances[group] = newBalance;
+        if (oldBalance > 0) series.earned -= uint64(oldBalance);
+        if (newBalance > 0) series.earned += uint64(newBalance);
+    }
+
+    function _computeTally(Round storage round, uint32 toleranceMicronats) private view returns (Tally memory) {
+        address[] memory voters = _voters(round);
+        Ballot[] memory ballots = new Ballot[](voters.length);
+        for (uint256 i; i < voters.length; ++i) {
+            Participant storage participant = round.participants[voters[i]];
+            ballots[i] = Ballot(voters[i], participant.hasRevealed, participant.scores);
+        }
+        return Rules.tally(_openedProposers(round), ballots, round.header.proposers, toleranceMicronats);
+    }
+
+    /// @dev Returns the proposers that opened their proposal, ascending.
+    function _openedProposers(Round storage round) private view returns (address[] memory nodes) {
+        nodes = new address[](round.header.openings);
+        uint256 next;
+        for (uint256 i; next < nodes.length; ++i) {
+            address node = round.seats[i].node;
+            if (round.participants[node].adapterDigest != 0) nodes[next++] = node;
         }
     }
 
-    /// Stores the standing and the effect of each proposal; returns their nodes.
-    function _judge(Round storage round, uint24 tolerance) private returns (address[] memory proposers) {
-        address[] memory nodes = round.drawn();
-        Scores[] memory proposals = _scores(round, nodes);
-        proposers = new address[](proposals.length);
-        for (uint256 i; i < proposals.length; ++i) {
-            proposers[i] = nodes[proposals[i].proposer];
-            Seat storage seat = round.seats[proposers[i]];
-            uint256 judges = round.header.voters - (proposals[i].proposerVotes ? 1 : 0);
-            seat.standing = _withheldVote(seat) ? Standing.Forfeited : Rules.standing(proposals[i], judges, tolerance);
-            seat.effectMicronats = int24(Rules.effect(proposals[i].ordered));
+    /// @dev Returns the drawn voters, ascending.
+    function _voters(Round storage round) private view returns (address[] memory nodes) {
+        nodes = new address[](round.header.voters);
+        uint256 next;
+        for (uint256 i; next < nodes.length; ++i) {
+            address node = round.seats[i].node;
+            if (round.participants[node].voterRank != 0) nodes[next++] = node;
         }
     }
 
-    /// The scores that count, by proposal: not the proposer's own, and none of a forfeited proposal.
-    function _scores(Round storage round, address[] memory nodes) private view returns (Scores[] memory proposals) {
-        proposals = new Scores[](round.header.openings);
-        uint256 count;
-        for (uint256 i; count < proposals.length; ++i) {
-            if (round.seats[nodes[i]].hasOpened) proposals[count++].proposer = i;
-        }
-        bytes32[] memory words = new bytes32[](nodes.length);
-        for (uint256 p; p < count; ++p) {
-            uint256 proposer = proposals[p].proposer;
-            bool isForfeited = _withheldVote(round.seats[nodes[proposer]]);
-            int256[] memory given = new int256[](nodes.length);
-            for (uint256 i; i < nodes.length; ++i) {
-                if (p % 8 == 0) words[i] = _ballotWord(round.seats[nodes[i]], p / 8);
-                given[i] = isForfeited || i == proposer ? UNAVAILABLE_SCORE : RoundState.scoreIn(words[i], p);
-            }
-            proposals[p] = Scores(proposer, round.seats[nodes[proposer]].voterRank != 0, given, Rules.order(given));
-        }
-    }
-
-    /// A key of the only digest that can have a majority (Boyer and Moore's vote); 0 if nobody attested.
-    function _leadingKey(Round storage round, address[] memory nodes) private view returns (uint8 leader) {
-        uint256 lead;
-        for (uint256 i; i < nodes.length; ++i) {
-            uint8 key = round.seats[nodes[i]].aggregateKey;
-            if (key == 0) continue;
-            if (lead == 0) leader = key;
-            lead = key == leader || round.aggregates[key] == round.aggregates[leader] ? lead + 1 : lead - 1;
-        }
-    }
-
-    /// Who has not revealed counts as saying UNAVAILABLE, eight times.
-    function _ballotWord(Seat storage seat, uint256 index) private view returns (bytes32) {
-        if (seat.hasRevealed) return seat.ballot[index];
-        return 0x80000001_80000001_80000001_80000001_80000001_80000001_80000001_80000001;
-    }
-
-    function _withheldVote(Seat storage seat) private view returns (bool) {
-        return seat.voterRank != 0 && !seat.hasRevealed;
+    /// @dev A context is the first 16 bytes of the hash of the values that it fixes.
+    function _context(bytes memory encoded) private pure returns (bytes16) {
+        return bytes16(keccak256(encoded));
     }
 }

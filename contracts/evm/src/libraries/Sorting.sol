@@ -1,38 +1,70 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-/// Sorts in place by binary insertion: n · log n comparisons whatever the order, and 3 gas for each word that moves. A
-/// quicksort takes n² comparisons for some orders, and others choose the order here.
+/// @title Sorting
+/// @notice Merge sort and binary search.
+/// @dev Participants choose the addresses and scores that are sorted. OpenZeppelin's quicksort takes quadratic time on
+/// some inputs, which would let them make a round run out of gas. Merge sort takes n log n steps on every input.
+/// Unchecked arithmetic is used only on indices, which stay below twice the array's length.
 library Sorting {
-    function ascending(address[] memory items) internal pure returns (address[] memory) {
-        uint256[] memory words;
-        assembly ("memory-safe") {
-            words := items
-        }
-        ascending(words, items.length);
-        return items;
-    }
-
-    /// Cuts `items` to its first `count`, which it must have, and sorts these.
-    function ascending(uint256[] memory items, uint256 count) internal pure returns (uint256[] memory) {
-        // Checks of bounds would cost more than the sorting.
-        assembly ("memory-safe") {
-            mstore(items, count)
-            let first := add(items, 0x20)
-            for { let i := 1 } lt(i, count) { i := add(i, 1) } {
-                let item := mload(add(first, shl(5, i)))
-                let low := 0
-                for { let high := i } lt(low, high) {} {
-                    let middle := shr(1, add(low, high))
-                    switch lt(item, mload(add(first, shl(5, middle))))
-                    case 0 { low := add(middle, 1) }
-                    default { high := middle }
+    /// @notice Sorts numbers in ascending order.
+    /// @param values The numbers. The array is used as working space, so its contents are undefined afterwards.
+    /// @return The sorted numbers.
+    function ascending(int256[] memory values) internal pure returns (int256[] memory) {
+        uint256 length = values.length;
+        int256[] memory merged = new int256[](length);
+        unchecked {
+            for (uint256 width = 1; width < length; width *= 2) {
+                for (uint256 start; start < length; start += 2 * width) {
+                    uint256 middle = start + width < length ? start + width : length;
+                    uint256 end = middle + width < length ? middle + width : length;
+                    _merge(values, merged, start, middle, end);
                 }
-                let place := add(first, shl(5, low))
-                mcopy(add(place, 0x20), place, shl(5, sub(i, low)))
-                mstore(place, item)
+                (values, merged) = (merged, values);
             }
         }
-        return items;
+        return values;
+    }
+
+    /// @notice Returns a copy of `accounts` in ascending order.
+    function ascending(address[] memory accounts) internal pure returns (address[] memory sorted) {
+        int256[] memory values = new int256[](accounts.length);
+        for (uint256 i; i < accounts.length; ++i) {
+            values[i] = int256(uint256(uint160(accounts[i])));
+        }
+
+        values = ascending(values);
+        sorted = new address[](accounts.length);
+        for (uint256 i; i < accounts.length; ++i) {
+            sorted[i] = address(uint160(uint256(values[i])));
+        }
+    }
+
+    /// @notice Returns the index of the first entry of `sorted` that is not less than `value`.
+    function lowerBound(int256[] memory sorted, int256 value) internal pure returns (uint256 low) {
+        uint256 high = sorted.length;
+        unchecked {
+            while (low < high) {
+                uint256 middle = (low + high) / 2;
+                if (sorted[middle] < value) low = middle + 1;
+                else high = middle;
+            }
+        }
+    }
+
+    /// @dev Merges the sorted runs `source[start:middle]` and `source[middle:end]` into `target[start:end]`.
+    function _merge(int256[] memory source, int256[] memory target, uint256 start, uint256 middle, uint256 end)
+        private
+        pure
+    {
+        uint256 left = start;
+        uint256 right = middle;
+        unchecked {
+            for (uint256 i = start; i < end; ++i) {
+                if (left == middle) target[i] = source[right++];
+                else if (right == end || source[left] <= source[right]) target[i] = source[left++];
+                else target[i] = source[right++];
+            }
+        }
     }
 }

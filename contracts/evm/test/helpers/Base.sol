@@ -33,7 +33,7 @@ abstract contract Base {
     }
 
     function assertStanding(uint256 i, Standing standing, int256 effectMicronats) internal view {
-        Seat memory seat = c.seat(i);
+        Participant memory seat = c.seat(i);
         vm.assertEq(uint256(seat.standing), uint256(standing));
         vm.assertEq(seat.effectMicronats, effectMicronats);
     }

@@ -12,7 +12,7 @@ import {ITasks} from "../../src/interfaces/ITasks.sol";
 import {ITreasury} from "../../src/interfaces/ITreasury.sol";
 import {Approval, Attestation, Commit, Opening, Proposal, Reveal, Revocation, Rotation} from "../../src/Messages.sol";
 import {GroupConsent} from "../../src/Messages.sol";
-import {Header, Results, Seat} from "../../src/RoundState.sol";
+import {Header, Participant, Results} from "../../src/RoundState.sol";
 import "../../src/Types.sol";
 import {bound, vm} from "./Vm.sol";
 
@@ -35,6 +35,15 @@ function only(uint256 i) pure returns (uint256) {
 
 function first(uint256 count) pure returns (uint256) {
     return (1 << count) - 1;
+}
+
+/// Node number `n` of a set, counted from 0.
+function nth(uint256 nodes, uint256 n) pure returns (uint256 i) {
+    for (;; ++i) {
+        if (nodes & only(i) == 0) continue;
+        if (n == 0) return i;
+        --n;
+    }
 }
 
 /// Nodes ascend with their numbers. Node i has the signing key i + 1 and, as a rule, the group i + 1.
@@ -65,6 +74,8 @@ contract Consortium {
 
     address private immutable council;
     bytes32 private seed = keccak256("seed");
+    /// With the default of 0, the proposers' points are proportional to their effects.
+    uint32 private toleranceMicronats;
     /// Differences from the usual score, which is 0.1 nats for node 0, 0.2 for node 1, and so on.
     mapping(uint256 voter => mapping(uint256 proposer => int256)) private bias;
     uint256[] private opened;
@@ -120,7 +131,7 @@ contract Consortium {
         (result.trainingSeconds, result.committingSeconds) = (400, 300);
         (result.revealingSeconds, result.attestingSeconds) = (100, 200);
         (result.appealSeconds, result.noticeSeconds) = (APPEAL_SECONDS, NOTICE_SECONDS);
-        (result.toleranceMicronats, result.gate) = (250_000, address(treasury));
+        (result.toleranceMicronats, result.gate) = (toleranceMicronats, address(treasury));
     }
 
     /// A new task that `members` have joined.
@@ -134,11 +145,16 @@ contract Consortium {
     }
 
     /// A new task of the first `seats` nodes.
-    function start(uint256 seats, uint8 proposers, uint8 voters) external returns (uint64) {
+    function start(uint256 seats, uint8 maxProposers, uint8 maxVoters) external returns (uint64) {
         grow(seats);
         Terms memory terms_ = terms();
-        (terms_.proposers, terms_.voters) = (proposers, voters);
+        (terms_.proposers, terms_.voters) = (maxProposers, maxVoters);
         return create(terms_, first(seats));
+    }
+
+    /// Sets the tolerance of the tasks that are created from now on.
+    function useTolerance(uint32 micronats) external {
+        toleranceMicronats = micronats;
     }
 
     function turnTo(uint64 task_) external {
@@ -222,7 +238,7 @@ contract Consortium {
         if (now_.phase == Phase.Opening) {
             delete opened;
             for (uint256 i; i < size; ++i) {
-                if (seat(i).hasOpened) opened.push(i);
+                if (seat(i).adapterDigest != 0) opened.push(i);
             }
         }
         if (!rounds.isDue(task)) vm.warp(now_.deadline + 1);
@@ -378,8 +394,8 @@ contract Consortium {
         return requested != closed;
     }
 
-    function header() public view returns (Header memory result) {
-        (result,) = rounds.headerOf(task, round());
+    function header() public view returns (Header memory) {
+        return rounds.headerOf(task, round());
     }
 
     function phase() public view returns (Phase) {
@@ -394,19 +410,19 @@ contract Consortium {
         return header().deadline;
     }
 
-    function seat(uint256 i) public view returns (Seat memory result) {
-        (result,) = rounds.seatOf(task, round(), node(i));
+    function seat(uint256 i) public view returns (Participant memory) {
+        return rounds.participantOf(task, round(), node(i));
     }
 
     function owes(uint256 i) public view returns (bool) {
-        Seat memory its = seat(i);
+        Participant memory its = seat(i);
         if (its.proposerRank == 0 && its.voterRank == 0) return false;
         Phase kind = phase();
-        if (kind == Phase.Training) return its.proposerRank != 0 && its.proposal == 0;
-        if (kind == Phase.Opening) return its.proposal != 0 && !its.hasOpened;
-        if (kind == Phase.Committing) return its.voterRank != 0 && its.ballot[0] == 0;
-        if (kind == Phase.Revealing) return its.ballot[0] != 0 && !its.hasRevealed;
-        return kind == Phase.Attesting && its.voterRank != 0 && its.aggregateKey == 0;
+        if (kind == Phase.Training) return its.proposerRank != 0 && its.seal == 0;
+        if (kind == Phase.Opening) return its.seal != 0 && its.adapterDigest == 0;
+        if (kind == Phase.Committing) return its.voterRank != 0 && its.commitment == 0;
+        if (kind == Phase.Revealing) return its.commitment != 0 && !its.hasRevealed;
+        return kind == Phase.Attesting && its.voterRank != 0 && its.attestedDigest == 0;
     }
 
     /// The first node that the phase does not wait for.
@@ -428,6 +444,20 @@ contract Consortium {
         Results memory results = rounds.resultsOf(task, round());
         for (uint256 i; i < results.nodes.length; ++i) {
             if (results.faults[i] == fault) nodes |= only(_keyOf(results.nodes[i]) - 1);
+        }
+    }
+
+    /// The drawn proposers.
+    function proposers() external view returns (uint256 nodes) {
+        for (uint256 i; i < size; ++i) {
+            if (seat(i).proposerRank != 0) nodes |= only(i);
+        }
+    }
+
+    /// The nodes whose proposal is Accepted.
+    function accepted() external view returns (uint256 nodes) {
+        for (uint256 i; i < size; ++i) {
+            if (seat(i).standing == Standing.Accepted) nodes |= only(i);
         }
     }
 
