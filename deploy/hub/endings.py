@@ -18,7 +18,7 @@ from orchestrator.projection.state import TaskState
 from orchestrator.settings import Settings
 
 WARNING_S = 30 * DAY_S
-ROUND_GAS = 4_500_000
+ROUND_GAS = 5_500_000
 """Of a round of eight networks with money, rounded up (``contracts/evm/gas.json``)."""
 _LEAST_ROUNDS = 30
 _TIMEOUT_S = 10.0

@@ -20,11 +20,19 @@ from orchestrator.chain.ports import (
 
 _GAS_MARGIN_PERCENT = 150
 """Gas limit in percent of the estimate: other transactions may come first and change the work."""
+_MAX_TRANSACTION_GAS = 2**24
+"""Chains with EIP-7825 refuse a higher gas limit. The largest rounds need most of it."""
 _BASE_FEE_MULTIPLE = 2
 """The base fee may double before the transaction is out-priced."""
 _MINED_WITHIN_S = 180.0
 _POLL_S = 0.02
 _LONGEST_POLL_S = 0.5
+
+
+def choose_gas_limit(estimate: int, block_gas_limit: int) -> int:
+    """Add a margin to a gas estimate, as far as the limits of a transaction and of a block allow."""
+    with_margin = min(estimate * _GAS_MARGIN_PERCENT // 100, _MAX_TRANSACTION_GAS)
+    return min(max(estimate, with_margin), block_gas_limit)
 
 
 class SendingAccount:
@@ -117,13 +125,12 @@ class SendingAccount:
             raise ChainError(f"the base fee of {base_fee_wei} wei is above the limit of {limit}")
         most_wei = min(_BASE_FEE_MULTIPLE * base_fee_wei + prices.tip_wei, limit)
         fees = Fees(most_wei, min(prices.tip_wei, most_wei))
-        gas = min(gas * _GAS_MARGIN_PERCENT // 100, prices.block_gas_limit)
         fields = {
             "chainId": self._chain_id,
             "nonce": nonce,
             "to": data.to or b"",
             "data": data.data,
-            "gas": gas,
+            "gas": choose_gas_limit(gas, prices.block_gas_limit),
         }
         if prices.base_fee_wei is None:
             return self._with_signature(fields | {"gasPrice": most_wei}, fees)

@@ -34,8 +34,8 @@ TARGETS = {
     "commit": 70_000,
     "reveal4": 110_000,
     "attestation": 90_000,
-    "round8": 3_000_000,
-    "round8_money": 4_500_000,
+    "round8": 4_000_000,
+    "round8_money": 5_500_000,
 }
 NODES = 8
 PROPOSERS = 4

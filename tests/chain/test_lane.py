@@ -8,6 +8,7 @@ import pytest
 from contracts.digests import ZERO_DIGEST
 from contracts.messages import Commit
 from contracts.orders import Admit, CreateTask
+from orchestrator.chain.account import choose_gas_limit
 from orchestrator.chain.factory import open_lane
 from orchestrator.chain.ports import (
     Advance,
@@ -63,6 +64,16 @@ def test_arguments_that_do_not_fit_are_refused_for_good(world: World) -> None:
     for call in (Advance(1 << 64), RequestRound(-1)):
         with pytest.raises(CallRefused, match="do not fit"):
             world.lane.sign(call, 0)
+
+
+@pytest.mark.parametrize(
+    ("estimate", "block_gas_limit", "expected"),
+    [(100_000, 30_000_000, 150_000), (14_000_000, 30_000_000, 2**24), (14_000_000, 15_000_000, 15_000_000)],
+)
+def test_the_gas_margin_stays_within_what_chains_accept(
+    estimate: int, block_gas_limit: int, expected: int
+) -> None:
+    assert choose_gas_limit(estimate, block_gas_limit) == expected
 
 
 def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[], None]) -> None:

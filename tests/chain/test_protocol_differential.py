@@ -377,7 +377,7 @@ def play(seed: int) -> Counter[str]:
     players.wind_up()
     for contract, call, error in (
         ("Rounds", ("abort", 1), "OnlyTasks"),
-        ("Tasks", ("countRound", 1, True), "OnlyRounds"),
+        ("Tasks", ("countRound", 1, True, False), "OnlyRounds"),
         ("Rounds", ("relay", [views.calldata("Rounds", "advance", 1)]), "NotRelayable"),
         ("Council", ("execute", HELPER, bytes(36), ZERO_DIGEST, 0, [], []), "UnknownOrder"),
     ):

@@ -14,9 +14,9 @@ contract GasSnapshotTest is Base {
         task = c.start(8, 4, 8);
         _play();
         _check(".proposal", dearest[Phase.Training], 130_000);
-        _check(".commit", dearest[Phase.Committing], 90_000);
+        _check(".commit", dearest[Phase.Committing], 70_000);
         _check(".reveal4", dearest[Phase.Revealing], 110_000);
-        _check(".attestation", dearest[Phase.Attesting], 110_000);
+        _check(".attestation", dearest[Phase.Attesting], 90_000);
         _check(".round8", total, 4_000_000);
     }
 

@@ -43,6 +43,16 @@ contract PointsTest is Base {
         vm.assertEq(c.points(0), 60_000 + 16_666);
     }
 
+    function test_AQuarterOfTheToleranceCountsAsRankedCorrectly() public {
+        c.useTolerance(400_000);
+        c.start(4, 4, 4);
+        for (uint256 i; i < 4; ++i) {
+            c.score(only(0), i, 8e6);
+        }
+        c.play();
+        vm.assertEq(c.points(0), 115_384 + 20_000);
+    }
+
     function test_WithThreeVotersTheRankingDoesNotCount() public {
         c.start(3, 4, 4);
         c.score(only(0), 1, 400_000);

@@ -275,6 +275,9 @@ library Rules {
         if (decided == 0) return 0;
 
         (int256 right, int256 total) = _rankingGaps(comparisons, decided);
+        // A head start, so that a wrong ranking costs little where the proposals differ only by noise.
+        right += result.tolerance / 4;
+        total += result.tolerance / 4;
         if (result.ballots.length < MIN_VOTERS_FOR_RANKING || total == 0) (right, total) = (1, 1);
         int256 share = VOTER_POINTS / int256(result.ballots.length);
         return share * agreed * right / (int256(decided) * total);
