@@ -193,13 +193,19 @@ library Settlement {
     }
 
     function _computeTally(Round storage round, uint32 toleranceMicronats) private view returns (Tally memory) {
+        address[] memory proposers = _openedProposers(round);
         address[] memory voters = _voters(round);
         Ballot[] memory ballots = new Ballot[](voters.length);
         for (uint256 i; i < voters.length; ++i) {
             Participant storage participant = round.participants[voters[i]];
-            ballots[i] = Ballot(voters[i], participant.hasRevealed, participant.scores);
+            Ballot memory ballot = ballots[i];
+            ballot.voter = voters[i];
+            ballot.hasRevealed = participant.hasRevealed;
+            for (uint256 p; p < proposers.length; ++p) {
+                ballot.scores[p] = participant.scores[p];
+            }
         }
-        return Rules.tally(_openedProposers(round), ballots, round.header.proposers, toleranceMicronats);
+        return Rules.tally(proposers, ballots, round.header.proposers, toleranceMicronats);
     }
 
     /// @dev Returns the proposers that opened their proposal, ascending.
