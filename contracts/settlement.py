@@ -10,6 +10,8 @@ The rules, with their reasons, are in docs/protocol.md.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from itertools import combinations
+from typing import TypeGuard
 
 from eth_utils.crypto import keccak
 
@@ -21,6 +23,9 @@ from contracts.phase import Phase
 ROUND_POINTS = 1_000_000
 """Units at stake in a final round; what nobody earns is not credited."""
 PROPOSERS_POINTS = 600_000
+VOTERS_POINTS = ROUND_POINTS - PROPOSERS_POINTS
+MIN_VOTERS_FOR_RANKING = 4
+"""With fewer voters, a voter's ranking would be compared with the word of a single rival."""
 UNITS_PER_POINT = 1_000
 """People are shown points; the chain and the API count units."""
 BASIS_POINTS = 10_000
@@ -35,11 +40,12 @@ class Standing(IntEnum):
 
     NONE = 0
     UNSCORED = 1
+    """Too many judges could not score it. It is left out, like a proposal that never arrived."""
     REFUSED = 2
     ACCEPTED = 3
     BROKEN = 4
-    FORFEITED = 5
-    """Its proposer was to vote too, and did not reveal."""
+    UNDECIDED = 5
+    """The missing reveals could still accept it, so the round cannot go on."""
 
 
 class Fault(IntEnum):
@@ -68,6 +74,11 @@ class ProposalTally:
         """Whether it goes into the aggregate."""
         return self.standing is Standing.ACCEPTED
 
+    @property
+    def refused(self) -> bool:
+        """Whether more than half of its judges found it harmful or broken."""
+        return self.standing in (Standing.REFUSED, Standing.BROKEN)
+
 
 @dataclass(frozen=True)
 class Result:
@@ -80,8 +91,8 @@ class Result:
 
 Reveals = Mapping[str, Sequence[int]]
 """Voter → revealed scores, in the proposals' order. A voter that did not reveal is not in it."""
-_Given = Mapping[str, Mapping[str, int]]
-"""Proposer → voter → score, of the scores that count."""
+_Scores = Mapping[str, int | None]
+"""One proposal's scores by judge, for every drawn judge; None if the judge did not reveal."""
 
 
 def ascending(nodes: Iterable[str]) -> tuple[str, ...]:
@@ -163,14 +174,24 @@ def _context(types: list[str], values: list[object]) -> str:
 
 
 # Tally
+#
+# Every threshold below counts the nodes that were drawn, never those whose messages arrived. A relay that
+# drops messages can therefore keep a threshold from being reached, but cannot make the opposite one hold.
 
 
-def effect(scores: Iterable[int]) -> int:
-    """The median; of an even number, whatever lies nearest to 0 from one middle score to the other.
+def effect(scores: Iterable[int | None]) -> int:
+    """Return the median of a proposal's scores, in micronats.
 
-    0 for fewer than two scores. BROKEN counts as the lowest score.
+    Of two middle scores it takes the one nearer to 0, or 0 if their signs differ.
+
+    Args:
+        scores: One score per drawn judge. BROKEN counts as the lowest score. UNAVAILABLE and None (no
+            reveal) count as 0, so withholding a score can only move the effect towards 0.
+
+    Returns:
+        The median, or 0 if there are fewer than two judges.
     """
-    ordered = sorted(max(score, -SCORE_LIMIT_MICRONATS) for score in scores)
+    ordered = sorted(_as_number(score) if _is_given(score) else 0 for score in scores)
     if len(ordered) < 2:
         return 0
     lower, upper = ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2]
@@ -180,46 +201,79 @@ def effect(scores: Iterable[int]) -> int:
 def tally(
     opened: Collection[str], voters: Collection[str], reveals: Reveals, tolerance_micronats: int
 ) -> tuple[ProposalTally, ...]:
-    """What the scores say of each opened proposal; ``voters`` are all that were drawn."""
-    given = _given(opened, voters, reveals)
-    tallies = []
-    for node in ascending(opened):
-        scores = list(given.get(node, {}).values())
-        judges = len(voters) - (node in voters)
-        standing = _standing(scores, judges, tolerance_micronats) if node in given else Standing.FORFEITED
-        tallies.append(ProposalTally(node, standing, effect(scores)))
-    return tuple(tallies)
+    """Compute the standing and the effect of each opened proposal.
+
+    Args:
+        opened: The proposers that opened a proposal.
+        voters: All drawn voters, including those that sent nothing.
+        reveals: The scores that were revealed.
+        tolerance_micronats: The harm that an accepted proposal may do.
+
+    Returns:
+        One tally per proposal, ascending by node.
+    """
+    return tuple(
+        ProposalTally(node, _standing(scores.values(), tolerance_micronats), effect(scores.values()))
+        for node, scores in _scores_by_proposal(opened, voters, reveals).items()
+    )
 
 
-def _given(opened: Collection[str], voters: Collection[str], reveals: Reveals) -> _Given:
+def _scores_by_proposal(
+    opened: Collection[str], voters: Collection[str], reveals: Reveals
+) -> dict[str, _Scores]:
     return {
         node: {
-            voter: scores[place]
-            for voter, scores in reveals.items()
-            if voter != node and scores[place] != UNAVAILABLE_SCORE
+            voter: reveals[voter][index] if voter in reveals else None for voter in voters if voter != node
         }
-        for place, node in enumerate(ascending(opened))
-        if node in reveals or node not in voters
+        for index, node in enumerate(ascending(opened))
     }
 
 
-def _standing(scores: Sequence[int], judges: int, tolerance_micronats: int) -> Standing:
-    if len(scores) > 1 and set(scores) == {BROKEN_SCORE}:
+def _standing(scores: Collection[int | None], tolerance_micronats: int) -> Standing:
+    judges = len(scores)
+    given = [score for score in scores if _is_given(score)]
+    passed = sum(score >= -tolerance_micronats for score in given)
+    broken = given.count(BROKEN_SCORE)
+    missing = sum(score is None for score in scores)
+    # Broken carries a fine, which a single judge must not be able to impose.
+    if broken >= 2 and is_majority(broken, judges):
         return Standing.BROKEN
-    if not is_majority(len(scores), judges):
-        return Standing.UNSCORED
-    # Of two seats each has one judge: its word decides, but it is no effect and earns no points.
-    decisive = scores[0] if judges == 1 else effect(scores)
-    return Standing.ACCEPTED if decisive >= -tolerance_micronats else Standing.REFUSED
+    if is_majority(len(given) - passed, judges):
+        return Standing.REFUSED
+    if _is_at_least_half(passed, judges):
+        return Standing.ACCEPTED
+    return Standing.UNDECIDED if _is_at_least_half(passed + missing, judges) else Standing.UNSCORED
 
 
-def phase_after_tally(tallies: Iterable[ProposalTally]) -> Phase:
-    """Attesting if something is accepted; else Rejected, unless one is unscored or all are forfeited."""
-    standings = {each.standing for each in tallies}
-    if Standing.ACCEPTED in standings:
+def _is_given(score: int | None) -> TypeGuard[int]:
+    return score is not None and score != UNAVAILABLE_SCORE
+
+
+def _as_number(score: int) -> int:
+    """Map BROKEN to the lowest score."""
+    return max(score, -SCORE_LIMIT_MICRONATS)
+
+
+def _is_at_least_half(count: int, drawn: int) -> bool:
+    return 2 * count >= drawn
+
+
+def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int) -> Phase:
+    """Decide whether a tallied round goes on to Attesting, or closes as Rejected or Aborted.
+
+    Args:
+        tallies: The tallies of the opened proposals.
+        num_proposers: The number of drawn proposers, including those without a proposal.
+    """
+    accepted = sum(each.accepted for each in tallies)
+    refused = sum(each.refused for each in tallies)
+    if is_majority(refused, num_proposers):
+        return Phase.REJECTED
+    if any(each.standing is Standing.UNDECIDED for each in tallies):
+        return Phase.ABORTED
+    if _is_at_least_half(accepted, num_proposers) and is_majority(accepted + refused, num_proposers):
         return Phase.ATTESTING
-    is_undecided = Standing.UNSCORED in standings or standings <= {Standing.FORFEITED}
-    return Phase.ABORTED if is_undecided else Phase.REJECTED
+    return Phase.ABORTED
 
 
 def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule) -> tuple[int, ...]:
@@ -234,56 +288,123 @@ def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule)
 
 
 def outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
-    """How Attesting ends, and the aggregate if it is final; an attestation is a digest and a score."""
+    """Decide how Attesting ends.
+
+    Args:
+        attestations: The aggregate's digest and its score in micronats, per voter that attested.
+        voters: The number of drawn voters.
+
+    Returns:
+        The closing phase, and the aggregate's digest if that phase is Final.
+    """
     for digest in {digest for digest, _ in attestations}:
         scores = [score for attested, score in attestations if attested == digest]
-        if is_majority(len(scores), voters):
-            return (Phase.FINAL, digest) if effect(scores) >= 0 else (Phase.REJECTED, None)
+        in_favour = sum(score >= 0 for score in scores)
+        if is_majority(len(scores), voters) and _is_at_least_half(in_favour, voters):
+            return Phase.FINAL, digest
+        if is_majority(len(scores) - in_favour, voters):
+            return Phase.REJECTED, None
     return Phase.ABORTED, None
 
 
 # Points and faults
 
 
-def points(opened: Collection[str], voters: Collection[str], reveals: Reveals) -> dict[str, int]:
-    """What a final round credits, by node, and takes where it is negative."""
-    given = _given(opened, voters, reveals)
-    earned = {node: _for_proposing(given, node, is_voter=node in voters) for node in given}
-    share = (ROUND_POINTS - PROPOSERS_POINTS) // len(voters)
-    for node in voters:
-        earned[node] = earned.get(node, 0) + share * _ranking(given, node)
+def points(
+    *,
+    proposers: Collection[str],
+    voters: Collection[str],
+    opened: Collection[str],
+    reveals: Reveals,
+    tolerance_micronats: int,
+) -> dict[str, int]:
+    """Compute what a Final round credits to each node.
+
+    Only the proposer of a refused proposal can lose points. No node's vote changes its own pay as a proposer.
+
+    Args:
+        proposers: All drawn proposers.
+        voters: All drawn voters.
+        opened: The proposers that opened a proposal.
+        reveals: The scores that were revealed.
+        tolerance_micronats: The harm that an accepted proposal may do.
+
+    Returns:
+        Units by node, for every drawn node. The positive ones add up to at most ``ROUND_POINTS``.
+    """
+    scores = _scores_by_proposal(opened, voters, reveals)
+    decided = [
+        each for each in tally(opened, voters, reveals, tolerance_micronats) if each.accepted or each.refused
+    ]
+    earned = dict.fromkeys((*proposers, *voters), 0)
+    for proposal in decided:
+        earned[proposal.node] += _proposer_points(proposal, proposers, scores, tolerance_micronats)
+    for voter in reveals:
+        judged = [each for each in decided if each.node != voter]
+        earned[voter] += _voter_points(voter, len(voters), judged, scores, tolerance_micronats)
     return earned
 
 
-def _effect_if_praised(scores: Mapping[str, int], by: str) -> int:
-    """The effect if this voter had given the highest score, whatever it said, UNAVAILABLE included."""
-    return effect({**scores, by: SCORE_LIMIT_MICRONATS}.values())
+def _proposer_points(
+    proposal: ProposalTally,
+    proposers: Collection[str],
+    scores: Mapping[str, _Scores],
+    tolerance_micronats: int,
+) -> int:
+    """Share the proposers' points in proportion to each proposal's margin above the refusal threshold.
 
-
-def _for_proposing(given: _Given, node: str, *, is_voter: bool) -> int:
-    own = effect(given[node].values())
-    if own == 0:
+    Leave-one-out effects of equally good proposals are noise around 0. Measured from the threshold instead of
+    from 0, that noise is small beside the margin.
+    """
+    margin = tolerance_micronats + proposal.effect_micronats
+    if proposal.refused:
+        # With a single judge the effect is 0, which must not earn a refused proposal anything.
+        margin = min(margin, 0)
+    if margin == 0:
         return 0
+    # A rival counts as if this proposer had given it the top score, and a missing one as having no effect.
+    # So neither voting a rival down nor having its proposal dropped raises this proposer's share.
     rivals = sum(
-        max(0, _effect_if_praised(scores, node) if is_voter else effect(scores.values()))
-        for rival, scores in given.items()
-        if rival != node
+        max(
+            0, tolerance_micronats + _effect_with(scores.get(rival, {}), proposal.node, SCORE_LIMIT_MICRONATS)
+        )
+        for rival in proposers
+        if rival != proposal.node
     )
-    return _sign(own) * (PROPOSERS_POINTS * abs(own) // (abs(own) + rivals))
+    share = PROPOSERS_POINTS * abs(margin) // (abs(margin) + rivals)
+    return share if margin > 0 else -share
 
 
-def _ranking(given: _Given, voter: str) -> int:
-    """1 if it scored what the others found best above what they found worst, −1 for the reverse, else 0."""
-    judged = [scores for scores in given.values() if voter in scores]
+def _voter_points(
+    voter: str,
+    num_voters: int,
+    judged: Collection[ProposalTally],
+    scores: Mapping[str, _Scores],
+    tolerance_micronats: int,
+) -> int:
+    """Scale a voter's equal share by how well its verdicts and its ranking agree with the other judges'."""
     if not judged:
         return 0
-    effects = [_effect_if_praised(scores, voter) for scores in judged]
-    best, worst = judged[effects.index(max(effects))], judged[effects.index(min(effects))]
-    return _sign(best[voter] - worst[voter])
+    given = {each.node: score for each in judged if _is_given(score := scores[each.node][voter])}
+    agreed = sum(
+        (given[each.node] >= -tolerance_micronats) == each.accepted for each in judged if each.node in given
+    )
+    # Each pair of proposals weighs as much as the other judges found them apart, so close calls cost little.
+    reference = {each.node: _effect_with(scores[each.node], voter, 0) for each in judged}
+    ranked_right = total = 0
+    for worse, better in combinations(sorted(reference, key=reference.__getitem__), 2):
+        gap = reference[better] - reference[worse]
+        total += gap
+        if worse in given and better in given and _as_number(given[better]) > _as_number(given[worse]):
+            ranked_right += gap
+    if num_voters < MIN_VOTERS_FOR_RANKING or total == 0:
+        ranked_right = total = 1
+    return VOTERS_POINTS // num_voters * agreed * ranked_right // (len(judged) * total)
 
 
-def _sign(number: int) -> int:
-    return (number > 0) - (number < 0)
+def _effect_with(scores: _Scores, node: str, score: int) -> int:
+    """Return the effect if this node, where it is a judge, had given this score."""
+    return effect(score if judge == node else given for judge, given in scores.items())
 
 
 def faults(

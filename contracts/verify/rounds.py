@@ -185,7 +185,8 @@ class RoundChecks:
         view, terms = self.view, self._terms
         is_late = self._log.now_unix_s > view.deadline_unix_s
         if view.phase is Phase.REQUESTED:
-            if is_late or self._log.block > view.seed_block + _SEED_WINDOW_BLOCKS:
+            is_seed_overdue = is_late and self._log.block <= view.seed_block
+            if is_seed_overdue or self._log.block > view.seed_block + _SEED_WINDOW_BLOCKS:
                 self.abort()
             else:
                 self._draw()
@@ -194,10 +195,10 @@ class RoundChecks:
             fact = f"the nodes whose {_MESSAGES[view.phase][1]} is missing when the phase ends early"
             self._same(fact, (), self._awaited())
         answers = len(self._answered(view.phase))
-        is_vote = view.phase >= Phase.COMMITTING
+        drawn = view.voters if view.phase >= Phase.COMMITTING else view.proposers
         if view.phase is Phase.ATTESTING:
             self._end_attesting()
-        elif not answers or (is_vote and not settlement.is_majority(answers, len(view.voters))):
+        elif not settlement.is_majority(answers, len(drawn)):
             self._settle(Phase.ABORTED)
         elif view.phase is Phase.TRAINING:
             self._enter(Phase.OPENING, view.context, terms.revealing_s)
@@ -250,7 +251,7 @@ class RoundChecks:
         digests = (each.adapter_digest for each in view.proposals)
         self.view = replace(view, proposals=tuple(map(ProposalView, nodes, digests, standings, effects)))
         self._check_accepted()
-        phase = settlement.phase_after_tally(tallies)
+        phase = settlement.phase_after_tally(tallies, len(view.proposers))
         if phase.closed:
             self._settle(phase)
         else:
@@ -308,7 +309,15 @@ class RoundChecks:
 
     def _settle(self, phase: Phase) -> None:
         view, opened = self.view, self._answered(Phase.OPENING)
-        points = settlement.points(opened, view.voters, self._reveals()) if phase is Phase.FINAL else {}
+        points = {}
+        if phase is Phase.FINAL:
+            points = settlement.points(
+                proposers=view.proposers,
+                voters=view.voters,
+                opened=opened,
+                reveals=self._reveals(),
+                tolerance_micronats=self._terms.tolerance_micronats,
+            )
         faults = settlement.faults(
             last_phase=view.phase,
             proposers=view.proposers,

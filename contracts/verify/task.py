@@ -126,7 +126,9 @@ class TaskChecks:
         if checks.view.phase.closed:
             self._aborts_in_a_row += 1
             self._close(checks)
-            if self._aborts_in_a_row == settlement.ABORTS_UNTIL_PAUSE and not self.view.is_over:
+            has_no_draw = not checks.view.proposers
+            must_pause = has_no_draw or self._aborts_in_a_row == settlement.ABORTS_UNTIL_PAUSE
+            if must_pause and not self.view.is_over:
                 self._set_paused(True)
 
     def expire(self) -> None:

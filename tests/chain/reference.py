@@ -400,22 +400,21 @@ class Reference:
             revealed=state.reveals,
             tallies=state.tallies,
         )
+        has_no_seed = state.phase is Phase.REQUESTED
         self._close(task, phase, faults)
         task.aborts = task.aborts + 1 if phase is Phase.ABORTED else 0
         if task.is_cancelled or len(task.played) == terms.rounds:
             self._end(task)
-        elif task.aborts == settlement.ABORTS_UNTIL_PAUSE:
+        elif has_no_seed or task.aborts == settlement.ABORTS_UNTIL_PAUSE:
             self._set_paused(task, True)
 
     def _end_phase(self, task: Task, state: Round) -> Phase:
         match state.phase:
-            case Phase.REQUESTED if (
-                self.now <= state.deadline_unix_s and self._chain.block <= state.seed_block + 256
-            ):
+            case Phase.REQUESTED if state.seed_block < self._chain.block <= state.seed_block + 256:
                 return self._draw(task, state)
-            case Phase.TRAINING if state.seals:
+            case Phase.TRAINING if settlement.is_majority(len(state.seals), len(state.proposers)):
                 return Phase.OPENING
-            case Phase.OPENING if state.opened:
+            case Phase.OPENING if settlement.is_majority(len(state.opened), len(state.proposers)):
                 state.context = settlement.committing_context(state.context, state.opened)
                 return Phase.COMMITTING
             case Phase.COMMITTING if settlement.is_majority(len(state.commitments), len(state.voters)):
@@ -454,7 +453,7 @@ class Reference:
         self.events.append(
             events.Tallied(*task.place, *_columns(state.tallies, "node", "standing", "effect_micronats"))
         )
-        phase = settlement.phase_after_tally(state.tallies)
+        phase = settlement.phase_after_tally(state.tallies, len(state.proposers))
         if phase is Phase.ATTESTING:
             state.context = settlement.attesting_context(state.context, state.tallies)
         return phase
@@ -466,7 +465,15 @@ class Reference:
     def _close(self, task: Task, phase: Phase, faults: dict[str, Fault]) -> None:
         state = task.latest
         self._enter(task, phase, 0)
-        earned = settlement.points(state.opened, state.voters, state.reveals) if phase is Phase.FINAL else {}
+        earned = {}
+        if phase is Phase.FINAL:
+            earned = settlement.points(
+                proposers=state.proposers,
+                voters=state.voters,
+                opened=state.opened,
+                reveals=state.reveals,
+                tolerance_micronats=task.terms.tolerance_micronats,
+            )
         state.results, state.closed_unix_s = settlement.results(earned, faults), self.now
         task.points.update(self._by_group(state))
         task.parent_digest = state.aggregate_digest or state.parent_digest
