@@ -146,7 +146,7 @@ test-contracts: setup ## the Solidity tests (Forge, with fuzzing)
 	cd $(EVM) && $(FORGE) test --offline
 
 .PHONY: bench
-bench: setup ## measure against targets; ONLY=gas,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,demo,training; DATA=folder for training; writes var/bench/NAME.json
+bench: setup ## measure against targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,demo,training; DATA=folder for training; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 .PHONY: check

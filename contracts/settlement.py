@@ -10,6 +10,7 @@ The rules, with their reasons, are in docs/protocol.md.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import cached_property
 from itertools import combinations
 from typing import TypeGuard
 
@@ -310,101 +311,110 @@ def outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Pha
 # Points and faults
 
 
-def points(
-    *,
-    proposers: Collection[str],
-    voters: Collection[str],
-    opened: Collection[str],
-    reveals: Reveals,
-    tolerance_micronats: int,
-) -> dict[str, int]:
-    """Compute what a Final round credits to each node.
+@dataclass(frozen=True)
+class Votes:
+    """Everything that the points of a round follow from.
 
-    Only the proposer of a refused proposal can lose points. No node's vote changes its own pay as a proposer.
-
-    Args:
+    Attributes:
         proposers: All drawn proposers.
         voters: All drawn voters.
         opened: The proposers that opened a proposal.
         reveals: The scores that were revealed.
         tolerance_micronats: The harm that an accepted proposal may do.
-
-    Returns:
-        Units by node, for every drawn node. The positive ones add up to at most ``ROUND_POINTS``.
     """
-    scores = _scores_by_proposal(opened, voters, reveals)
-    decided = [
-        each for each in tally(opened, voters, reveals, tolerance_micronats) if each.accepted or each.refused
-    ]
-    earned = dict.fromkeys((*proposers, *voters), 0)
-    for proposal in decided:
-        earned[proposal.node] += _proposer_points(proposal, proposers, scores, tolerance_micronats)
-    for voter in reveals:
-        judged = [each for each in decided if each.node != voter]
-        earned[voter] += _voter_points(voter, len(voters), judged, scores, tolerance_micronats)
-    return earned
+
+    proposers: Collection[str]
+    voters: Collection[str]
+    opened: Collection[str]
+    reveals: Reveals
+    tolerance_micronats: int
+
+    @cached_property
+    def scores(self) -> Mapping[str, _Scores]:
+        """The judges' scores, by proposer."""
+        return _scores_by_proposal(self.opened, self.voters, self.reveals)
+
+    @cached_property
+    def decided(self) -> tuple[ProposalTally, ...]:
+        """The tallies of the proposals that were accepted or refused."""
+        tallies = tally(self.opened, self.voters, self.reveals, self.tolerance_micronats)
+        return tuple(each for each in tallies if each.accepted or each.refused)
+
+    def effect_with(self, proposer: str, node: str, score: int) -> int:
+        """Return a proposal's effect with the judge ``node``'s score replaced; 0 if it was not opened."""
+        scores = self.scores.get(proposer, {})
+        return effect(score if judge == node else given for judge, given in scores.items())
 
 
-def _proposer_points(
-    proposal: ProposalTally,
-    proposers: Collection[str],
-    scores: Mapping[str, _Scores],
-    tolerance_micronats: int,
-) -> int:
+def points(votes: Votes) -> dict[str, int]:
+    """Return the units that a Final round credits to each drawn node.
+
+    The positive ones add up to at most ``ROUND_POINTS``. Only a refused proposal loses points.
+    """
+    proposing, voting = proposer_points(votes), voter_points(votes)
+    return {node: proposing.get(node, 0) + voting.get(node, 0) for node in (*votes.proposers, *votes.voters)}
+
+
+def proposer_points(votes: Votes) -> dict[str, int]:
     """Share the proposers' points in proportion to each proposal's margin above the refusal threshold.
 
     Leave-one-out effects of equally good proposals are noise around 0. Measured from the threshold instead of
     from 0, that noise is small beside the margin.
+
+    Returns:
+        Units by proposer, for the proposals that were accepted or refused.
     """
-    margin = tolerance_micronats + proposal.effect_micronats
+    return {proposal.node: _proposer_share(votes, proposal) for proposal in votes.decided}
+
+
+def _proposer_share(votes: Votes, proposal: ProposalTally) -> int:
+    margin = votes.tolerance_micronats + proposal.effect_micronats
     if proposal.refused:
         # With a single judge the effect is 0, which must not earn a refused proposal anything.
         margin = min(margin, 0)
     if margin == 0:
         return 0
-    # A rival counts as if this proposer had given it the top score, and a missing one as having no effect.
-    # So neither voting a rival down nor having its proposal dropped raises this proposer's share.
+    # A rival counts as if this proposer had given it the top score, so voting it down gains nothing. A
+    # rival without a proposal counts with an effect of 0, so its share does not go to the others.
     rivals = sum(
-        max(
-            0, tolerance_micronats + _effect_with(scores.get(rival, {}), proposal.node, SCORE_LIMIT_MICRONATS)
-        )
-        for rival in proposers
+        max(0, votes.tolerance_micronats + votes.effect_with(rival, proposal.node, SCORE_LIMIT_MICRONATS))
+        for rival in votes.proposers
         if rival != proposal.node
     )
     share = PROPOSERS_POINTS * abs(margin) // (abs(margin) + rivals)
     return share if margin > 0 else -share
 
 
-def _voter_points(
-    voter: str,
-    num_voters: int,
-    judged: Collection[ProposalTally],
-    scores: Mapping[str, _Scores],
-    tolerance_micronats: int,
-) -> int:
-    """Scale a voter's equal share by how well its verdicts and its ranking agree with the other judges'."""
+def voter_points(votes: Votes) -> dict[str, int]:
+    """Scale each voter's equal share by how well its verdicts and its ranking agree with the other judges'.
+
+    Returns:
+        Units by voter, never negative, for the voters that revealed.
+    """
+    return {voter: _voter_share(votes, voter) for voter in votes.reveals}
+
+
+def _voter_share(votes: Votes, voter: str) -> int:
+    judged = {each.node: each for each in votes.decided if each.node != voter}
     if not judged:
         return 0
-    given = {each.node: score for each in judged if _is_given(score := scores[each.node][voter])}
-    agreed = sum(
-        (given[each.node] >= -tolerance_micronats) == each.accepted for each in judged if each.node in given
-    )
-    # Each pair of proposals weighs as much as the other judges found them apart, so close calls cost little.
-    reference = {each.node: _effect_with(scores[each.node], voter, 0) for each in judged}
-    ranked_right = total = 0
-    for worse, better in combinations(sorted(reference, key=reference.__getitem__), 2):
+    given = {node: _as_number(score) for node in judged if _is_given(score := votes.scores[node][voter])}
+    agreed = sum((given[node] >= -votes.tolerance_micronats) == judged[node].accepted for node in given)
+
+    # Each pair of proposals weighs as much as the other judges found them apart. Both sums start from a
+    # quarter of the tolerance, so that ranking proposals wrongly costs little where they differ by noise.
+    reference = {node: votes.effect_with(node, voter, 0) for node in judged}
+    ranked_right = total = votes.tolerance_micronats // 4
+    for worse, better in combinations(sorted(judged, key=reference.__getitem__), 2):
         gap = reference[better] - reference[worse]
         total += gap
-        if worse in given and better in given and _as_number(given[better]) > _as_number(given[worse]):
+        if worse in given and better in given and given[better] > given[worse]:
             ranked_right += gap
-    if num_voters < MIN_VOTERS_FOR_RANKING or total == 0:
+    if len(votes.voters) < MIN_VOTERS_FOR_RANKING or total == 0:
         ranked_right = total = 1
-    return VOTERS_POINTS // num_voters * agreed * ranked_right // (len(judged) * total)
 
-
-def _effect_with(scores: _Scores, node: str, score: int) -> int:
-    """Return the effect if this node, where it is a judge, had given this score."""
-    return effect(score if judge == node else given for judge, given in scores.items())
+    full_share = VOTERS_POINTS // len(votes.voters)
+    return full_share * agreed * ranked_right // (len(judged) * total)
 
 
 def faults(

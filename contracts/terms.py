@@ -158,10 +158,10 @@ class Terms(BaseModel):
             f"There is at most {duration_text(self.training_s)} to train, {duration_text(self.committing_s)} "
             f"to score, {duration_text(self.revealing_s)} each to open a proposal and to reveal a vote, and "
             f"{duration_text(self.attesting_s)} to attest the result.",
-            "An adapter counts for the median of what the others measure on their own records; it is "
-            f"accepted if most of them scored it and it harms by no more than {tolerance} nats per token.",
-            "A final round has 1,000 points, 600 for proposers by what they added and 400 for voters who "
-            "score the best adapter above the worst; harm and the reverse order cost points.",
+            "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
+            f"that it harms by no more than {tolerance} nats per token.",
+            "A final round has 1,000 points, 600 for proposers by their margin above that limit and 400 for "
+            "voters whose scores agree with the others'; only a refused adapter costs points.",
             f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing answer counts "
             "only when most of those asked did answer.",
             f"The council can pause or cancel the task, and has {duration_text(self.appeal_s)} after a round "

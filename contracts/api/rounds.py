@@ -9,7 +9,7 @@ from contracts.api.ledger import FaultAnswer, PointsAnswer
 from contracts.digests import Digest
 from contracts.phase import Phase
 
-StandingName = Literal["unscored", "refused", "accepted", "broken", "forfeited"]
+StandingName = Literal["unscored", "refused", "accepted", "broken", "undecided"]
 _PHASES = {phase.label: phase for phase in Phase}
 
 PhaseByLabel = Annotated[

@@ -309,15 +309,9 @@ class RoundChecks:
 
     def _settle(self, phase: Phase) -> None:
         view, opened = self.view, self._answered(Phase.OPENING)
-        points = {}
-        if phase is Phase.FINAL:
-            points = settlement.points(
-                proposers=view.proposers,
-                voters=view.voters,
-                opened=opened,
-                reveals=self._reveals(),
-                tolerance_micronats=self._terms.tolerance_micronats,
-            )
+        tolerance_micronats = self._terms.tolerance_micronats
+        votes = settlement.Votes(view.proposers, view.voters, opened, self._reveals(), tolerance_micronats)
+        points = settlement.points(votes) if phase is Phase.FINAL else {}
         faults = settlement.faults(
             last_phase=view.phase,
             proposers=view.proposers,

@@ -133,7 +133,9 @@ def what_happened(resource: RoundAnswer) -> str:
             return f": next parent {resource.aggregate_digest[:18]}…"
         case Phase.REJECTED:
             why = (
-                "the aggregate is worse than the parent" if resource.attestations else "nothing was accepted"
+                "the aggregate is worse than the parent"
+                if resource.attestations
+                else "most proposals were refused"
             )
             return f": {why} ({_counts(resource)}); the parent is kept"
         case Phase.ABORTED:

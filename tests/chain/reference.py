@@ -465,15 +465,11 @@ class Reference:
     def _close(self, task: Task, phase: Phase, faults: dict[str, Fault]) -> None:
         state = task.latest
         self._enter(task, phase, 0)
-        earned = {}
-        if phase is Phase.FINAL:
-            earned = settlement.points(
-                proposers=state.proposers,
-                voters=state.voters,
-                opened=state.opened,
-                reveals=state.reveals,
-                tolerance_micronats=task.terms.tolerance_micronats,
-            )
+        tolerance_micronats = task.terms.tolerance_micronats
+        votes = settlement.Votes(
+            state.proposers, state.voters, state.opened, state.reveals, tolerance_micronats
+        )
+        earned = settlement.points(votes) if phase is Phase.FINAL else {}
         state.results, state.closed_unix_s = settlement.results(earned, faults), self.now
         task.points.update(self._by_group(state))
         task.parent_digest = state.aggregate_digest or state.parent_digest

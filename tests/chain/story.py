@@ -23,7 +23,7 @@ class Story:
     task: int
     """With money."""
     other_task: int
-    """Without. Paused by four aborted rounds, and expired with a round open."""
+    """Without. Paused by a lost seed, then by four aborted rounds, and expired with a round open."""
     final: int
     faulty: int
     """Final and voided, with every kind of fault, and a voter that attests otherwise."""
@@ -76,6 +76,8 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
     stage.answer(task, paused, Acts(hiding_voters=frozenset({rotating})))
     stage.order(Pause(task=task))
     stage.order(Unpause(task=task))
+    _lose_a_seed(stage, other_task)
+    stage.order(Unpause(task=other_task))
     _abort_four_times(stage, other_task)
 
     last = stage.play(task, stage.open_round(task), Acts(), until=Phase.COMMITTING)
@@ -95,16 +97,15 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
 
 def _faulty_round(stage: Stage, task: int) -> int:
     number = stage.open_round(task)
-    silent, unopened, broken, hiding, dissenting = stage.view(task, number).proposers
+    unopened, broken, hiding, dissenting, _ = stage.view(task, number).proposers
     acts = Acts(
-        silent_proposers=frozenset({silent}),
         unopened=frozenset({unopened}),
         broken=frozenset({broken}),
         hiding_voters=frozenset({hiding}),
         attested={dissenting: sha256_digest(b"another aggregate")},
     )
     standings = {each.standing for each in stage.view(task, stage.play(task, number, acts)).proposals}
-    assert standings == {Standing.ACCEPTED, Standing.BROKEN, Standing.FORFEITED}
+    assert standings == {Standing.ACCEPTED, Standing.BROKEN}
     assert stage.views.read(int, "Rounds", "pointsOf", task, stage.views.node(broken).group) < 0
     return number
 
@@ -125,12 +126,22 @@ def _replace_member(stage: Stage) -> None:
     del stage.council[leaving]
 
 
+def _lose_a_seed(stage: Stage, task: int) -> None:
+    stage.request_round(task)
+    stage.rpc("anvil_mine", hex(257))
+    stage.rounds("advance", task)
+    assert stage.views.task(task).is_paused
+
+
 def _abort_four_times(stage: Stage, task: int) -> None:
-    """The seed is lost; the draw comes too late; nobody proposes; nobody opens."""
-    for delay in (("anvil_mine", hex(257)), ("evm_increaseTime", PHASE_S + 1)):
-        stage.request_round(task)
-        stage.rpc(*delay)
-        stage.rounds("advance", task)
+    """Nobody proposes, after a late draw; one proposes; nobody opens; too few attest."""
     everybody = frozenset(stage.nodes)
-    for acts in (Acts(silent_proposers=everybody), Acts(unopened=everybody)):
+    late = stage.request_round(task)
+    stage.rpc("evm_increaseTime", PHASE_S + 1)
+    stage.rpc("evm_mine")
+    stage.rounds("advance", task)
+    stage.play(task, late, Acts(silent_proposers=everybody))
+    number = stage.open_round(task)
+    stage.play(task, number, Acts(silent_proposers=frozenset(stage.view(task, number).proposers[1:])))
+    for acts in (Acts(unopened=everybody), Acts(silent_attesters=everybody)):
         stage.play(task, stage.open_round(task), acts)

@@ -103,7 +103,7 @@ def test_a_story_with_everything_in_it_is_ok(story: Story, honest: TaskFacts) ->
         isinstance(e.event, SignedEvent) and concerns(e.event, story.task) for e in honest.events
     )
     other = verify(story.stage, story.other_task)
-    assert (other.wrong, other.notes, len(other.rounds)) == (None, (), 5)
+    assert (other.wrong, other.notes, len(other.rounds)) == (None, (), 6)
 
 
 def test_a_gate_that_is_not_the_deployments_treasury_is_counted_as_not_checked(story: Story) -> None:

@@ -72,19 +72,20 @@ def points(report: RunReport) -> dict[str, int]:
     return {report.networks[node]: earned for node, earned in report.points.items()}
 
 
-def test_of_four_one_poisons_and_one_is_late(tmp_path: Path) -> None:
+def test_of_five_one_poisons_and_one_is_late(tmp_path: Path) -> None:
+    """Of four, the missing vote could tip each honest proposal, and the round would be aborted."""
     late = late_in("train", "evaluate")
-    report = one_round(tmp_path, north=None, south=None, late=late, poisoner=POISONING_COMMAND)
-    assert standings(report) == {"north": "accepted", "south": "accepted", "poisoner": "refused"}
+    report = one_round(tmp_path, north=None, south=None, east=None, late=late, poisoner=POISONING_COMMAND)
+    assert standings(report) == dict.fromkeys(("north", "south", "east"), "accepted") | {
+        "poisoner": "refused"
+    }
     assert report.rounds[0].faults == {"late": "silent"}
     assert points(report)["poisoner"] < 0
 
 
-def test_of_three_one_poisons_and_one_is_late_with_its_adapter(tmp_path: Path) -> None:
-    """Without its vote too, one word would stand against one, and the round would be played again."""
-    # The one honest adapter must help by itself. That of the first toy network harms by 0.27 nats.
-    report = one_round(tmp_path, late=late_in("train"), north=None, poisoner=POISONING_COMMAND)
-    assert standings(report) == {"north": "accepted", "poisoner": "refused"}
+def test_of_four_one_poisons_and_one_is_late_with_its_adapter(tmp_path: Path) -> None:
+    report = one_round(tmp_path, north=None, south=None, late=late_in("train"), poisoner=POISONING_COMMAND)
+    assert standings(report) == {"north": "accepted", "south": "accepted", "poisoner": "refused"}
     assert report.rounds[0].faults == {"late": "silent"}
     assert points(report)["poisoner"] < 0
 

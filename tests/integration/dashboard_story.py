@@ -326,9 +326,8 @@ class Story:
         self.tally(number, scores)
         self.attest(number)
         faults = {voter: Fault.UNREVEALED for voter in VOTERS if voter not in scores}
-        self.close(
-            number, Phase.FINAL, settlement.results(settlement.points(PROPOSED, VOTERS, scores), faults)
-        )
+        votes = settlement.Votes(PROPOSED, VOTERS, PROPOSED, scores, TERMS.tolerance_micronats)
+        self.close(number, Phase.FINAL, settlement.results(settlement.points(votes), faults))
 
     def play_round(self, number: int, scores: settlement.Reveals = HONEST) -> None:
         """A whole round."""

@@ -1,47 +1,62 @@
 """What holds for the settlement of any round."""
 
+from dataclasses import replace
+
 from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts import settlement
 from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
+from contracts.settlement import Votes
 from tests.unit.protocol_examples import address, digest
 
 NODES = st.sampled_from([address(number) for number in range(1, 8)])
 NUMBERS = st.integers(-3, 3) | st.integers(-SCORE_LIMIT_MICRONATS, SCORE_LIMIT_MICRONATS)
 SCORES = NUMBERS | st.sampled_from([BROKEN_SCORE, UNAVAILABLE_SCORE])
-Round = tuple[list[str], list[str], dict[str, list[int]]]
+TOLERANCES = st.sampled_from([0, 2, 50_000])
 
 
 @st.composite
-def rounds(draw: st.DrawFn) -> Round:
-    """Who opened a proposal, who was drawn to vote, and what most of these revealed."""
-    opened = draw(st.lists(NODES, min_size=1, max_size=4, unique=True))
+def rounds(draw: st.DrawFn) -> Votes:
+    """Generate a draw, the proposals that were opened, and the reveals of most voters."""
+    proposers = draw(st.lists(NODES, min_size=2, max_size=4, unique=True))
+    opened = proposers[: draw(st.integers(1, len(proposers)))]
     voters = draw(st.lists(NODES, min_size=3, unique=True))
     revealed = voters[: draw(st.integers(len(voters) // 2 + 1, len(voters)))]
-    return opened, voters, {voter: [draw(SCORES) for _ in opened] for voter in revealed}
+    reveals = {voter: [draw(SCORES) for _ in opened] for voter in revealed}
+    return Votes(proposers, voters, opened, reveals, draw(TOLERANCES))
 
 
 @given(rounds())
-def test_a_round_gives_no_more_than_it_has_in_whatever_order_messages_came(played: Round) -> None:
-    opened, voters, reveals = played
-    backwards = (opened[::-1], voters[::-1], dict(reversed(reveals.items())))
-    earned = settlement.points(*played)
-    assert sum(max(0, units) for units in earned.values()) <= settlement.ROUND_POINTS
-    assert settlement.points(*backwards) == earned
-    assert settlement.tally(*backwards, 1) == settlement.tally(*played, 1)
-
-
-@given(rounds(), SCORES, SCORES)
-def test_no_score_changes_what_its_voter_earns_as_a_proposer(played: Round, one: int, other: int) -> None:
-    opened, voters, reveals = played
-    node = opened[0]
-    # Equal scores earn a voter nothing, so what is left is the proposer's.
-    first, second = (
-        settlement.points(opened, {node, *voters}, reveals | {node: [score] * len(opened)})[node]
-        for score in (one, other)
+def test_a_round_gives_no_more_than_it_has_in_whatever_order_messages_came(votes: Votes) -> None:
+    backwards = Votes(
+        [*votes.proposers][::-1],
+        [*votes.voters][::-1],
+        [*votes.opened][::-1],
+        dict(reversed([*votes.reveals.items()])),
+        votes.tolerance_micronats,
     )
-    assert first == second
+    earned = settlement.points(votes)
+    assert sum(max(0, units) for units in earned.values()) <= settlement.ROUND_POINTS
+    assert settlement.points(backwards) == earned
+
+
+@given(rounds())
+def test_only_a_refused_proposal_loses_points(votes: Votes) -> None:
+    in_debt = {node for node, units in settlement.points(votes).items() if units < 0}
+    assert in_debt <= {each.node for each in votes.decided if each.refused}
+
+
+@given(rounds(), st.data())
+def test_no_vote_changes_what_its_voter_earns_as_a_proposer(votes: Votes, data: st.DataObject) -> None:
+    for node in {*votes.opened} & {*votes.voters}:
+        withheld = {voter: scores for voter, scores in votes.reveals.items() if voter != node}
+        changed = withheld | {node: [data.draw(SCORES) for _ in votes.opened]}
+        pay = {
+            settlement.proposer_points(replace(votes, reveals=reveals)).get(node)
+            for reveals in (votes.reveals, withheld, changed)
+        }
+        assert len(pay) == 1
 
 
 @given(st.lists(NUMBERS, min_size=2, max_size=7), st.lists(NUMBERS, max_size=6))

@@ -164,9 +164,11 @@ class SimRound:
             case Phase.REQUESTED:
                 self._enter(Phase.TRAINING)
             case Phase.TRAINING if late or self.proposals.keys() == set(self.proposers):
-                self._enter(Phase.OPENING if self.proposals else Phase.ABORTED)
+                has_quorum = is_majority(len(self.proposals), len(self.proposers))
+                self._enter(Phase.OPENING if has_quorum else Phase.ABORTED)
             case Phase.OPENING if late or self.openings.keys() == self.proposals.keys():
-                self._enter(Phase.COMMITTING if self.openings else Phase.ABORTED)
+                has_quorum = is_majority(len(self.openings), len(self.proposers))
+                self._enter(Phase.COMMITTING if has_quorum else Phase.ABORTED)
             case Phase.COMMITTING if late or self.commits.keys() == set(self.voters):
                 self._enter(
                     Phase.REVEALING if is_majority(len(self.commits), len(self.voters)) else Phase.ABORTED
@@ -177,7 +179,7 @@ class SimRound:
                         self.openings, self.voters, self._scores(), self.tolerance_micronats
                     )
                     self.tallies = {each.node: each for each in tallies}
-                self._enter(settlement.phase_after_tally(self.tallies.values()))
+                self._enter(settlement.phase_after_tally(self.tallies.values(), len(self.proposers)))
             case Phase.ATTESTING if late or self.attestations.keys() == set(self.voters):
                 said = [(each.aggregate_digest, each.score_micronats) for each in self.attestations.values()]
                 self._enter(settlement.outcome(said, len(self.voters))[0])
@@ -194,7 +196,11 @@ class SimRound:
                 revealed=self.reveals,
                 tallies=self.tallies.values(),
             )
-            points = settlement.points(self.openings, self.voters, self._scores())
+            points = settlement.points(
+                settlement.Votes(
+                    self.proposers, self.voters, self.openings, self._scores(), self.tolerance_micronats
+                )
+            )
             self.results = settlement.results(points if phase is Phase.FINAL else {}, faults)
         self.phase = phase
         self.deadline_unix_s = 0 if phase.closed else int(self.clock.now_unix_s()) + PHASE_S

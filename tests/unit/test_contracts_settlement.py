@@ -8,7 +8,7 @@ from contracts.messages import BROKEN_SCORE as BROKEN
 from contracts.messages import SCORE_LIMIT_MICRONATS as LIMIT
 from contracts.messages import UNAVAILABLE_SCORE as UNAVAILABLE
 from contracts.phase import Phase
-from contracts.settlement import Fault, ProposalTally, Result, Standing
+from contracts.settlement import Fault, ProposalTally, Result, Standing, Votes
 from tests.unit.protocol_examples import address, digest
 
 A, B, C, D, E = NODES = tuple(address(number) for number in range(1, 6))
@@ -45,9 +45,11 @@ def test_every_order_of_the_seats_can_be_drawn() -> None:
         ([9, -7, 2], 2),
         ([-1, -2, -3, -4], -2),
         ([BROKEN, BROKEN, 5], -LIMIT),
+        ([9, 4, None], 4),
+        ([9, None, UNAVAILABLE], 0),
     ],
 )
-def test_the_effect_is_the_median_nearest_to_zero(scores: list[int], effect: int) -> None:
+def test_the_effect_is_the_median_nearest_to_zero(scores: list[int | None], effect: int) -> None:
     assert settlement.effect(scores) == effect
 
 
@@ -58,12 +60,17 @@ def test_the_effect_is_the_median_nearest_to_zero(scores: list[int], effect: int
         ([-10, -10], Standing.ACCEPTED, -10),
         ([-11, -11], Standing.REFUSED, -11),
         ([5, 6, None], Standing.ACCEPTED, 5),
-        ([5, 6, None, UNAVAILABLE], Standing.UNSCORED, 5),
-        ([5, UNAVAILABLE], Standing.UNSCORED, 0),
-        ([BROKEN, BROKEN, None, UNAVAILABLE], Standing.BROKEN, -LIMIT),
-        ([BROKEN, BROKEN, 5], Standing.REFUSED, -LIMIT),
+        ([5, 6, None, UNAVAILABLE], Standing.ACCEPTED, 0),
+        ([5, -LIMIT], Standing.ACCEPTED, 0),
+        ([5, UNAVAILABLE], Standing.ACCEPTED, 0),
+        ([5, -LIMIT, None], Standing.UNDECIDED, 0),
+        ([5, -LIMIT, UNAVAILABLE], Standing.UNSCORED, 0),
+        ([BROKEN, BROKEN, None], Standing.BROKEN, -LIMIT),
+        ([BROKEN, BROKEN, 5], Standing.BROKEN, -LIMIT),
+        ([BROKEN, -11, 5], Standing.REFUSED, -11),
+        ([BROKEN, BROKEN, UNAVAILABLE, UNAVAILABLE], Standing.UNSCORED, 0),
         ([-LIMIT, -LIMIT], Standing.REFUSED, -LIMIT),
-        ([BROKEN, None], Standing.UNSCORED, 0),
+        ([BROKEN, None], Standing.UNDECIDED, 0),
         ([-10], Standing.ACCEPTED, 0),
         ([-11], Standing.REFUSED, 0),
         ([BROKEN], Standing.REFUSED, 0),
@@ -78,52 +85,91 @@ def test_a_standing_follows_from_the_scores_of_the_others(
     assert settlement.tally([A], said, reveals, 10) == (ProposalTally(A, standing, effect),)
 
 
-def test_who_keeps_its_vote_back_forfeits_its_proposal() -> None:
-    reveals = {B: [9], C: [9]}
-    assert settlement.tally([A], [A, B, C], reveals, 0) == (ProposalTally(A, Standing.FORFEITED, 0),)
-    assert settlement.points([A], [A, B, C], reveals) == {A: 0, B: 0, C: 0}
+def everybody_votes(reveals: dict[str, list[int]], nodes: tuple[str, ...], tolerance: int = 100) -> Votes:
+    return Votes(nodes, nodes, nodes, reveals, tolerance)
 
 
-@pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D)], ids=["three", "four, one late"])
-def test_a_poisoner_who_votes_the_others_down_keeps_only_itself_out(voters: tuple[str, ...]) -> None:
-    reveals = {A: [40, 30, -900], B: [50, 20, -800], C: [-LIMIT, -LIMIT, LIMIT]}
-    assert [each.accepted for each in settlement.tally([A, B, C], voters, reveals, 0)] == [True, True, False]
-    earned = settlement.points([A, B, C], voters, reveals)
-    assert earned[C] < 0 == earned[A] == earned[B]
+def test_proposers_are_paid_by_their_margin_above_the_threshold() -> None:
+    votes = Votes([A, B], [C, D], [A, B], {C: [200, 0], D: [200, 0]}, 100)
+    assert settlement.proposer_points(votes) == {A: 450_000, B: 150_000}
 
 
-def test_one_of_three_can_keep_both_rivals_out_by_saying_unavailable_but_earns_no_more() -> None:
-    reveals = {A: [0, UNAVAILABLE, UNAVAILABLE], B: [9, 0, 9], C: [9, 9, 0]}
-    assert [each.accepted for each in settlement.tally(reveals, reveals, reveals, 0)] == [True, False, False]
-    assert settlement.points(reveals, reveals, reveals) == {A: 200_000, B: 0, C: 0}
+def test_harm_beyond_the_tolerance_costs_its_share_rounded_towards_zero() -> None:
+    votes = Votes([A, B], [C, D], [A, B], {C: [500, -200], D: [500, -200]}, 100)
+    assert settlement.points(votes) == {A: 600_000, B: -85_714, C: 200_000, D: 200_000}
 
 
-def test_a_voter_earns_by_the_order_of_best_and_worst() -> None:
-    reveals = {C: [30, 10], D: [20, 20], E: [10, 15]}
-    # With E's own scores praised the effects are 30 and 20; with C's they are equal.
-    assert settlement.points([A, B], [C, D, E], reveals) == {A: 342_857, B: 257_142, C: 0, D: 0, E: -133_333}
+def test_one_micronat_of_harm_costs_next_to_nothing() -> None:
+    votes = Votes([A, B], [C, D], [A, B], {C: [-1, 0], D: [-1, 0]}, 50_000)
+    assert settlement.proposer_points(votes) == {A: 299_996, B: 300_003}
 
 
-def test_harm_costs_its_share_rounded_towards_zero() -> None:
-    earned = settlement.points([A, B], [C, D], {C: [6, -1], D: [6, -1]})
-    assert earned == {A: 600_000, B: -85_714, C: 200_000, D: 200_000}
+@pytest.mark.parametrize("arrived", [(A, B), (A, B, C)], ids=["dropped", "file withheld"])
+def test_a_missing_rival_does_not_raise_the_pay_of_the_others(arrived: tuple[str, ...]) -> None:
+    reveals = dict.fromkeys((D, E), (0, 0, UNAVAILABLE)[: len(arrived)])
+    votes = Votes([A, B, C], [D, E], arrived, reveals, 100)
+    assert settlement.proposer_points(votes) == {A: 200_000, B: 200_000}
+
+
+def test_a_poisoner_that_withholds_its_reveal_loses_points_all_the_same() -> None:
+    votes = everybody_votes({node: [0, 0, 0, -LIMIT] for node in (A, B, C)}, (A, B, C, D))
+    assert settlement.points(votes)[D] < -599_000
+
+
+def test_one_of_three_that_votes_its_rivals_down_earns_least_and_puts_nobody_in_debt() -> None:
+    reveals = {A: [0, -LIMIT, -LIMIT + 1], B: [200, 0, 600], C: [200, 400, 0]}
+    assert settlement.points(everybody_votes(reveals, (A, B, C))) == {A: 120_000, B: 253_333, C: 253_333}
+
+
+def test_of_two_seats_a_refused_proposal_earns_nothing() -> None:
+    votes = everybody_votes({A: [0, -101], B: [5, 0]}, (A, B))
+    assert settlement.proposer_points(votes) == {A: 300_000, B: 0}
 
 
 @pytest.mark.parametrize(
-    ("standing", "phase"),
+    ("ballot", "units"),
     [
-        (Standing.ACCEPTED, Phase.ATTESTING),
-        (Standing.REFUSED, Phase.REJECTED),
-        (Standing.BROKEN, Phase.REJECTED),
-        (Standing.FORFEITED, Phase.ABORTED),
-        (Standing.UNSCORED, Phase.ABORTED),
+        ([75, 0], 100_000),
+        ([1, 0], 100_000),
+        ([0, 0], 25_000),
+        ([0, 75], 25_000),
+        ([75, -101], 50_000),
+        ([75, UNAVAILABLE], 12_500),
+        ([-LIMIT + 1, BROKEN], 0),
     ],
 )
-def test_a_round_is_rejected_only_if_all_were_judged(standing: Standing, phase: Phase) -> None:
-    tallies = [ProposalTally(A, Standing.FORFEITED, 0), ProposalTally(B, standing, 0)]
-    assert settlement.phase_after_tally(tallies) is phase
-    with_unscored = settlement.phase_after_tally([*tallies, ProposalTally(C, Standing.UNSCORED, 0)])
-    assert with_unscored is (Phase.ABORTED if phase.closed else phase)
+def test_a_voter_is_paid_for_its_verdicts_and_its_ranking(ballot: list[int], units: int) -> None:
+    others = {address(number): [75, 0] for number in (6, 7, 8)}
+    votes = Votes([A, B], [C, *others], [A, B], others | {C: ballot}, 100)
+    assert settlement.voter_points(votes)[C] == units
+
+
+@pytest.mark.parametrize(
+    ("standings", "phase"),
+    [
+        ("AAAA", Phase.ATTESTING),
+        ("AAA", Phase.ATTESTING),
+        ("AAAU", Phase.ATTESTING),
+        ("AARB", Phase.ATTESTING),
+        ("AAR", Phase.ATTESTING),
+        ("AAA?", Phase.ABORTED),
+        ("AAUU", Phase.ABORTED),
+        ("ARR", Phase.ABORTED),
+        ("ARRB", Phase.REJECTED),
+        ("RRRU", Phase.REJECTED),
+        ("RRR?", Phase.REJECTED),
+    ],
+)
+def test_the_tally_counts_four_drawn_proposers(standings: str, phase: Phase) -> None:
+    by_letter = {
+        "A": Standing.ACCEPTED,
+        "R": Standing.REFUSED,
+        "B": Standing.BROKEN,
+        "U": Standing.UNSCORED,
+        "?": Standing.UNDECIDED,
+    }
+    tallies = [ProposalTally(A, by_letter[letter], 0) for letter in standings]
+    assert settlement.phase_after_tally(tallies, 4) is phase
 
 
 @pytest.mark.parametrize(
@@ -131,7 +177,8 @@ def test_a_round_is_rejected_only_if_all_were_judged(standing: Standing, phase: 
     [
         ("xx", [1, 1], (Phase.ABORTED, None)),
         ("xxy", [1, 1, 1], (Phase.ABORTED, None)),
-        ("xxxy", [-1, -1, 9, 9], (Phase.REJECTED, None)),
+        ("xxx", [-1, -1, 9], (Phase.ABORTED, None)),
+        ("xxxy", [-1, -1, -1, 9], (Phase.REJECTED, None)),
         ("yxxx", [-9, -9, 0, 0], (Phase.FINAL, "x")),
         ("xxxx", [-9, -9, 1, 1], (Phase.FINAL, "x")),
     ],
@@ -189,30 +236,3 @@ def test_weights_are_the_positive_effects_where_the_rule_weighs() -> None:
     assert settlement.aggregation_weights([7, -3, 0], equal) == (1, 1, 1)
     assert settlement.aggregation_weights([7, -3, 0], Krum(rule="krum", byzantine=0)) == (1, 1, 1)
     assert settlement.aggregation_weights([], by_improvement) == ()
-
-
-# Known and accepted: docs/protocol.md says each of these.
-
-
-def test_where_no_rival_helps_the_least_harm_costs_all_points() -> None:
-    reveals = {C: [-1, 0], D: [-1, 0]}
-    assert settlement.tally([A, B], [C, D], reveals, 10)[0].accepted
-    assert settlement.points([A, B], [C, D], reveals)[A] == -600_000
-
-
-def test_a_hub_that_withholds_adapters_shifts_points() -> None:
-    for rivals, units in ((50, 200_000), (UNAVAILABLE, 600_000)):
-        assert settlement.points([A, B, C], NODES, dict.fromkeys(NODES, (50, rivals, rivals)))[A] == units
-
-
-def test_two_voters_can_call_a_withheld_adapter_broken() -> None:
-    voters = [address(number) for number in range(1, 10)]
-    reveals = {node: [BROKEN if node in (B, C) else UNAVAILABLE] for node in voters}
-    assert settlement.tally([A], voters, reveals, 0)[0].standing is Standing.BROKEN
-
-
-def test_one_of_three_who_answer_can_keep_rivals_out_but_uses_no_round_up() -> None:
-    reveals = {A: [0, 50, -900], B: [50, 0, -900], C: [UNAVAILABLE, UNAVAILABLE, 0]}
-    tallies = settlement.tally([A, B, C], [A, B, C, D], reveals, 10)
-    assert [each.standing for each in tallies] == [Standing.UNSCORED, Standing.UNSCORED, Standing.REFUSED]
-    assert settlement.phase_after_tally(tallies) is Phase.ABORTED

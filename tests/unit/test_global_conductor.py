@@ -639,3 +639,19 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     # Proposals are adapters: what was trained from a parent with momentum carries none.
     for proposal in second.chain.openings.values():
         MANIFEST.decode(second.chain.artifacts[proposal.adapter_digest])
+
+
+@pytest.mark.parametrize(("rule", "phase"), [("mean", Phase.FINAL), ("weighted_mean", Phase.ABORTED)])
+def test_a_missing_vote_aborts_a_round_only_where_it_would_change_the_weights(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rule: str, phase: Phase
+) -> None:
+    sim = Sim(tmp_path, spec=changed(SPEC, aggregation={"rule": rule}))
+    absent = sim.nodes[sim.chain.voters[-1]]
+
+    def fail(*_: object) -> None:
+        raise InnerJobFailed("no hospital is connected")
+
+    monkeypatch.setattr(absent.inner, "evaluate", fail)
+    assert sim.conduct() is phase
+    assert all(each.accepted for each in sim.chain.tallies.values())
+    assert absent.address not in sim.chain.reveals

@@ -97,7 +97,7 @@ def test_it_lists_every_order_message_event_view_and_struct() -> None:
 def test_its_example_is_settled_so() -> None:
     rows = [row.split(" | ") for row in re.findall(r"^\| [ABC] \| (.*) \|$", PAGE, re.MULTILINE)]
     reveals = {address(voter): [int(row[voter]) for row in rows] for voter in range(3)}
-    earned = settlement.points(reveals, reveals, reveals)
+    earned = settlement.points(settlement.Votes(reveals, reveals, reveals, reveals, 10))
     assert [row[3:] for row in rows] == [
         [str(each.effect_micronats), each.standing.name.title(), str(earned[each.node])]
         for each in settlement.tally(reveals, reveals, reveals, 10)

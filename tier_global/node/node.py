@@ -20,10 +20,11 @@ from secrets import token_bytes
 from typing import Any
 
 from contracts.absence import AbsenceReason
+from contracts.aggregation.spec import weights_of
 from contracts.api.client.errors import HubError
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation, InvalidAdapter
-from contracts.messages import Attestation, Opening, Reveal
+from contracts.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
 from contracts.parent import Parent
 from contracts.task import TaskSpec
 from contracts.views import RoundView
@@ -327,6 +328,7 @@ class Node:
 
     def _attested(self, work: _Work) -> StoredAttestation:
         started_unix_s, request, parent_digest = self._clock.now_unix_s(), work.request, work.parent.digest
+        _require_final_weights(work.spec, work.facts)
         accepted = [proposal for proposal in work.facts.proposals if proposal.accepted]
         # The file stays: it is the next round's parent.
         digest = accepted_parent(work.folder.files, work.spec, parent_digest, accepted)
@@ -352,6 +354,26 @@ def _notes_are_optional() -> Iterator[None]:
         yield
     except sqlite3.Error as error:
         log.warning("the record takes no note: %s", error)
+
+
+def _require_final_weights(spec: TaskSpec, facts: RoundView) -> None:
+    """Refuse to attest an aggregate whose weights the hub could have chosen by withholding scores.
+
+    A missing score moves an effect towards 0. The contracts do not know the aggregation rule, so it is the
+    voters who let such a round abort.
+    """
+    if weights_of(spec.aggregation) == "equal":
+        return
+    for index, proposal in enumerate(facts.proposals):
+        ballots = [each for each in facts.votes if each.node != proposal.node]
+        has_all_scores = all(
+            each.revealed and each.scores_micronats[index] != UNAVAILABLE_SCORE for each in ballots
+        )
+        if proposal.accepted and not has_all_scores:
+            raise NodeRefusal(
+                "scores_missing",
+                "the task weights proposals by their effects, and a drawn voter's score is missing",
+            )
 
 
 def _store_sealed(stored: StoredProposal, files: RoundFiles) -> None:

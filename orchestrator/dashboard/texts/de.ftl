@@ -1033,7 +1033,7 @@ terms-start = Keine beginnt vor dem { $time }.
 terms-notice = Wartezeit für Verbünde, die später beitreten: { $time }
 terms-time = Es gibt höchstens { $training } zum Trainieren, { $scoring } zum Bewerten, je { $revealing } zum Abgeben und Entsiegeln und { $attesting } zum Bestätigen.
 terms-tolerance = Ein Update wird angenommen, außer die Bewertenden finden, dass es die Antworten deutlich verschlechtert (ein Gewinn unter { $limit }).
-terms-points = Eine Runde, die ein neues Modell ergibt, hat bis zu 1.000 Punkte: 600 für die Trainierenden, je nach ihrem Beitrag, und 400 für die Bewertenden. Schaden kostet Punkte, ebenso, das schlechteste Update über das beste zu stellen.
+terms-points = Eine Runde, die ein neues Modell ergibt, hat bis zu 1.000 Punkte: 600 für die Trainierenden, zu fast gleichen Teilen bei gleich guten Updates, und 400 für die, deren Bewertungen mit denen der anderen übereinstimmen. Nur ein abgelehntes Update kostet Punkte.
 terms-money = Punkte werden aus einem Budget bezahlt. Jeder Verbund hinterlegt eine Kaution und verliert davon 1 % für Schweigen, 5 % für nicht entsiegelte Bewertungen und 20 % für eine defekte Datei.
 terms-no-money = Es fließt kein Geld: Niemand zahlt, wird bezahlt oder bestraft.
 terms-council = Der Rat kann die Aufgabe anhalten oder beenden. Nach einer Runde hat er { $time } Zeit, ihre Punkte zurückzunehmen. Ein Verbund kann jederzeit aussteigen.
@@ -1104,7 +1104,7 @@ fault-broken = { $name } hat eine defekte Datei gesendet
 lead-round-voided = Der Rat hat ihre Punkte zurückgenommen.
 points-for-it = Punkte dafür
 voided = zurückgenommen
-points-lost = Jede Zahl gilt für Training und Bewerten zusammen. Punkte verliert, wessen Update einen Gewinn unter 0 hat, und wer beim Bewerten das schlechteste Update über das beste stellt.
+points-lost = Jede Zahl gilt für Training und Bewerten zusammen. Punkte verliert nur ein abgelehntes oder defektes Update.
 void = Die Punkte zurücknehmen …
 
 ## tasks/record.html
@@ -1171,8 +1171,8 @@ fill-organisational_measures = Organisatorische Maßnahmen
 ## tasks/round.html
 
 lead-round-final = <strong>Sie hat ein neues Modell ergeben.</strong>
-lead-round-no-better = <strong>Das Modell bleibt, wie es war.</strong> Nicht jedes Update wurde abgelehnt. Doch die Bewertenden haben dann das Modell geprüft, das diese zusammen ergeben, und es war schlechter als das vorige.
-lead-round-none = <strong>Kein Update wurde angenommen; das Modell bleibt, wie es war.</strong>
+lead-round-no-better = <strong>Das Modell bleibt, wie es war.</strong> Es wurden genug Updates angenommen, doch die meisten Bewertenden fanden das gemeinsame Modell schlechter als das vorige.
+lead-round-mostly-refused = <strong>Die meisten Updates wurden abgelehnt; das Modell bleibt, wie es war.</strong>
 lead-round-aborted = <strong>Sie wurde abgebrochen und zählt nicht.</strong> Zu wenige haben geantwortet oder zugestimmt, oder die Aufgabe wurde angehalten.
 lead-round-open = <strong>Sie läuft.</strong>
 lead-round-updates = { $n } von { $all } Updates wurden angenommen.
@@ -1229,11 +1229,11 @@ standing-accepted = Angenommen
 standing-refused = Abgelehnt
 standing-unscored = Zu wenige Bewertungen
 standing-broken = Defekt
-standing-forfeited = Verwirkt
+standing-undecided = Unentschieden
 standing-why-refused = <strong>Abgelehnt: Damit antwortet das Modell deutlich schlechter.</strong> Die mittlere Bewertung der anderen ist { $gain }, die Grenze ist { $limit }.
 standing-why-unscored = <strong>Ausgelassen: Zu wenige Verbünde haben es bewertet.</strong> Sein Verbund kann nichts dafür.
-standing-why-broken = <strong>Ausgelassen: Niemand, der die Datei erhielt, konnte sie verwenden.</strong>
-standing-why-forfeited = <strong>Ausgelassen: Sein Verbund sollte auch bewerten und hat keine Bewertungen gezeigt.</strong>
+standing-why-broken = <strong>Ausgelassen: Die meisten Bewertenden konnten die Datei nicht verwenden.</strong>
+standing-why-undecided = <strong>Unentschieden: Die fehlenden Bewertungen hätten den Ausschlag geben können.</strong> Sein Verbund kann nichts dafür.
 
 ## tasks/task.html
 

@@ -1031,7 +1031,7 @@ terms-start = None begins before { $time }.
 terms-notice = A network that joins the consortium later waits: { $time }.
 terms-time = There is at most { $training } to train, { $scoring } to score, { $revealing } each to hand in and to unseal, and { $attesting } to confirm.
 terms-tolerance = An update is taken in unless the scorers find that it makes the answers clearly worse (a gain below { $limit }).
-terms-points = A round that makes a new model has up to 1,000 points: 600 for those who trained, by what they added, and 400 for those who scored. Harm costs points, and so does ranking the worst update above the best.
+terms-points = A round that makes a new model has up to 1,000 points: 600 for those who trained, in nearly equal shares for equally good updates, and 400 for those whose scores agree with the others'. Only a refused update costs points.
 terms-money = Points are paid from a budget. Each network makes a deposit, and loses 1 % of it for silence, 5 % for scores left sealed, and 20 % for a broken file.
 terms-no-money = There is no money in it: nobody pays, is paid or is fined.
 terms-council = The council can pause or end the task. After a round it has { $time } to take its points back. A network can leave at any time.
@@ -1102,7 +1102,7 @@ fault-broken = { $name } sent a broken file
 lead-round-voided = The council has taken its points back.
 points-for-it = Points for it
 voided = taken back
-points-lost = Each figure is for training and scoring together. Points are lost by an update with a gain below 0, and by a scorer who ranks the worst update above the best.
+points-lost = Each figure is for training and scoring together. Only a refused or broken update loses points.
 void = Take the points back …
 
 ## tasks/record.html
@@ -1169,8 +1169,8 @@ fill-organisational_measures = Organisational measures
 ## tasks/round.html
 
 lead-round-final = <strong>It made a new model.</strong>
-lead-round-no-better = <strong>The model stays as it was.</strong> Not every update was refused. But the scorers then tried the model that those make together, and it was worse than the one before.
-lead-round-none = <strong>No update was taken in, so the model stays as it was.</strong>
+lead-round-no-better = <strong>The model stays as it was.</strong> Enough updates were accepted, but most voters found the combined model worse than the previous one.
+lead-round-mostly-refused = <strong>Most updates were refused, so the model stays as it was.</strong>
 lead-round-aborted = <strong>It was broken off, and does not count.</strong> Too few answered or agreed, or the task was paused.
 lead-round-open = <strong>It is under way.</strong>
 lead-round-updates = { $n } of { $all } updates were taken in.
@@ -1227,11 +1227,11 @@ standing-accepted = Taken in
 standing-refused = Refused
 standing-unscored = Too few scores
 standing-broken = Broken
-standing-forfeited = Forfeited
+standing-undecided = Undecided
 standing-why-refused = <strong>Refused: with it, the model answers clearly worse.</strong> The middle of the others' scores is { $gain }, and { $limit } is the limit.
 standing-why-unscored = <strong>Left out: too few networks scored it.</strong> That is no fault of its network.
-standing-why-broken = <strong>Left out: nobody who got the file could use it.</strong>
-standing-why-forfeited = <strong>Left out: its network was also drawn to score, and showed no scores.</strong>
+standing-why-broken = <strong>Left out: most voters found the file unusable.</strong>
+standing-why-undecided = <strong>Undecided: the missing votes could have tipped the decision.</strong> That is no fault of its network.
 
 ## tasks/task.html
 
