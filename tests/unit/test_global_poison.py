@@ -17,7 +17,7 @@ def _late(*_: object) -> None:
     raise InnerJobLate("the inner job did not end before its deadline")
 
 
-@pytest.mark.parametrize("networks", [3, 4])
+@pytest.mark.parametrize("networks", [3, 5])
 @pytest.mark.parametrize(
     ("poison", "standing", "fault"),
     [
@@ -35,9 +35,41 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
     standing: Standing,
     fault: Fault,
 ) -> None:
-    """The fourth network is honest, and late with everything."""
-    sim = Sim(tmp_path, nodes=networks, proposers=networks)
-    hostile, one, other, *late = sim.nodes
+    """The fifth network is honest, and late with everything."""
+    sim = poisoned(tmp_path, monkeypatch, networks, poison, num_late=int(networks == 5))
+    hostile, *others = sim.nodes
+    honest, late = others[:3], others[3:]
+
+    assert sim.conduct() is Phase.FINAL
+
+    chain = sim.chain
+    standings = {node: each.standing for node, each in chain.tallies.items()}
+    assert standings == {hostile: standing} | dict.fromkeys(honest, Standing.ACCEPTED)
+    assert chain.attestations[hostile].score_micronats == -SCORE_LIMIT_MICRONATS
+    assert loss_nats(chain.artifacts[chain.attestations[honest[0]].aggregate_digest]) < loss_nats(GENESIS)
+    points = {each.node: each.points for each in chain.results}
+    assert points[hostile] < 0 < min(points[node] for node in honest)
+    faults = {each.node: each.fault for each in chain.results}
+    assert faults == {hostile: fault} | dict.fromkeys(honest, Fault.NONE) | dict.fromkeys(late, Fault.SILENT)
+
+
+def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sim = poisoned(tmp_path, monkeypatch, networks=4, poison=-1.0, num_late=1)
+
+    assert sim.conduct() is Phase.ABORTED
+
+    standings = [sim.chain.tallies[node].standing for node in list(sim.nodes)[:3]]
+    assert standings == [Standing.REFUSED, Standing.UNDECIDED, Standing.UNDECIDED]
+
+
+def poisoned(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, networks: int, poison: float, num_late: int
+) -> Sim:
+    """Build a consortium whose first network poisons, and whose last ``num_late`` miss every deadline."""
+    sim = Sim(folder, nodes=networks, proposers=networks)
+    hostile, late = next(iter(sim.nodes)), list(sim.nodes)[networks - num_late :]
 
     def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
         if voter == hostile:
@@ -50,21 +82,4 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
     for node in late:
         monkeypatch.setattr(sim.nodes[node].inner, "train", _late)
         monkeypatch.setattr(sim.nodes[node].inner, "evaluate", _late)
-
-    assert sim.conduct() is Phase.FINAL
-
-    chain = sim.chain
-    standings = {node: each.standing for node, each in chain.tallies.items()}
-    assert standings == {hostile: standing, one: Standing.ACCEPTED, other: Standing.ACCEPTED}
-    assert chain.attestations[hostile].score_micronats == -SCORE_LIMIT_MICRONATS
-    assert loss_nats(chain.artifacts[chain.attestations[one].aggregate_digest]) < loss_nats(GENESIS)
-    # An honest adapter with an effect just below 0 loses points too: no positive effect scales its share.
-    points = {each.node: each.points for each in chain.results}
-    assert points[hostile] < 0
-    faults = {each.node: each.fault for each in chain.results}
-    assert [faults.get(node, Fault.NONE) for node in sim.nodes] == [
-        fault,
-        Fault.NONE,
-        Fault.NONE,
-        Fault.SILENT,
-    ][:networks]
+    return sim
