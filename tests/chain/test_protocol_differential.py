@@ -401,11 +401,20 @@ def test_they_agree_that_every_fourth_abort_in_a_row_pauses_a_task() -> None:
     players = Players(0, networks=3)
     task = players.begin_task(terms_with(rounds=1))
     for count in range(1, 9):
-        while not task.latest.is_open:
+        while task.latest.phase is not Phase.TRAINING:
             players.go_on(task)
         players.wait_until(task.latest.deadline_unix_s + 1)
         assert players.twins.send("Rounds", "advance", task.number)
         assert task.is_paused == (count % 4 == 0)
+
+
+def test_they_agree_that_a_lost_seed_pauses_a_task_at_once() -> None:
+    players = Players(0, networks=3)
+    task = players.begin_task(terms_with(rounds=1))
+    players.go_on(task)
+    players.chain.mine(257)
+    assert players.twins.send("Rounds", "advance", task.number)
+    assert (task.latest.phase, task.is_paused) == (Phase.ABORTED, True)
 
 
 def test_they_agree_on_the_bounds_of_the_terms() -> None:

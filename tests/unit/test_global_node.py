@@ -365,6 +365,18 @@ def test_missing_and_exchanged_bytes_are_unavailable(sim: Sim) -> None:
     assert voter.stored_scores()[1:] == (UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
 
 
+@pytest.mark.parametrize(("withheld", "scored"), [(1, 2), (2, 0)])
+def test_a_voter_scores_only_if_it_has_most_drawn_proposals(sim: Sim, withheld: int, scored: int) -> None:
+    voter = sim.nodes[sim.chain.voters[3]]
+    adapters = [make_adapter(seed) for seed in (1, 2, 3)]
+    propose_others(sim, dict(zip(sim.chain.proposers, adapters, strict=True)))
+    for adapter in adapters[:withheld]:
+        del sim.chain.artifacts[adapter_digest(adapter)]
+
+    assert isinstance(ask(sim, COMMIT, voter), CommitReply)
+    assert sum(score != UNAVAILABLE_SCORE for score in voter.stored_scores()) == scored
+
+
 def test_a_hub_that_does_not_let_a_voter_in_makes_no_proposal_unavailable(sim: Sim) -> None:
     """The voter has spec and parent from its training, and lacks the proposal alone."""
     ask(sim, train_request())

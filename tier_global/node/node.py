@@ -26,6 +26,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation, InvalidAdapter
 from contracts.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
 from contracts.parent import Parent
+from contracts.settlement import is_majority
 from contracts.task import TaskSpec
 from contracts.views import RoundView
 from tier_global.chain_view import ChainView
@@ -57,6 +58,7 @@ from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.scoring import (
     PARENT,
     Candidate,
+    Vote,
     accepted_parent,
     improvement_micronats,
     read_entry,
@@ -269,10 +271,16 @@ class Node:
             for proposal in work.facts.proposals
         ]
         started_unix_s = self._clock.now_unix_s()
-        with files.scratch():
-            scored = vote(
-                files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
-            )
+        withheld = sum(entry.sentinel_micronats == UNAVAILABLE_SCORE for entry in entries)
+        if withheld and not is_majority(len(entries) - withheld, len(work.facts.proposers)):
+            # A score compares a proposal with the others. The hub must not pick a few for this voter to see.
+            log.warning("the hub served too few of the round's adapters; this vote scores none of them")
+            scored = Vote((UNAVAILABLE_SCORE,) * len(entries), {})
+        else:
+            with files.scratch():
+                scored = vote(
+                    files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
+                )
         reveal = Reveal(
             node=self._address,
             task=work.request.task,
