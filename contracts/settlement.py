@@ -10,6 +10,9 @@ The rules, with their reasons, are in docs/protocol.md.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import cached_property
+from itertools import combinations
+from typing import TypeGuard
 
 from eth_utils.crypto import keccak
 
@@ -21,6 +24,9 @@ from contracts.phase import Phase
 ROUND_POINTS = 1_000_000
 """Units at stake in a final round; what nobody earns is not credited."""
 PROPOSERS_POINTS = 600_000
+VOTERS_POINTS = ROUND_POINTS - PROPOSERS_POINTS
+MIN_VOTERS_FOR_RANKING = 4
+"""With fewer voters, a voter's ranking would be compared with the word of a single rival."""
 UNITS_PER_POINT = 1_000
 """People are shown points; the chain and the API count units."""
 BASIS_POINTS = 10_000
@@ -35,11 +41,12 @@ class Standing(IntEnum):
 
     NONE = 0
     UNSCORED = 1
+    """Too many judges could not score it. It is left out, like a proposal that never arrived."""
     REFUSED = 2
     ACCEPTED = 3
     BROKEN = 4
-    FORFEITED = 5
-    """Its proposer was to vote too, and did not reveal."""
+    UNDECIDED = 5
+    """The missing reveals could still accept it, so the round cannot go on."""
 
 
 class Fault(IntEnum):
@@ -68,6 +75,11 @@ class ProposalTally:
         """Whether it goes into the aggregate."""
         return self.standing is Standing.ACCEPTED
 
+    @property
+    def refused(self) -> bool:
+        """Whether more than half of its judges found it harmful or broken."""
+        return self.standing in (Standing.REFUSED, Standing.BROKEN)
+
 
 @dataclass(frozen=True)
 class Result:
@@ -80,8 +92,8 @@ class Result:
 
 Reveals = Mapping[str, Sequence[int]]
 """Voter → revealed scores, in the proposals' order. A voter that did not reveal is not in it."""
-_Given = Mapping[str, Mapping[str, int]]
-"""Proposer → voter → score, of the scores that count."""
+_Scores = Mapping[str, int | None]
+"""One proposal's scores by judge, for every drawn judge; None if the judge did not reveal."""
 
 
 def ascending(nodes: Iterable[str]) -> tuple[str, ...]:
@@ -163,14 +175,24 @@ def _context(types: list[str], values: list[object]) -> str:
 
 
 # Tally
+#
+# Every threshold below counts the nodes that were drawn, never those whose messages arrived. A relay that
+# drops messages can therefore keep a threshold from being reached, but cannot make the opposite one hold.
 
 
-def effect(scores: Iterable[int]) -> int:
-    """The median; of an even number, whatever lies nearest to 0 from one middle score to the other.
+def effect(scores: Iterable[int | None]) -> int:
+    """Return the median of a proposal's scores, in micronats.
 
-    0 for fewer than two scores. BROKEN counts as the lowest score.
+    Of two middle scores it takes the one nearer to 0, or 0 if their signs differ.
+
+    Args:
+        scores: One score per drawn judge. BROKEN counts as the lowest score. UNAVAILABLE and None (no
+            reveal) count as 0, so withholding a score can only move the effect towards 0.
+
+    Returns:
+        The median, or 0 if there are fewer than two judges.
     """
-    ordered = sorted(max(score, -SCORE_LIMIT_MICRONATS) for score in scores)
+    ordered = sorted(_as_number(score) if _is_given(score) else 0 for score in scores)
     if len(ordered) < 2:
         return 0
     lower, upper = ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2]
@@ -180,46 +202,79 @@ def effect(scores: Iterable[int]) -> int:
 def tally(
     opened: Collection[str], voters: Collection[str], reveals: Reveals, tolerance_micronats: int
 ) -> tuple[ProposalTally, ...]:
-    """What the scores say of each opened proposal; ``voters`` are all that were drawn."""
-    given = _given(opened, voters, reveals)
-    tallies = []
-    for node in ascending(opened):
-        scores = list(given.get(node, {}).values())
-        judges = len(voters) - (node in voters)
-        standing = _standing(scores, judges, tolerance_micronats) if node in given else Standing.FORFEITED
-        tallies.append(ProposalTally(node, standing, effect(scores)))
-    return tuple(tallies)
+    """Compute the standing and the effect of each opened proposal.
+
+    Args:
+        opened: The proposers that opened a proposal.
+        voters: All drawn voters, including those that sent nothing.
+        reveals: The scores that were revealed.
+        tolerance_micronats: The harm that an accepted proposal may do.
+
+    Returns:
+        One tally per proposal, ascending by node.
+    """
+    return tuple(
+        ProposalTally(node, _standing(scores.values(), tolerance_micronats), effect(scores.values()))
+        for node, scores in _scores_by_proposal(opened, voters, reveals).items()
+    )
 
 
-def _given(opened: Collection[str], voters: Collection[str], reveals: Reveals) -> _Given:
+def _scores_by_proposal(
+    opened: Collection[str], voters: Collection[str], reveals: Reveals
+) -> dict[str, _Scores]:
     return {
         node: {
-            voter: scores[place]
-            for voter, scores in reveals.items()
-            if voter != node and scores[place] != UNAVAILABLE_SCORE
+            voter: reveals[voter][index] if voter in reveals else None for voter in voters if voter != node
         }
-        for place, node in enumerate(ascending(opened))
-        if node in reveals or node not in voters
+        for index, node in enumerate(ascending(opened))
     }
 
 
-def _standing(scores: Sequence[int], judges: int, tolerance_micronats: int) -> Standing:
-    if len(scores) > 1 and set(scores) == {BROKEN_SCORE}:
+def _standing(scores: Collection[int | None], tolerance_micronats: int) -> Standing:
+    judges = len(scores)
+    given = [score for score in scores if _is_given(score)]
+    passed = sum(score >= -tolerance_micronats for score in given)
+    broken = given.count(BROKEN_SCORE)
+    missing = sum(score is None for score in scores)
+    # Broken carries a fine, which a single judge must not be able to impose.
+    if broken >= 2 and is_majority(broken, judges):
         return Standing.BROKEN
-    if not is_majority(len(scores), judges):
-        return Standing.UNSCORED
-    # Of two seats each has one judge: its word decides, but it is no effect and earns no points.
-    decisive = scores[0] if judges == 1 else effect(scores)
-    return Standing.ACCEPTED if decisive >= -tolerance_micronats else Standing.REFUSED
+    if is_majority(len(given) - passed, judges):
+        return Standing.REFUSED
+    if _is_at_least_half(passed, judges):
+        return Standing.ACCEPTED
+    return Standing.UNDECIDED if _is_at_least_half(passed + missing, judges) else Standing.UNSCORED
 
 
-def phase_after_tally(tallies: Iterable[ProposalTally]) -> Phase:
-    """Attesting if something is accepted; else Rejected, unless one is unscored or all are forfeited."""
-    standings = {each.standing for each in tallies}
-    if Standing.ACCEPTED in standings:
+def _is_given(score: int | None) -> TypeGuard[int]:
+    return score is not None and score != UNAVAILABLE_SCORE
+
+
+def _as_number(score: int) -> int:
+    """Map BROKEN to the lowest score."""
+    return max(score, -SCORE_LIMIT_MICRONATS)
+
+
+def _is_at_least_half(count: int, drawn: int) -> bool:
+    return 2 * count >= drawn
+
+
+def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int) -> Phase:
+    """Decide whether a tallied round goes on to Attesting, or closes as Rejected or Aborted.
+
+    Args:
+        tallies: The tallies of the opened proposals.
+        num_proposers: The number of drawn proposers, including those without a proposal.
+    """
+    accepted = sum(each.accepted for each in tallies)
+    refused = sum(each.refused for each in tallies)
+    if is_majority(refused, num_proposers):
+        return Phase.REJECTED
+    if any(each.standing is Standing.UNDECIDED for each in tallies):
+        return Phase.ABORTED
+    if _is_at_least_half(accepted, num_proposers) and is_majority(accepted + refused, num_proposers):
         return Phase.ATTESTING
-    is_undecided = Standing.UNSCORED in standings or standings <= {Standing.FORFEITED}
-    return Phase.ABORTED if is_undecided else Phase.REJECTED
+    return Phase.ABORTED
 
 
 def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule) -> tuple[int, ...]:
@@ -234,56 +289,132 @@ def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule)
 
 
 def outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
-    """How Attesting ends, and the aggregate if it is final; an attestation is a digest and a score."""
+    """Decide how Attesting ends.
+
+    Args:
+        attestations: The aggregate's digest and its score in micronats, per voter that attested.
+        voters: The number of drawn voters.
+
+    Returns:
+        The closing phase, and the aggregate's digest if that phase is Final.
+    """
     for digest in {digest for digest, _ in attestations}:
         scores = [score for attested, score in attestations if attested == digest]
-        if is_majority(len(scores), voters):
-            return (Phase.FINAL, digest) if effect(scores) >= 0 else (Phase.REJECTED, None)
+        in_favour = sum(score >= 0 for score in scores)
+        if is_majority(len(scores), voters) and _is_at_least_half(in_favour, voters):
+            return Phase.FINAL, digest
+        if is_majority(len(scores) - in_favour, voters):
+            return Phase.REJECTED, None
     return Phase.ABORTED, None
 
 
 # Points and faults
 
 
-def points(opened: Collection[str], voters: Collection[str], reveals: Reveals) -> dict[str, int]:
-    """What a final round credits, by node, and takes where it is negative."""
-    given = _given(opened, voters, reveals)
-    earned = {node: _for_proposing(given, node, is_voter=node in voters) for node in given}
-    share = (ROUND_POINTS - PROPOSERS_POINTS) // len(voters)
-    for node in voters:
-        earned[node] = earned.get(node, 0) + share * _ranking(given, node)
-    return earned
+@dataclass(frozen=True)
+class Votes:
+    """Everything that the points of a round follow from.
+
+    Attributes:
+        proposers: All drawn proposers.
+        voters: All drawn voters.
+        opened: The proposers that opened a proposal.
+        reveals: The scores that were revealed.
+        tolerance_micronats: The harm that an accepted proposal may do.
+    """
+
+    proposers: Collection[str]
+    voters: Collection[str]
+    opened: Collection[str]
+    reveals: Reveals
+    tolerance_micronats: int
+
+    @cached_property
+    def scores(self) -> Mapping[str, _Scores]:
+        """The judges' scores, by proposer."""
+        return _scores_by_proposal(self.opened, self.voters, self.reveals)
+
+    @cached_property
+    def decided(self) -> tuple[ProposalTally, ...]:
+        """The tallies of the proposals that were accepted or refused."""
+        tallies = tally(self.opened, self.voters, self.reveals, self.tolerance_micronats)
+        return tuple(each for each in tallies if each.accepted or each.refused)
+
+    def effect_with(self, proposer: str, node: str, score: int) -> int:
+        """Return a proposal's effect with the judge ``node``'s score replaced; 0 if it was not opened."""
+        scores = self.scores.get(proposer, {})
+        return effect(score if judge == node else given for judge, given in scores.items())
 
 
-def _effect_if_praised(scores: Mapping[str, int], by: str) -> int:
-    """The effect if this voter had given the highest score, whatever it said, UNAVAILABLE included."""
-    return effect({**scores, by: SCORE_LIMIT_MICRONATS}.values())
+def points(votes: Votes) -> dict[str, int]:
+    """Return the units that a Final round credits to each drawn node.
+
+    The positive ones add up to at most ``ROUND_POINTS``. Only a refused proposal loses points.
+    """
+    proposing, voting = proposer_points(votes), voter_points(votes)
+    return {node: proposing.get(node, 0) + voting.get(node, 0) for node in (*votes.proposers, *votes.voters)}
 
 
-def _for_proposing(given: _Given, node: str, *, is_voter: bool) -> int:
-    own = effect(given[node].values())
-    if own == 0:
+def proposer_points(votes: Votes) -> dict[str, int]:
+    """Share the proposers' points in proportion to each proposal's margin above the refusal threshold.
+
+    Leave-one-out effects of equally good proposals are noise around 0. Measured from the threshold instead of
+    from 0, that noise is small beside the margin.
+
+    Returns:
+        Units by proposer, for the proposals that were accepted or refused.
+    """
+    return {proposal.node: _proposer_share(votes, proposal) for proposal in votes.decided}
+
+
+def _proposer_share(votes: Votes, proposal: ProposalTally) -> int:
+    margin = votes.tolerance_micronats + proposal.effect_micronats
+    if proposal.refused:
+        # With a single judge the effect is 0, which must not earn a refused proposal anything.
+        margin = min(margin, 0)
+    if margin == 0:
         return 0
+    # A rival counts as if this proposer had given it the top score, so voting it down gains nothing. A
+    # rival without a proposal counts with an effect of 0, so its share does not go to the others.
     rivals = sum(
-        max(0, _effect_if_praised(scores, node) if is_voter else effect(scores.values()))
-        for rival, scores in given.items()
-        if rival != node
+        max(0, votes.tolerance_micronats + votes.effect_with(rival, proposal.node, SCORE_LIMIT_MICRONATS))
+        for rival in votes.proposers
+        if rival != proposal.node
     )
-    return _sign(own) * (PROPOSERS_POINTS * abs(own) // (abs(own) + rivals))
+    share = PROPOSERS_POINTS * abs(margin) // (abs(margin) + rivals)
+    return share if margin > 0 else -share
 
 
-def _ranking(given: _Given, voter: str) -> int:
-    """1 if it scored what the others found best above what they found worst, −1 for the reverse, else 0."""
-    judged = [scores for scores in given.values() if voter in scores]
+def voter_points(votes: Votes) -> dict[str, int]:
+    """Scale each voter's equal share by how well its verdicts and its ranking agree with the other judges'.
+
+    Returns:
+        Units by voter, never negative, for the voters that revealed.
+    """
+    return {voter: _voter_share(votes, voter) for voter in votes.reveals}
+
+
+def _voter_share(votes: Votes, voter: str) -> int:
+    judged = {each.node: each for each in votes.decided if each.node != voter}
     if not judged:
         return 0
-    effects = [_effect_if_praised(scores, voter) for scores in judged]
-    best, worst = judged[effects.index(max(effects))], judged[effects.index(min(effects))]
-    return _sign(best[voter] - worst[voter])
+    given = {node: _as_number(score) for node in judged if _is_given(score := votes.scores[node][voter])}
+    agreed = sum((given[node] >= -votes.tolerance_micronats) == judged[node].accepted for node in given)
 
+    # Each pair of proposals weighs as much as the other judges found them apart. Both sums start from a
+    # quarter of the tolerance, so that ranking proposals wrongly costs little where they differ by noise.
+    reference = {node: votes.effect_with(node, voter, 0) for node in judged}
+    ranked_right = total = votes.tolerance_micronats // 4
+    for worse, better in combinations(sorted(judged, key=reference.__getitem__), 2):
+        gap = reference[better] - reference[worse]
+        total += gap
+        if worse in given and better in given and given[better] > given[worse]:
+            ranked_right += gap
+    if len(votes.voters) < MIN_VOTERS_FOR_RANKING or total == 0:
+        ranked_right = total = 1
 
-def _sign(number: int) -> int:
-    return (number > 0) - (number < 0)
+    full_share = VOTERS_POINTS // len(votes.voters)
+    return full_share * agreed * ranked_right // (len(judged) * total)
 
 
 def faults(

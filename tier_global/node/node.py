@@ -20,11 +20,13 @@ from secrets import token_bytes
 from typing import Any
 
 from contracts.absence import AbsenceReason
+from contracts.aggregation.spec import weights_of
 from contracts.api.client.errors import HubError
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation, InvalidAdapter
-from contracts.messages import Attestation, Opening, Reveal
+from contracts.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
 from contracts.parent import Parent
+from contracts.settlement import is_majority
 from contracts.task import TaskSpec
 from contracts.views import RoundView
 from tier_global.chain_view import ChainView
@@ -56,6 +58,7 @@ from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.scoring import (
     PARENT,
     Candidate,
+    Vote,
     accepted_parent,
     improvement_micronats,
     read_entry,
@@ -268,10 +271,16 @@ class Node:
             for proposal in work.facts.proposals
         ]
         started_unix_s = self._clock.now_unix_s()
-        with files.scratch():
-            scored = vote(
-                files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
-            )
+        withheld = sum(entry.sentinel_micronats == UNAVAILABLE_SCORE for entry in entries)
+        if withheld and not is_majority(len(entries) - withheld, len(work.facts.proposers)):
+            # A score compares a proposal with the others. The hub must not pick a few for this voter to see.
+            log.warning("the hub served too few of the round's adapters; this vote scores none of them")
+            scored = Vote((UNAVAILABLE_SCORE,) * len(entries), {})
+        else:
+            with files.scratch():
+                scored = vote(
+                    files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
+                )
         reveal = Reveal(
             node=self._address,
             task=work.request.task,
@@ -327,6 +336,7 @@ class Node:
 
     def _attested(self, work: _Work) -> StoredAttestation:
         started_unix_s, request, parent_digest = self._clock.now_unix_s(), work.request, work.parent.digest
+        _require_final_weights(work.spec, work.facts)
         accepted = [proposal for proposal in work.facts.proposals if proposal.accepted]
         # The file stays: it is the next round's parent.
         digest = accepted_parent(work.folder.files, work.spec, parent_digest, accepted)
@@ -352,6 +362,26 @@ def _notes_are_optional() -> Iterator[None]:
         yield
     except sqlite3.Error as error:
         log.warning("the record takes no note: %s", error)
+
+
+def _require_final_weights(spec: TaskSpec, facts: RoundView) -> None:
+    """Refuse to attest an aggregate whose weights the hub could have chosen by withholding scores.
+
+    A missing score moves an effect towards 0. The contracts do not know the aggregation rule, so it is the
+    voters who let such a round abort.
+    """
+    if weights_of(spec.aggregation) == "equal":
+        return
+    for index, proposal in enumerate(facts.proposals):
+        ballots = [each for each in facts.votes if each.node != proposal.node]
+        has_all_scores = all(
+            each.revealed and each.scores_micronats[index] != UNAVAILABLE_SCORE for each in ballots
+        )
+        if proposal.accepted and not has_all_scores:
+            raise NodeRefusal(
+                "scores_missing",
+                "the task weights proposals by their effects, and a drawn voter's score is missing",
+            )
 
 
 def _store_sealed(stored: StoredProposal, files: RoundFiles) -> None:
