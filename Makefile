@@ -26,6 +26,8 @@ ONLY ?=
 DATA ?=
 MODEL ?=
 COLUMN ?=
+DEPLOYMENT ?= deployment.json
+OUT ?= var/explorer
 ENGINE ?= podman
 BUILD_OPTIONS ?=
 IMAGES ?= hub node hospital
@@ -202,6 +204,10 @@ tables: setup ## write the pages that are made from the code
 .PHONY: artifacts
 artifacts: setup ## compile the contracts and rewrite the committed ABI and bytecode
 	cd $(EVM) && npm run --silent artifacts
+
+.PHONY: explorer-input
+explorer-input: setup ## write what a block explorer needs to verify the sources; DEPLOYMENT=file, OUT=dir, COLLEGIUM_RPC_URL in the environment
+	$(BIN)/python -m contracts.explorer --deployment '$(DEPLOYMENT)' --out '$(OUT)'
 
 $(TOOLS)/.ready: deploy/tools.txt
 	$(PYTHON) -m venv --clear $(TOOLS)

@@ -5,6 +5,7 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from contracts.abi import ContractName
+from contracts.digests import Digest
 from contracts.errors import ContractViolation
 from contracts.hostile_text import first_fault
 from contracts.messages import Address, Domain
@@ -28,6 +29,12 @@ class Deployment(BaseModel):
     rounds: Address
     lens: Address
     anchors: Address
+    settlement: Address
+    """The library that Rounds is linked to."""
+    randomness: Address
+    """The ``IRandomness`` contract from which Rounds takes its seeds."""
+    randomness_code_hash: Digest | None = None
+    """Keccak-256 of the code at ``randomness`` if it is the consortium's own; None for block hashes."""
     treasury: Address | None = None
     """None in a consortium without money."""
     block: Annotated[int, Field(ge=0)]
@@ -37,7 +44,7 @@ class Deployment(BaseModel):
 
     @property
     def addresses(self) -> dict[ContractName, str]:
-        """Where each contract lies; the treasury only where there is one."""
+        """The contracts that clients call; the treasury only where there is one."""
         addresses: dict[ContractName, str] = {
             "Council": self.council,
             "Registry": self.registry,
@@ -49,6 +56,20 @@ class Deployment(BaseModel):
         if self.treasury is not None:
             addresses["Treasury"] = self.treasury
         return addresses
+
+    @property
+    def has_custom_randomness(self) -> bool:
+        """Whether the seeds come from the consortium's own contract instead of BlockhashRandomness."""
+        return self.randomness_code_hash is not None
+
+    @property
+    def committed_contracts(self) -> dict[ContractName, str]:
+        """Every contract of this deployment whose code is among the committed artifacts."""
+        contracts = self.addresses
+        contracts["Settlement"] = self.settlement
+        if not self.has_custom_randomness:
+            contracts["BlockhashRandomness"] = self.randomness
+        return contracts
 
     @property
     def registry_domain(self) -> Domain:

@@ -6,6 +6,7 @@ the fields of the Solidity struct of its name, in their order. A digest or a tim
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from enum import IntEnum
 from functools import cache
 from typing import TypeVar
 
@@ -130,6 +131,22 @@ class RoundView:
     votes: tuple[VoteView, ...]
     attestations: tuple[AttestationView, ...]
     results: tuple[Result, ...]
+
+
+class SeedStatus(IntEnum):
+    """State of a seed, as ``IRandomness`` reports it."""
+
+    PENDING = 0
+    READY = 1
+    LOST = 2
+
+
+@dataclass(frozen=True)
+class SeedView:
+    """Result of ``IRandomness.seedOf``."""
+
+    status: SeedStatus
+    seed: str
 
 
 class Views:

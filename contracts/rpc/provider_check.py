@@ -12,6 +12,7 @@ from contracts.events import emitters
 from contracts.rpc.client import TIMEOUT_S, Rpc
 from contracts.rpc.endpoint import MOST_IN_A_BATCH
 from contracts.rpc.errors import CallRefused, ChainError, NoAnswer
+from contracts.rpc.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
 from contracts.rpc.fees import gas_prices
 from contracts.rpc.logs import USUAL_RANGE_BLOCKS, log_ranges, logs_of_blocks
 from contracts.rpc.values import quantity
@@ -60,6 +61,7 @@ def _checks(rpc: Rpc, at: Deployment | None, for_hub: bool) -> Iterator[tuple[st
     yield "endpoint", partial(_endpoint, rpc)
     yield "clock", partial(_clock, rpc)
     if for_hub:
+        yield "EVM version", partial(_evm_version, rpc)
         yield "batches", partial(_batches, rpc)
         yield "fees", partial(_fees, rpc)
     if at is not None:
@@ -87,6 +89,14 @@ def _clock(rpc: Rpc) -> _Said:
     if abs(ahead_s) <= NOTICED_S:
         return "ok", f"no difference of more than {NOTICED_S} s to the chain's clock is seen"
     return "failed" if abs(ahead_s) > ALLOWED_S else "warning", difference_in_words("the chain", ahead_s)
+
+
+def _evm_version(rpc: Rpc) -> _Said:
+    try:
+        require_evm_version(rpc)
+    except UnsupportedEvmError as error:
+        return "failed", str(error)
+    return "ok", f"the chain runs the opcodes of {EVM_VERSION.title()}, which the contracts require"
 
 
 def _batches(rpc: Rpc) -> _Said:

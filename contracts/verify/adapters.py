@@ -20,7 +20,7 @@ from contracts.verify.verdict import MISSING, Suspect
 
 _MOST_REPORT_BYTES = 16 << 20
 _SPARE_BYTES = 1 << 30
-"""How much larger than the manifest says a refused adapter may be for its digest still to be checked."""
+"""How much larger than allowed an artifact may be for its digest still to be checked."""
 
 
 class Accepted(NamedTuple):
@@ -194,7 +194,8 @@ class ArtifactChecks:
         round_number: int | None = None,
         node: str | None = None,
     ) -> Buffer:
-        data = self._source.read(digest, most_bytes=most_bytes)
+        max_hashed_bytes = most_bytes + _SPARE_BYTES
+        data = self._source.read(digest, most_bytes=max_hashed_bytes)
         if data is None:
             raise disagreement(
                 what,
@@ -205,13 +206,17 @@ class ArtifactChecks:
                 suspect=Suspect.STORE,
             )
         if len(data) > most_bytes:
+            # Only the digest tells whether the store changed the file, or nodes signed an oversized one.
+            is_complete = len(data) <= max_hashed_bytes
+            if is_complete:
+                self._same_digest(what, digest, data, round_number, node)
             raise disagreement(
                 what,
                 expected=f"at most {most_bytes} bytes",
-                found="larger",
+                found=f"{len(data)} bytes" if is_complete else f"more than {max_hashed_bytes} bytes",
                 round_number=round_number,
                 node=node,
-                suspect=Suspect.STORE,
+                suspect=Suspect.NODE if is_complete else Suspect.STORE_OR_NODE,
             )
         return data
 

@@ -9,6 +9,8 @@ import os
 import stat
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Protocol
 
@@ -16,7 +18,9 @@ import httpx
 
 from contracts.manifest import Buffer
 from contracts.net.client import UNCOMPRESSED, open_client, uncompressed_chunks
-from contracts.verify.errors import ArtifactSourceFailed
+from contracts.net.deadline import deadline
+from contracts.rpc.address import Address
+from contracts.verify.errors import ArtifactSourceFailed, TimedOut
 
 MAPPED_FROM_BYTES = 1 << 20
 _MOST_SILENCE_S = 20.0
@@ -49,15 +53,19 @@ class FolderSource:
     def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
         """As ``ArtifactSource.read``."""
         name = digest.removeprefix("0x")
+        what = f"artifact {digest} from the store in {self._folder}"
         try:
-            with open(self._folder / name[:2] / name, "rb", opener=_open_at_once) as file:
+            with (
+                _naming_timeout(what),
+                open(self._folder / name[:2] / name, "rb", opener=_open_at_once) as file,
+            ):
                 if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                    raise ArtifactSourceFailed(f"artifact {digest} is not a file in this artifact store")
+                    raise ArtifactSourceFailed(f"artifact {digest} is not a file in {self._folder}")
                 return read_or_map(file, most_bytes)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
-            raise ArtifactSourceFailed(f"artifact {digest} cannot be read: {error}") from error
+            raise ArtifactSourceFailed(f"{what} cannot be read: {error}") from error
 
 
 class HttpSource:
@@ -69,6 +77,7 @@ class HttpSource:
     def __init__(self, base_url: str, *, token: str | None = None, timeout_s: float = 600.0) -> None:
         headers = UNCOMPRESSED | ({"Authorization": f"Bearer {token}"} if token else {})
         self._timeout_s = timeout_s
+        self._host = Address(base_url).host
         try:
             self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _MOST_SILENCE_S))
         except (httpx.InvalidURL, ValueError, OSError) as error:
@@ -76,31 +85,41 @@ class HttpSource:
 
     def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
         """As ``ArtifactSource.read``."""
+        what = f"artifact {digest} from the store at {self._host}"
         give_up = time.monotonic() + self._timeout_s
         try:
             with (
+                _naming_timeout(what),
+                deadline(self._timeout_s),
                 tempfile.TemporaryFile() as file,
                 self._client.stream("GET", f"/v1/artifacts/{digest}") as response,
             ):
                 if response.status_code == httpx.codes.NOT_FOUND:
                     return None
                 if response.status_code != httpx.codes.OK:
-                    raise ArtifactSourceFailed(
-                        f"the artifact source answered {response.status_code} for {digest}"
-                    )
+                    raise ArtifactSourceFailed(f"{what} cannot be read: HTTP {response.status_code}")
                 received_bytes = 0
                 for chunk in uncompressed_chunks(response):
                     received_bytes += file.write(chunk)
                     if received_bytes > most_bytes:
                         break
-                    if time.monotonic() > give_up:
-                        raise ArtifactSourceFailed(
-                            f"artifact {digest} did not come within {self._timeout_s:g} s"
-                        )
                 file.flush()
                 return read_or_map(file, most_bytes)
         except (httpx.HTTPError, httpx.InvalidURL, httpx.StreamError, OSError, ValueError) as error:
-            raise ArtifactSourceFailed(f"the artifact source failed: {error}") from error
+            if time.monotonic() >= give_up:
+                raise ArtifactSourceFailed(
+                    f"{what} did not come within {self._timeout_s:g} s; ask another store"
+                ) from error
+            raise ArtifactSourceFailed(f"{what} cannot be read: {error}") from error
+
+
+@contextmanager
+def _naming_timeout(what: str) -> Iterator[None]:
+    """Add what was being read to the error, if the verification's time limit expires in this block."""
+    try:
+        yield
+    except TimedOut as error:
+        raise TimedOut(f"while reading {what}: {error}") from error
 
 
 def open_source(location: str, *, token: str | None = None) -> ArtifactSource:

@@ -12,6 +12,7 @@ from contracts.deployment import Deployment
 from contracts.digests import is_digest
 from contracts.events import (
     CouncilChanged,
+    Drawn,
     Event,
     EventDecoder,
     Funded,
@@ -24,12 +25,22 @@ from contracts.events import (
 )
 from contracts.rpc.client import Endpoints, Rpc
 from contracts.rpc.errors import CallRefused, ChainError, RpcRefused
+from contracts.rpc.evm_probe import BlockSemantics, probe_block_semantics
 from contracts.rpc.logs import Log, log_ranges, topics_and_data
 from contracts.rpc.values import data_bytes, quantity
 from contracts.verify.errors import TaskUnknown
 from contracts.verify.facts import Block, Call, LoggedEvent, TaskFacts, concerns
 from contracts.verify.verdict import Checkpoint
-from contracts.views import InvalidView, NodeView, RoundView, TaskView, calldata, decoded
+from contracts.views import (
+    InvalidView,
+    NodeView,
+    RoundView,
+    SeedStatus,
+    SeedView,
+    TaskView,
+    calldata,
+    decoded,
+)
 
 _MOST_ANSWER_BYTES = 64 << 20
 _MOST_BLOCKS = 200_000_000
@@ -120,6 +131,8 @@ class ChainSource:
         numbers = sorted({event.round for event in events if isinstance(event, RoundRequested)})
         rounds = self.views({Call("Lens", "roundOf", (task, number)): RoundView for number in numbers})
         seeds = {min(each.block + 1, self.block) for each in own if isinstance(each.event, RoundRequested)}
+        semantics = self._block_semantics(own, self._blocks(seeds))
+        are_block_hashes = semantics.hashes_match and not self._deployment.has_custom_randomness
         result = TaskFacts(
             task=task,
             block=self.block,
@@ -129,6 +142,8 @@ class ChainSource:
             rounds=dict(zip(numbers, rounds.values(), strict=True)),
             answers=self._answers(task, events),
             wallets=self._wallets(events),
+            block_semantics=semantics,
+            reported_seeds={} if are_block_hashes else self._reported_seeds(events),
             blocks=self._blocks({self.block, *seeds, *(each.block for each in own)}),
         )
         # It was read last. A reorganisation while reading would have mixed two histories.
@@ -192,6 +207,31 @@ class ChainSource:
             elif isinstance(event, CouncilChanged):
                 accounts |= {*event.members}
         return frozenset(each for each, code in zip(accounts, self.codes(accounts), strict=True) if code)
+
+    # Seeds
+
+    def _block_semantics(self, own: Sequence[LoggedEvent], seeds: Mapping[int, Block]) -> BlockSemantics:
+        """Probe the chain only if the events do not fit its blocks: where they do, all can be checked."""
+        numbers_fit = all(
+            each.event.seed_block == each.block + 1 for each in own if isinstance(each.event, RoundRequested)
+        )
+        drawn = {each.event.seed for each in own if isinstance(each.event, Drawn)}
+        hashes_fit = drawn <= {block.hash for block in seeds.values()}
+        if numbers_fit and (hashes_fit or self._deployment.has_custom_randomness):
+            return BlockSemantics()
+        return probe_block_semantics(self._rpc, self.block)
+
+    def _reported_seeds(self, events: Iterable[Event]) -> dict[int, str]:
+        numbers = sorted({event.seed_block for event in events if isinstance(event, RoundRequested)})
+        calls = {Call("BlockhashRandomness", "seedOf", (number,)): SeedView for number in numbers}
+        try:
+            views = self.views(calls, self._deployment.randomness).values()
+        except CallRefused:
+            # A consortium's own contract may revert for old seeds. The verdict lists each as not checked.
+            return {}
+        return {
+            n: view.seed for n, view in zip(numbers, views, strict=True) if view.status is SeedStatus.READY
+        }
 
     # Blocks and logs
 

@@ -4,11 +4,12 @@ The bytes on the chain are compared with the committed artifacts, all of them bu
 compiler leaves open: addresses of linked libraries, and the values that a constructor fixes. Each of these
 must be the same in all its places, so that what a getter shows is also what the code works with, and the
 constructor's values must be the ones that this deployment has. The token is anybody's ERC-20: its code is
-not known here.
+not known here. A consortium's own source of randomness is compared with the code hash in the deployment file.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
 
+from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
 from contracts import abi
@@ -41,22 +42,33 @@ def check_contracts(chain: ChainSource, at: Deployment, compare: Comparison) -> 
         Disagreement: the first that is wrong.
         ChainError: the endpoint failed or gave an unusable answer.
     """
-    addresses = {name: address for name, address in at.addresses.items() if name in _GETTERS}
+    addresses = at.committed_contracts
     codes = dict(zip(addresses, chain.codes(addresses.values()), strict=True))
     fixed = {name: _check_code(name, code, compare) for name, code in codes.items()}
-    (reference,) = abi.load("Rounds").runtime.link_references
-    library = "0x" + codes["Rounds"][reference.offsets_bytes[0] :][:_ADDRESS_BYTES].hex()
+    if at.has_custom_randomness:
+        (code,) = chain.codes([at.randomness])
+        compare.same(
+            "the code hash of the source of randomness",
+            expected=at.randomness_code_hash,
+            found="0x" + keccak(code).hex(),
+            suspect=Suspect.DEPLOYMENT,
+        )
     said = chain.views(
         {Call(name, getter): object for name in _GETTERS if name in addresses for getter in _GETTERS[name]}
     )
     for call, found in said.items():
         if expected := getattr(at, call.function, None):
             compare.same(str(call), expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
-    of_library, of_seeds = chain.codes([library, said[Call("Rounds", "randomness")]])
-    fixed["Settlement"] = _check_code("Settlement", of_library, compare)
-    _check_code("BlockhashRandomness", of_seeds, compare)
+    for name, code in codes.items():
+        for reference in abi.load(name).runtime.link_references:
+            compare.same(
+                f"the address of {reference.library} in the code of {name}",
+                expected=getattr(at, reference.library.lower()),
+                found=to_checksum_address(code[reference.offsets_bytes[0] :][:_ADDRESS_BYTES]),
+                suspect=Suspect.DEPLOYMENT,
+            )
     # A library knows its address, by which it tells a delegated call from a direct one.
-    without_getter = {"Settlement": [library], "Treasury": [at.tasks]}
+    without_getter = {"Settlement": [at.settlement], "Treasury": [at.tasks]}
     for name, words in fixed.items():
         values = [said[call] for call in said if call.contract == name] + without_getter.get(name, [])
         if name in _TAKE_SIGNATURES:

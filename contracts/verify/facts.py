@@ -17,6 +17,7 @@ from contracts.events import (
     RoundClosed,
     SignerRotated,
 )
+from contracts.rpc.evm_probe import BlockSemantics
 from contracts.verify.verdict import Checkpoint
 from contracts.views import RoundView, TaskView
 
@@ -68,6 +69,10 @@ class TaskFacts:
     """What the other views say: of the council, nodes, points and money."""
     wallets: frozenset[str]
     """Members, nodes and signing keys that are contracts (ERC-1271)."""
+    block_semantics: BlockSemantics
+    """What the endpoint claims about ``block.number`` and ``blockhash`` on this chain."""
+    reported_seeds: Mapping[int, str]
+    """By seed block, what the source of randomness still reports, where seeds are not the RPC's hashes."""
 
     @property
     def checkpoints(self) -> tuple[Checkpoint, ...]:

@@ -29,6 +29,7 @@ from contracts.verify.event_log import EventLog
 from contracts.verify.facts import TaskFacts, concerns
 from contracts.verify.registry import RegistryChecks
 from contracts.verify.rounds import RoundMessage
+from contracts.verify.seeds import report_seed_limits
 from contracts.verify.signed import SignatureChecks
 from contracts.verify.signers import Signers
 from contracts.verify.task import TaskChecks
@@ -71,6 +72,7 @@ class Replay:
 
     def run(self) -> None:
         """Raises Disagreement: the first fact that is wrong; ArtifactSourceFailed."""
+        report_seed_limits(self._facts, self._compare)
         council = CouncilChecks(self._facts, self._log, self._signatures, self._compare)
         while event := self._log.next_step():
             self._play(event, council)

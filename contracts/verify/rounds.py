@@ -28,6 +28,7 @@ from contracts.verify.adapters import Accepted, ArtifactChecks
 from contracts.verify.comparison import Comparison, Disagreement, disagreement
 from contracts.verify.event_log import EventLog
 from contracts.verify.facts import TaskFacts
+from contracts.verify.seeds import expected_seed, is_seed_lost
 from contracts.verify.signed import SignatureChecks
 from contracts.verify.verdict import Suspect
 from contracts.views import AttestationView, ProposalView, RoundView, SealView, VoteView
@@ -40,8 +41,6 @@ _MESSAGES: Mapping[Phase, tuple[type[RoundMessage], str]] = {
     Phase.REVEALING: (Revealed, "reveal"),
     Phase.ATTESTING: (Attested, "attestation"),
 }
-_SEED_WINDOW_BLOCKS = 256
-"""The EVM remembers the hashes of so many blocks."""
 
 
 class RoundChecks:
@@ -185,7 +184,7 @@ class RoundChecks:
         view, terms = self.view, self._terms
         is_late = self._log.now_unix_s > view.deadline_unix_s
         if view.phase is Phase.REQUESTED:
-            if is_late or self._log.block > view.seed_block + _SEED_WINDOW_BLOCKS:
+            if is_late or is_seed_lost(self._facts, view.seed_block, self._log.block, self._log.peek()):
                 self.abort()
             else:
                 self._draw()
@@ -217,8 +216,9 @@ class RoundChecks:
 
     def _draw(self) -> None:
         view, terms, at = self.view, self._terms, self._facts.deployment
-        self._same("whether the draw comes after the seed's block", True, self._log.block > view.seed_block)
-        seed = self._facts.blocks[view.seed_block].hash
+        seed = expected_seed(
+            self._facts, self._compare, self._number, view.seed_block, self._log.block, self._log.peek()
+        )
         proposers, voters = settlement.draw(seed, view.seats, self._balances, terms.proposers, terms.voters)
         self._log.expect(Drawn(self._task, self._number, seed, proposers, voters))
         self.view = replace(

@@ -25,6 +25,7 @@ from contracts.verify.event_log import EventLog
 from contracts.verify.facts import Call, TaskFacts
 from contracts.verify.registry import RegistryChecks
 from contracts.verify.rounds import RoundChecks, RoundMessage, model_after
+from contracts.verify.seeds import expected_seed_block
 from contracts.verify.signed import SignatureChecks
 from contracts.views import RoundView, TaskView
 
@@ -93,8 +94,9 @@ class TaskChecks:
             if node.admitted_unix_s <= max(view.created_unix_s, now - terms.notice_s)
         }
         seats = settlement.seats(groups, number)
+        seed_block = expected_seed_block(self._facts, log.block, log.peek())
         request = RoundRequested(
-            self._number, number, view.parent_digest, log.block + 1, now + terms.training_s, seats
+            self._number, number, view.parent_digest, seed_block, now + terms.training_s, seats
         )
         log.expect(request)
         self._compare.require("the seats are enough", len(seats) >= terms.min_seats, number)

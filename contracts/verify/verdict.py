@@ -26,6 +26,8 @@ class Suspect(StrEnum):
     """The chain shows another council, key or wallet than the validator's file has."""
     NODE = "node"
     """What nodes signed cannot be right."""
+    STORE_OR_NODE = "store_or_node"
+    """An artifact is too large to hash, so it is unknown whether it is the one that nodes signed."""
     HUB = "hub"
     """The audit log in a bundle is not as it was written."""
 
@@ -41,6 +43,7 @@ _ADVICE = {
     Suspect.DEPLOYMENT: "the deployment file, or the RPC endpoint. Ask the council for its file.",
     Suspect.SIGNERS: "the RPC endpoint, or your signers file. Ask the council or the node, not the hub.",
     Suspect.NODE: "the nodes that signed it. Ask them.",
+    Suspect.STORE_OR_NODE: "the artifact store, or the nodes that signed it. Ask another store first.",
     Suspect.HUB: "the hub, or whoever handed the bundle on. Fetch it again, and ask another endpoint.",
 }
 

@@ -10,6 +10,7 @@ from contracts.checks import Check, failed, note, ok
 from contracts.deployment import Deployment
 from contracts.key_file import read_key
 from contracts.rpc.client import Rpc
+from contracts.rpc.evm_probe import probe_block_semantics
 from contracts.rpc.provider_check import check_provider
 from contracts.signatures import address_of
 from contracts.verify.anchors import read_anchors
@@ -37,6 +38,7 @@ class Founding(BaseModel):
     token: str | None = None
     test_token_holder: str | None = None
     collateral: int = 0
+    randomness: str | None = None
 
 
 def relayer_of(settings: Settings) -> str:
@@ -71,6 +73,7 @@ def found(settings: Settings, founding: Founding) -> Deployment:
         token=founding.token,
         test_token_holder=founding.test_token_holder,
         collateral=founding.collateral,
+        randomness=founding.randomness,
     )
 
 
@@ -85,15 +88,18 @@ def require_contracts(rpc_url: str, deployment: Deployment) -> None:
 
 def chain_checks(settings: Settings) -> Iterator[Check]:
     """Endpoints, clock, code, the relayer's right and its gas. Raises CommandError, ChainError."""
-    deployment, relayer = settings.deployment(), relayer_of(settings)
+    # An unsuitable chain is a likely reason why `hub init` has not written the deployment file.
+    deployment = settings.deployment() if settings.deployment_file.exists() else None
     for setting, url in zip(("rpc_url", "second_rpc_url"), settings.chain_rpc_urls(), strict=False):
         findings = check_provider(url, deployment, for_hub=True)
         yield from (_CHECKS[each.status](f"{setting}, {each.name}", each.sentence) for each in findings)
         if any(each.status == "failed" for each in findings):
             return
+    deployment, relayer = settings.deployment(), relayer_of(settings)
     require_contracts(settings.chain_rpc_url(), deployment)
     yield ok("contracts", "they have this version's code")
     chain = Rpc(settings.chain_rpc_url(), deployment.chain_id)
+    yield _randomness_check(chain, deployment)
     if chain.call(deployment.registry, calldata("Registry", "helper"))[12:].hex() != relayer[2:].lower():
         yield failed("relayer", f"it may not request rounds: the council orders name_helper helper={relayer}")
     rounds = rounds_of_gas(chain, relayer)
@@ -101,6 +107,18 @@ def chain_checks(settings: Settings) -> Iterator[Check]:
         yield (note if rounds else failed)("gas", sentence)
     else:
         yield ok("gas", f"{relayer} can pay for {rounds:,} rounds of eight networks at today's price")
+
+
+def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
+    if deployment.has_custom_randomness:
+        return ok("randomness", f"seeds come from {deployment.randomness}, whose code has the pinned hash")
+    if probe_block_semantics(chain, chain.number("eth_blockNumber")).hashes_match:
+        return ok("randomness", "seeds are block hashes, which validators can check")
+    return note(
+        "randomness",
+        "blockhash differs from this chain's block hashes, as on Arbitrum: the sequencer can choose the "
+        "seeds, and validators cannot check old ones; see docs/chains.md for another source",
+    )
 
 
 def anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:

@@ -63,6 +63,9 @@ def init(
     token: Annotated[str | None, _contracts("An ERC-20: with it, there is a treasury.")] = None,
     test_token_holder: Annotated[str | None, _contracts("Or: who gets a new test token.")] = None,
     collateral: Annotated[int, _contracts("Base units, for a seat.", 0, (1 << 96) - 1)] = 0,
+    randomness: Annotated[
+        str | None, _contracts("The address of your own IRandomness; else seeds are block hashes.")
+    ] = None,
     _config: ConfigOption = None,
 ) -> Answer:
     """Make all that a hub needs and lacks. Run again, it goes on where it ended."""
@@ -70,6 +73,8 @@ def init(
 
     if bool(member) != bool(threshold) or (member and deployment):
         raise bad_input("name either --member and --threshold, or --deployment", "bad_council")
+    if randomness and not member:
+        raise bad_input("--randomness is for new contracts: add --member and --threshold", "bad_usage")
     founding = None
     if member and threshold:
         founding = Founding(
@@ -80,6 +85,7 @@ def init(
             token=token,
             test_token_holder=test_token_holder,
             collateral=collateral,
+            randomness=randomness,
         )
         founding = checked_founding(founding)
     files = {

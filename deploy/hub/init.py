@@ -82,7 +82,9 @@ def checked_founding(founding: Founding) -> Founding:
     payers = [each for each in (founding.token, founding.test_token_holder) if each]
     if len(payers) > 1 or (founding.collateral and not payers):
         raise bad_input("money needs either --token or --test-token-holder", "bad_money")
-    others = founding.model_dump(include={"helper", "token", "test_token_holder"}, exclude_none=True)
+    others = founding.model_dump(
+        include={"helper", "token", "test_token_holder", "randomness"}, exclude_none=True
+    )
     return founding.model_copy(update={"members": members} | {key: address_in(others[key]) for key in others})
 
 

@@ -7,16 +7,22 @@ follows from the deployer's nonce. The deployer must send nothing else meanwhile
 from collections.abc import Sequence
 
 from eth_utils.address import to_checksum_address
+from eth_utils.crypto import keccak
 
 from contracts import abi
 from contracts.accounts import created_address
 from contracts.codec import abi_type, encoded
 from contracts.deployment import Deployment
 from contracts.rpc.client import Rpc
+from contracts.rpc.evm_probe import require_evm_version
+from contracts.rpc.values import data_bytes
 from contracts.settlement import ascending
+from contracts.views import InvalidView, SeedStatus, SeedView, calldata, decoded
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import CallRefused
+
+_FUTURE_BLOCK = (1 << 40) - 1
 
 
 def deploy(
@@ -30,14 +36,18 @@ def deploy(
     token: str | None = None,
     test_token_holder: str | None = None,
     collateral: int = 0,
+    randomness: str | None = None,
 ) -> Deployment:
     """Deploy everything and return where it is; ``threshold`` of the ``members`` sign an order.
 
     There is a treasury only with a ``token`` (an ERC-20), or with the holder of a new test token.
+    ``randomness`` is the address of the consortium's own ``IRandomness``; else seeds are block hashes.
+    The chain, the token and the source of randomness are checked before any gas is spent.
 
     Raises:
+        UnsupportedEvmError: the chain's EVM is too old for the contracts.
         ChainError: the chain could not be asked, or a transaction was not mined in time.
-        CallRefused: the token is no contract, or a constructor reverted.
+        CallRefused: the token or the source of randomness is unusable, or a constructor reverted.
     """
     rpc = Rpc(rpc_url)
     chain_id, head = rpc.number("eth_chainId"), rpc.number("eth_blockNumber")
@@ -49,11 +59,13 @@ def deploy(
         code = artifact.bytecode + encoded([abi_type(each) for each in inputs], arguments).hex()
         return to_checksum_address(deployer.transact(CallData(None, code))["contractAddress"])
 
+    require_evm_version(rpc)
+    randomness_code_hash = None if randomness is None else _check_randomness(rpc, randomness)
     if token is not None and rpc.ask("eth_getCode", token, "latest") == "0x":
         raise CallRefused(f"there is no token at {token}")
     council = create("Council", ascending(members), threshold)
     registry = create("Registry", council, helper)
-    randomness, settlement = create("BlockhashRandomness"), create("Settlement")
+    randomness, settlement = randomness or create("BlockhashRandomness"), create("Settlement")
     rounds_to_be = created_address(deployer.sender, deployer.next_nonce() + 1)
     tasks = create("Tasks", registry, rounds_to_be, least_phase_s)
     rounds = create("Rounds", registry, tasks, randomness, Settlement=settlement)
@@ -67,7 +79,26 @@ def deploy(
         rounds=rounds,
         lens=create("Lens", rounds),
         anchors=create("Anchors"),
+        settlement=settlement,
+        randomness=randomness,
+        randomness_code_hash=randomness_code_hash,
         treasury=None if token is None else create("Treasury", rounds, token, collateral),
         block=head + 1,
         least_phase_s=least_phase_s,
     )
+
+
+def _check_randomness(rpc: Rpc, address: str) -> str:
+    """Return the code hash of an ``IRandomness``. Rounds can never change it, so a mistake must show now."""
+    remedy = "name a contract that implements IRandomness (docs/chains.md)"
+    code = data_bytes(rpc.ask("eth_getCode", address, "latest"), "code")
+    if not code:
+        raise CallRefused(f"there is no source of randomness at {address}; {remedy}")
+    try:
+        result = rpc.call(address, calldata("BlockhashRandomness", "seedOf", _FUTURE_BLOCK))
+        status = decoded(SeedView, "BlockhashRandomness", "seedOf", result).status
+    except (CallRefused, InvalidView) as error:
+        raise CallRefused(f"seedOf(uint64) of {address} reverts or returns no seed; {remedy}") from error
+    if status is not SeedStatus.PENDING:
+        raise CallRefused(f"{address} does not report the seed of a future block as Pending; {remedy}")
+    return "0x" + keccak(code).hex()

@@ -55,6 +55,8 @@ class EvmChain:
             rounds=rounds,
             lens=self._deploy("Lens", rounds),
             anchors=self._deploy("Anchors"),
+            settlement=settlement,
+            randomness=randomness,
             treasury=self._deploy("Treasury", rounds, self.token, collateral),
             block=self.block,
         )

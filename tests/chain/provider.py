@@ -101,6 +101,8 @@ class Provider:
     habits: Habits
     fault: Fault | None
     alter: Alter | None
+    rewrite: Callable[[Json], Json] | None = None
+    """Changes a request before the node sees it."""
     url: str = ""
     exchanges: int = 0
     asked: Counter[str] = field(default_factory=Counter)
@@ -190,7 +192,7 @@ class Provider:
 
     def _answer(self, request: Json) -> Json:
         try:
-            answer = self._forward(self._as_taken(request))
+            answer = self._forward(self._as_taken(self.rewrite(request) if self.rewrite else request))
             if "result" not in answer:
                 return answer | {"error": self._as_worded(answer["error"])}
             result = self._as_given(request["method"], answer["result"])

@@ -110,6 +110,7 @@ class Stage:
         *,
         collateral: int | None = None,
         founders: Sequence[bytes] = FOUNDERS,
+        deployment: Deployment | None = None,
     ) -> None:
         self.anvil = anvil
         self.artifacts = artifacts
@@ -120,7 +121,7 @@ class Stage:
         self.rpc("anvil_autoImpersonateAccount", True)
         self.council = {address_of(key): key for key in founders[:2]}
         """The members that sign orders, and their keys."""
-        self.deployment = self._deploy([address_of(key) for key in founders], collateral)
+        self.deployment = deployment or self._deploy([address_of(key) for key in founders], collateral)
         self.views = Views(self.deployment, self._call)
         self.account_key_of: dict[str, bytes] = {}
         self.key_of: dict[str, bytes] = {}
@@ -398,7 +399,8 @@ class Stage:
         council = self._create(abi.load("Council"), members, 2)
         registry = self._create(abi.load("Registry"), council, RELAYER)
         randomness = self._create(abi.load("BlockhashRandomness"))
-        linked = abi.load("Rounds").link({"Settlement": self._create(abi.load("Settlement"))})
+        settlement = self._create(abi.load("Settlement"))
+        linked = abi.load("Rounds").link({"Settlement": settlement})
         nonce = int(self.rpc("eth_getTransactionCount", RELAYER, "latest"), 16)
         rounds_to_be = str(get_create_address(to_checksum_address(RELAYER), Nonce(nonce + 1)))
         tasks = self._create(abi.load("Tasks"), registry, rounds_to_be, 600)
@@ -418,6 +420,8 @@ class Stage:
             rounds=rounds,
             lens=self._create(abi.load("Lens"), rounds),
             anchors=self._create(abi.load("Anchors")),
+            settlement=settlement,
+            randomness=randomness,
             treasury=treasury,
             block=first_block,
         )

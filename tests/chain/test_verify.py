@@ -24,7 +24,7 @@ from contracts.events import (
 from contracts.phase import Phase
 from contracts.settlement import Fault, Standing
 from contracts.terms import DAY_S
-from contracts.verify import Verdict, WrongFact, verify_task
+from contracts.verify import Verdict, WrongFact, adapters, verify_task
 from contracts.verify.artifact_source import FolderSource
 from contracts.verify.cache import Cache
 from contracts.verify.chain_source import ChainSource
@@ -33,6 +33,7 @@ from contracts.verify.facts import SignedEvent, TaskFacts, concerns
 from contracts.verify.signers import Signers, parse_signers
 from contracts.verify.verdict import Suspect
 from tests.chain import lies
+from tests.chain import stage as staging
 from tests.chain.noticed_lies import HARMLESS, is_named
 from tests.chain.stage import APPEAL_S, COUNCIL_LINE, GIVER, PHASE_S, Acts, Stage
 from tests.chain.story import Story
@@ -186,11 +187,13 @@ def test_one_changed_byte_of_any_artifact_is_named(story: Story, honest: TaskFac
 def test_a_missing_or_larger_accepted_adapter_is_named(story: Story) -> None:
     proposal = story.stage.view(story.task, story.final).proposals[0]
     path = story.stage.path(proposal.adapter_digest)
-    for data, found in ((None, "missing"), (path.read_bytes() + b"\0", "larger")):
+    larger = path.read_bytes() + b"\0"
+    for data, found in ((None, "missing"), (larger, sha256_digest(larger))):
         with changed(path, data):
             wrong = verify(story.stage, story.task).wrong
         assert wrong is not None
         assert (wrong.round, wrong.node, wrong.found) == (story.final, proposal.node, found)
+        assert wrong.suspect is Suspect.STORE
 
 
 def test_a_missing_report_is_counted_as_not_checked(story: Story) -> None:
@@ -236,6 +239,24 @@ def test_a_wrong_aggregate_attested_by_everybody_is_named(make_stage: Callable[[
     assert (wrong.round, wrong.fact) == (number, "the aggregate that the quorum attested")
     assert wrong.suspect is Suspect.NODE
     assert (wrong.expected, wrong.found) == (sha256_digest(stage.aggregate_of_accepted(task, number)), forged)
+
+
+def test_an_oversized_adapter_that_nodes_signed_is_not_blamed_on_the_store(
+    make_stage: Callable[[], Stage], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stage = make_stage()
+    task = stage.create_task(rounds=2)
+    oversized = staging.adapter_file(1) + bytes(64)
+    monkeypatch.setattr(staging, "adapter_file", lambda *seed: oversized)
+    stage.play(task, stage.open_round(task), Acts(), until=Phase.ATTESTING)
+    wrong = verify(stage, task).wrong
+    assert wrong is not None
+    assert (wrong.suspect, wrong.found) == (Suspect.NODE, f"{len(oversized)} bytes")
+
+    monkeypatch.setattr(adapters, "_SPARE_BYTES", 8)
+    wrong = verify(stage, task).wrong
+    assert wrong is not None
+    assert wrong.suspect is Suspect.STORE_OR_NODE
 
 
 def test_an_accepted_adapter_that_breaks_the_manifest_is_named(make_stage: Callable[[], Stage]) -> None:

@@ -21,7 +21,7 @@ from contracts.verify.artifact_source import FolderSource
 from contracts.verify.errors import NO_VERDICT, TaskUnknown
 from contracts.verify.verdict import Suspect
 from tests.chain.provider import AnswerWithError, tampering_proxy
-from tests.chain.stage import Stage
+from tests.chain.stage import GIVER, Stage
 from tests.chain.story import Story
 
 OTHER_HASH = "0x" + "77" * 32
@@ -99,10 +99,10 @@ def flip(at: int) -> Callable[[bytearray], object]:
     return change
 
 
-@pytest.mark.parametrize("contract", CONTRACTS)
+@pytest.mark.parametrize("contract", [*CONTRACTS, "Anchors", "Settlement"])
 def test_other_code_is_named(story: Story, contract: abi.ContractName) -> None:
     address: str = getattr(story.stage.deployment, contract.lower())
-    for change in (flip(40), flip(-1), bytearray.clear, lambda code: code.append(0)):
+    for change in (flip(0), flip(-1), bytearray.clear, lambda code: code.append(0)):
         wrong = lied_to(story, code_changed(address, change)).wrong
         assert wrong is not None
         assert wrong.fact == f"the code of {contract}"
@@ -118,7 +118,7 @@ def test_another_library_or_source_of_seeds_is_named(story: Story) -> None:
 
     wrong = lied_to(story, code_changed(rounds, relink)).wrong
     assert wrong is not None
-    assert wrong.fact == "the code of Settlement"
+    assert wrong.fact == "the address of Settlement in the code of Rounds"
     wrong = lied_to(story, code_changed(rounds, flip(reference.offsets_bytes[0]))).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.expected) == ("the code of Rounds", "one value in all places of each")
@@ -164,11 +164,23 @@ def test_contracts_of_different_deployments_are_named(story: Story, make_stage: 
         ("rounds", "Rounds.council()"),
         ("council", "Rounds.council()"),
         ("treasury", "Treasury.council()"),
+        ("randomness", "Rounds.randomness()"),
+        ("settlement", "the address of Settlement in the code of Rounds"),
     ):
         mixed = one.deployment.model_copy(update={name: getattr(other.deployment, name)})
         wrong = verify_task([one.anvil.rpc_url], FolderSource(one.artifacts), mixed, 1).wrong
         assert wrong is not None
         assert wrong.fact == fact
+
+
+def test_every_address_in_the_deployment_file_is_checked(story: Story) -> None:
+    deployment = story.stage.deployment
+    names = [name for name, value in deployment if isinstance(value, str)]
+    assert len(names) == len(deployment.committed_contracts)
+    for name in names:
+        wrong = verify(story, deployment=deployment.model_copy(update={name: GIVER})).wrong
+        assert wrong is not None, name
+        assert (wrong.suspect, wrong.found) == (Suspect.DEPLOYMENT, "0 bytes")
 
 
 def selector(function: str) -> str:

@@ -81,6 +81,8 @@ DEPLOYMENT = Deployment(
     rounds=CONTRACT,
     lens=CONTRACT,
     anchors=CONTRACT,
+    settlement=CONTRACT,
+    randomness=CONTRACT,
     treasury=CONTRACT,
     block=0,
 )

@@ -56,6 +56,8 @@ DEPLOYMENT = Deployment(
     rounds="0x" + "11" * 20,
     lens="0x" + "14" * 20,
     anchors="0x" + "16" * 20,
+    settlement="0x" + "18" * 20,
+    randomness="0x" + "19" * 20,
     treasury="0x" + "15" * 20,
     block=1,
 )

@@ -2,6 +2,7 @@
 
 import gzip
 import os
+import socket
 import threading
 import tracemalloc
 from collections.abc import Callable, Iterator
@@ -21,7 +22,8 @@ from contracts.verify.artifact_source import (
     HttpSource,
     open_source,
 )
-from contracts.verify.errors import ArtifactSourceFailed
+from contracts.verify.command import time_limit
+from contracts.verify.errors import ArtifactSourceFailed, TimedOut
 
 DATA = b"an artifact of some bytes"
 DIGEST = sha256_digest(DATA)
@@ -146,8 +148,19 @@ def test_a_source_that_drips_is_given_up() -> None:
 
     with running(Handler) as url:
         source = HttpSource(url, timeout_s=0.3)
-        with pytest.raises(ArtifactSourceFailed, match=r"did not come within 0\.3 s"):
+        with pytest.raises(ArtifactSourceFailed, match=r"did not come within 0\.3 s") as failure:
             source.read(DIGEST, most_bytes=1 << 40)
+    assert DIGEST in str(failure.value)
+    assert url.removeprefix("http://") in str(failure.value)
+
+
+def test_the_overall_time_limit_names_the_store_and_the_file() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        host = f"127.0.0.1:{silent.getsockname()[1]}"
+        source = HttpSource(f"http://user:secret@{host}")
+        with pytest.raises(TimedOut) as failure, time_limit(0.5):
+            source.read(DIGEST, most_bytes=100)
+    assert [part in str(failure.value) for part in (DIGEST, host, "secret")] == [True, True, False]
 
 
 def read_artifact(url: str) -> None:

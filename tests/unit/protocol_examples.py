@@ -22,6 +22,8 @@ DEPLOYMENT = Deployment(
     lens=address(105),
     anchors=address(106),
     treasury=address(107),
+    settlement=address(108),
+    randomness=address(109),
     block=0,
 )
 TERMS = Terms(

@@ -14,6 +14,8 @@ FIELDS = {
     "lens": "0x0165878A594ca255338adfa4d48449f69242Eb8F",
     "anchors": "0xa513E6E4b8f2a923D98304ec87F64353C4D5C853",
     "council": "0x5FbDB2315678afecb367f032d93F642f64180aa3",
+    "settlement": "0x" + "11" * 20,
+    "randomness": "0x" + "22" * 20,
     "block": 7,
 }
 
@@ -34,6 +36,7 @@ def test_a_file_read_back_is_the_same_and_addresses_are_checksummed() -> None:
         ({"rounds": "0x12"}, "rounds"),
         ({"chain_id": 0}, "chain_id"),
         ({"block": -1}, "block"),
+        ({"randomness_code_hash": "0x12"}, "randomness_code_hash"),
         ({"extra": 1}, "extra"),
         ({"council": None}, "council"),
     ],

@@ -23,6 +23,8 @@ DEPLOYMENT = Deployment(
     rounds=ADDRESS,
     lens=ADDRESS,
     anchors=ADDRESS,
+    settlement=ADDRESS,
+    randomness=ADDRESS,
     council=ADDRESS,
     block=7,
 )

@@ -8,7 +8,7 @@ from deploy.local.council import agreed
 from deploy.local.council_member import is_agreed
 from deploy.local.layout import Layout
 
-CONTRACTS = ("council", "registry", "tasks", "rounds", "lens", "anchors")
+CONTRACTS = ("council", "registry", "tasks", "rounds", "lens", "anchors", "settlement", "randomness")
 DEPLOYMENT = Deployment.model_validate(
     {name: "0x" + str(digit) * 40 for digit, name in enumerate(CONTRACTS, start=1)}
     | {"chain_id": 1, "block": 0, "treasury": None}

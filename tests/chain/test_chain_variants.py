@@ -1,0 +1,271 @@
+"""What docs/chains.md promises: an old EVM, a custom source of randomness, and Arbitrum-like chains."""
+
+import os
+import re
+import subprocess
+import tomllib
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.deployment import Deployment
+from contracts.explorer import PROJECT
+from contracts.phase import Phase
+from contracts.rpc.client import Rpc
+from contracts.rpc.errors import CallRefused, ChainError
+from contracts.rpc.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
+from contracts.signatures import address_of
+from contracts.verify import Verdict, verify_task
+from contracts.verify.artifact_source import FolderSource
+from contracts.verify.verdict import Suspect
+from contracts.views import calldata
+from deploy.hub import doctor
+from orchestrator.chain.deploy import deploy
+from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
+from tests.chain.arbitrum import OFFSET_BLOCKS, arbitrum_proxy
+from tests.chain.hub_folder import COUNCIL, HubFolder
+from tests.chain.provider import AnswerWithError, tampering_proxy
+from tests.chain.stage import FOUNDERS, GIVER, PHASE_S, RELAYER, Acts, Stage
+from tests.chain.story import Story
+from tests.chain.test_verify import PINNED
+from tests.chain.test_verify_endpoint import OTHER_HASH, code_changed, flip, log_changed
+from tests.chain.world import MEMBERS, World
+
+PAGE = (PROJECT.parents[1] / "docs" / "chains.md").read_text()
+OPERATOR_KEY = RICH_KEYS[1]
+
+
+@pytest.fixture
+def _no_conductor_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Building Flower's bundle takes seconds, and other tests do it."""
+    monkeypatch.setattr(doctor, "_conductor", lambda _settings: iter(()))
+
+
+def doctor_checks(hub: HubFolder) -> dict[str, dict[str, str]]:
+    return {each["name"]: each for each in hub.envelope("hub", "doctor")[1]["data"]["checks"]}
+
+
+def verify(stage: Stage, task: int, *urls: str, deployment: Deployment | None = None) -> Verdict:
+    return verify_task(urls, FolderSource(stage.artifacts), deployment or stage.deployment, task, PINNED)
+
+
+def forge_seed(values: list[Any]) -> None:
+    values[0] = bytes.fromhex(OTHER_HASH[2:])
+
+
+# The EVM version
+
+
+def test_the_probed_evm_version_is_the_compilers() -> None:
+    profile = tomllib.loads((PROJECT / "foundry.toml").read_text())["profile"]["default"]
+    assert profile["evm_version"] == EVM_VERSION
+
+
+@pytest.mark.usefixtures("_no_conductor_check")
+@pytest.mark.parametrize("hardfork", ["london", "shanghai"])
+def test_an_old_evm_is_named_before_any_gas_is_spent(hardfork: str, tmp_path: Path) -> None:
+    with running_anvil(tmp_path / "anvil.log", "--hardfork", hardfork) as anvil:
+        with pytest.raises(UnsupportedEvmError):
+            deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0])
+        hub = HubFolder(tmp_path / "hub", anvil)
+        hub.give_relayer()
+        assert "Cancun" in hub.refused(1, "hub", "init", *hub.options(), *COUNCIL)
+        check = doctor_checks(hub)["rpc_url, EVM version"]
+        assert (check["state"], "Cancun" in check["detail"]) == ("failed", True)
+        assert anvil.ask("eth_blockNumber") == "0x0"
+
+
+def test_cancun_is_enough_and_a_refused_probe_is_not_called_an_old_evm(tmp_path: Path) -> None:
+    def refuse(request: dict[str, Any], result: Any) -> Any:
+        raise AnswerWithError("missing field: to")
+
+    with running_anvil(tmp_path / "anvil.log", "--hardfork", "cancun") as anvil:
+        require_evm_version(Rpc(anvil.rpc_url))
+        with tampering_proxy(anvil.rpc_url, refuse) as url, pytest.raises(ChainError) as failure:
+            require_evm_version(Rpc(url))
+    assert not isinstance(failure.value, UnsupportedEvmError)
+
+
+# A custom source of randomness
+
+
+def run_step(name: str, anvil: Anvil, folder: Path, key: str = OPERATOR_KEY, **variables: str) -> str:
+    """Run a command of the page, and return its output."""
+    (command,) = re.findall(rf"<!-- step: {name} -->\n```bash\n(.*?)```", PAGE, re.DOTALL)
+    # The programs themselves: npm's launchers end with 0 whatever happens.
+    tools = [str(each) for each in (PROJECT / "node_modules").glob("@foundry-rs/*-*/bin")]
+    environment = {
+        "PATH": ":".join([*tools, os.environ["PATH"]]),
+        "ETH_RPC_URL": anvil.rpc_url,
+        "WALLET": f"--private-key {key}",
+        # Other tests compile in the project's own folders at the same time.
+        "FOUNDRY_OUT": str(folder / "out"),
+        "FOUNDRY_CACHE_PATH": str(folder / "cache"),
+    }
+    return subprocess.run(
+        ["bash", "-euc", command],
+        cwd=PROJECT,
+        env=os.environ | environment | variables,
+        stdout=subprocess.PIPE,
+        text=True,
+        timeout=240,
+        check=True,
+    ).stdout
+
+
+@pytest.fixture(scope="module")
+def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+    """A consortium that ``hub init`` founded with the beacon. Round 1 is final, round 2 got no seed."""
+    folder = tmp_path_factory.mktemp("beacon")
+    with running_anvil(folder / "anvil.log") as anvil:
+        output = run_step("deploy the beacon", anvil, folder, OPERATOR=address_of(OPERATOR_KEY))
+        (beacon,) = re.findall(r"Deployed to: (\w+)", output)
+        hub = HubFolder(folder / "hub", anvil)
+        hub.give_relayer()
+        council = [*(f"--member={address_of(key)}" for key in FOUNDERS), "--threshold=2"]
+        hub.done(
+            "hub", "init", *hub.options(), *council, f"--helper={RELAYER}", f"--randomness={beacon.lower()}"
+        )
+        stage = Stage(anvil, folder / "artifacts", deployment=hub.settings.deployment())
+        assert stage.deployment.randomness == beacon
+        task = stage.create_task(rounds=2)
+        seed_block = stage.view(task, stage.request_round(task)).seed_block
+        # Longer than a block hash would last.
+        anvil.mine(300)
+        assert not stage.views.read(bool, "Rounds", "isDue", task)
+        run_step("publish a seed", anvil, folder, BEACON=beacon, SEED_BLOCK=str(seed_block))
+        stage.rounds("advance", task)
+        stage.play(task, 1, Acts())
+        stage.request_round(task)
+        anvil.pass_time(PHASE_S + 1)
+        stage.rounds("advance", task)
+        yield stage
+
+
+def test_a_round_with_a_custom_source_verifies_and_the_verdict_names_that_source(with_beacon: Stage) -> None:
+    verdict = verify(with_beacon, 1, with_beacon.anvil.rpc_url)
+    assert verdict.ok, verdict.wrong
+    assert [each.phase for each in verdict.rounds] == [Phase.FINAL, Phase.ABORTED]
+    (note,) = verdict.notes
+    assert with_beacon.deployment.randomness in note
+
+
+def test_a_custom_source_hides_neither_other_code_nor_a_forged_seed(with_beacon: Stage) -> None:
+    deployment, rpc_url = with_beacon.deployment, with_beacon.anvil.rpc_url
+    for alter, fact in (
+        (code_changed(deployment.randomness, flip(20)), "the code hash of the source of randomness"),
+        (log_changed("Drawn", "Rounds", forge_seed), "the seed, according to the source of randomness"),
+    ):
+        with tampering_proxy(rpc_url, alter) as url:
+            wrong = verify(with_beacon, 1, url).wrong
+        assert wrong is not None
+        assert wrong.fact == fact
+    unpinned = deployment.model_copy(update={"randomness_code_hash": None})
+    wrong = verify(with_beacon, 1, rpc_url, deployment=unpinned).wrong
+    assert wrong is not None
+    assert (wrong.fact, wrong.suspect) == ("the code of BlockhashRandomness", Suspect.DEPLOYMENT)
+
+
+def test_a_seed_that_a_custom_source_no_longer_reports_is_not_checked(with_beacon: Stage) -> None:
+    selector = "0x" + calldata("BlockhashRandomness", "seedOf", 0)[:4].hex()
+
+    def revert(request: dict[str, Any], result: Any) -> Any:
+        if request["method"] == "eth_call" and request["params"][0]["data"].startswith(selector):
+            raise AnswerWithError("execution reverted")
+        return result
+
+    with tampering_proxy(with_beacon.anvil.rpc_url, revert) as url:
+        verdict = verify(with_beacon, 1, url)
+    assert (verdict.ok, verdict.facts_unchecked) == (True, 2)
+
+
+def test_the_beacon_takes_one_seed_for_a_past_block_from_its_operator(
+    with_beacon: Stage, tmp_path: Path
+) -> None:
+    anvil, beacon = with_beacon.anvil, with_beacon.deployment.randomness
+    published, unpublished = (with_beacon.view(1, number).seed_block for number in (1, 2))
+    for key, block in ((OPERATOR_KEY, published), (OPERATOR_KEY, 10**9), (RICH_KEYS[0], unpublished)):
+        with pytest.raises(subprocess.CalledProcessError):
+            run_step("publish a seed", anvil, tmp_path, key, BEACON=beacon, SEED_BLOCK=str(block))
+
+
+@pytest.mark.parametrize(
+    "code",
+    ["0x", "0x00", "0x5f5ffd", "0x60015f5260405ff3", "0x60075f5260405ff3"],
+    ids=["no code", "returns nothing", "reverts", "always ready", "unknown status"],
+)
+def test_what_is_no_source_of_randomness_costs_no_gas(anvil: Anvil, code: str) -> None:
+    with anvil.undone():
+        anvil.ask("anvil_setCode", GIVER, code)
+        before = anvil.ask("eth_blockNumber")
+        with pytest.raises(CallRefused, match="IRandomness"):
+            deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], randomness=GIVER)
+        assert anvil.ask("eth_blockNumber") == before
+
+
+# Arbitrum and Orbit
+
+
+def shifted(deployment: Deployment, offset_blocks: int = OFFSET_BLOCKS) -> Deployment:
+    return deployment.model_copy(update={"block": deployment.block + offset_blocks})
+
+
+@pytest.mark.parametrize("offset_blocks", [OFFSET_BLOCKS, 0], ids=["numbers and hashes", "hashes only"])
+def test_an_arbitrum_like_chain_is_not_wrong_and_the_verdict_says_so(
+    story: Story, offset_blocks: int
+) -> None:
+    stage = story.stage
+    with arbitrum_proxy(stage.anvil.rpc_url, offset_blocks) as url:
+        # The other task has a round whose seed was lost.
+        for task in (story.task, story.other_task):
+            honest = verify(stage, task, stage.anvil.rpc_url)
+            verdict = verify(stage, task, url, deployment=shifted(stage.deployment, offset_blocks))
+            assert (verdict.wrong, verdict.rounds) == (None, honest.rounds)
+            assert "Arbitrum" in verdict.notes[0]
+            assert not any("Arbitrum" in note for note in honest.notes)
+
+
+def test_a_custom_source_verifies_on_an_arbitrum_like_chain(with_beacon: Stage) -> None:
+    with arbitrum_proxy(with_beacon.anvil.rpc_url) as url:
+        verdict = verify(with_beacon, 1, url, deployment=shifted(with_beacon.deployment))
+    assert (verdict.ok, verdict.facts_unchecked) == (True, 2)
+
+
+def test_a_forged_seed_is_wrong_whatever_chain_the_endpoint_claims_to_be(story: Story) -> None:
+    stage = story.stage
+    with tampering_proxy(stage.anvil.rpc_url, log_changed("Drawn", "Rounds", forge_seed)) as liar:
+        wrong = verify(stage, story.task, liar).wrong
+        assert wrong is not None
+        assert (wrong.round, wrong.fact) == (story.final, "the event Drawn.seed")
+        with arbitrum_proxy(liar, 0) as disguised:
+            wrong = verify(stage, story.task, disguised).wrong
+        assert wrong is not None
+        assert wrong.round == story.final
+
+
+def test_a_second_endpoint_exposes_a_false_claim_to_be_arbitrum(story: Story) -> None:
+    with arbitrum_proxy(story.stage.anvil.rpc_url, 0) as url:
+        wrong = verify(story.stage, story.task, url, story.stage.anvil.rpc_url).wrong
+    assert wrong is not None
+    assert wrong.suspect is Suspect.ENDPOINT
+
+
+@pytest.mark.usefixtures("_no_conductor_check")
+def test_the_hub_deploys_and_plays_a_round_on_an_arbitrum_like_chain(tmp_path: Path) -> None:
+    with running_anvil(tmp_path / "anvil.log") as anvil, arbitrum_proxy(anvil.rpc_url) as url:
+        hub = HubFolder(tmp_path / "hub", replace(anvil, rpc_url=url))
+        hub.give_relayer()
+        hub.done("hub", "init", *hub.options(), *COUNCIL)
+        checks = doctor_checks(hub)
+        assert [each for each in checks.values() if each["state"] == "failed"] == []
+        assert "Arbitrum" in checks["randomness"]["detail"]
+
+        world = World.build(hub.anvil, tmp_path)
+        task = world.create_task()
+        assert world.phase(task, world.play_round(task)) is Phase.FINAL
+        verdict = verify_task([url], FolderSource(world.artifacts), world.deployment, task)
+        # The seed is recent enough to be checked, so only the kind of chain is listed.
+        assert (verdict.ok, verdict.facts_unchecked) == (True, 1), verdict.notes

@@ -1,0 +1,77 @@
+"""The input for a block explorer rebuilds what was deployed, as an explorer would compile it."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+import typer
+from eth_abi.abi import decode
+
+from contracts import explorer
+from contracts.rpc.client import Rpc
+from contracts.signatures import address_of
+from tests.chain.stage import FOUNDERS, GIVER
+from tests.chain.story import Story
+
+
+@pytest.fixture(scope="module")
+def written(story: Story, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("explorer")
+    (folder / "deployment.json").write_bytes(story.stage.deployment.to_json())
+    explorer.main(folder / "deployment.json", story.stage.anvil.rpc_url, folder / "out")
+    return folder / "out"
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "Anchors",
+        "BlockhashRandomness",
+        "Council",
+        "Lens",
+        "Registry",
+        "Rounds",
+        "Settlement",
+        "Tasks",
+        "Treasury",
+    ],
+)
+def test_the_input_rebuilds_the_creation_transaction(story: Story, written: Path, name: str) -> None:
+    entry = json.loads((written / "contracts.json").read_text())[name]
+    compiled = subprocess.run(
+        ["node", explorer.PROJECT / "solc.mjs", "--standard-json"],
+        input=(written / f"{name}.input.json").read_bytes(),
+        capture_output=True,
+        timeout=280,
+        check=True,
+    )
+    output = json.loads(compiled.stdout)
+    assert "contracts" in output, output["errors"]
+    source, _, contract = entry["contract"].partition(":")
+    rebuilt = output["contracts"][source][contract]["evm"]["bytecode"]["object"]
+    creation = story.stage.rpc("ots_getContractCreator", entry["address"])["hash"]
+    sent = story.stage.rpc("eth_getTransactionByHash", creation)["input"]
+    assert sent == "0x" + rebuilt + entry["constructor_arguments"]
+
+
+def test_it_lists_every_contract_with_the_founding_arguments(story: Story, written: Path) -> None:
+    index, deployment = json.loads((written / "contracts.json").read_text()), story.stage.deployment
+    assert {name: entry["address"] for name, entry in index.items()} == deployment.committed_contracts
+    assert index["Rounds"]["libraries"] == {"Settlement": deployment.settlement}
+    solc = json.loads((explorer.PROJECT / "package.json").read_text())["dependencies"]["solc"]
+    assert index["Rounds"]["compiler"].startswith(f"v{solc}+commit.")
+    # The story has replaced a member since.
+    members, _ = decode(["address[]", "uint8"], bytes.fromhex(index["Council"]["constructor_arguments"]))
+    assert set(members) == {address_of(key).lower() for key in FOUNDERS}
+
+
+def test_a_wrong_deployment_file_is_refused(story: Story, tmp_path: Path) -> None:
+    deployment, rpc_url = story.stage.deployment, story.stage.anvil.rpc_url
+    for address in (GIVER, deployment.lens):
+        with pytest.raises(explorer.ExplorerInputError, match=address):
+            explorer.write_explorer_input(
+                Rpc(rpc_url), deployment.model_copy(update={"anchors": address}), tmp_path
+            )
+    with pytest.raises(typer.Exit):
+        explorer.main(tmp_path / "missing.json", rpc_url, tmp_path)
