@@ -216,7 +216,8 @@ class ChainSource:
             each.event.seed_block == each.block + 1 for each in own if isinstance(each.event, RoundRequested)
         )
         drawn = {each.event.seed for each in own if isinstance(each.event, Drawn)}
-        hashes_fit = drawn <= {block.hash for block in seeds.values()}
+        # One seed that is a block's hash shows an ordinary chain, whatever the endpoint would claim.
+        hashes_fit = not drawn or any(block.hash in drawn for block in seeds.values())
         if numbers_fit and (hashes_fit or self._deployment.has_custom_randomness):
             return BlockSemantics()
         return probe_block_semantics(self._rpc, self.block)

@@ -246,6 +246,37 @@ def test_a_forged_seed_is_wrong_whatever_chain_the_endpoint_claims_to_be(story: 
         assert wrong.round == story.final
 
 
+def test_an_endpoint_cannot_claim_to_be_arbitrum_for_one_round_only(story: Story) -> None:
+    stage = story.stage
+    blocks = (hex(stage.view(story.task, story.final).seed_block), hex(stage.block() - 1))
+
+    def alter(request: dict[str, Any], result: Any) -> Any:
+        is_changed = request["method"] == "eth_getBlockByNumber" and request["params"][0] in blocks
+        return result | {"hash": OTHER_HASH} if is_changed else result
+
+    with tampering_proxy(stage.anvil.rpc_url, alter) as url:
+        wrong = verify(stage, story.task, url).wrong
+    assert wrong is not None
+    assert (wrong.round, wrong.fact) == (story.final, "the event Drawn.seed")
+
+
+def test_a_wrong_block_hash_of_the_only_draw_is_wrong_on_an_ordinary_chain(
+    anvil: Anvil, tmp_path: Path
+) -> None:
+    stage = Stage(anvil, tmp_path)
+    task = stage.create_task(rounds=1)
+    seed_block = hex(stage.view(task, stage.play(task, stage.open_round(task), Acts())).seed_block)
+
+    def alter(request: dict[str, Any], result: Any) -> Any:
+        is_changed = request["method"] == "eth_getBlockByNumber" and request["params"][0] == seed_block
+        return result | {"hash": OTHER_HASH} if is_changed else result
+
+    with tampering_proxy(anvil.rpc_url, alter) as url:
+        wrong = verify(stage, task, url).wrong
+    assert wrong is not None
+    assert wrong.fact == "the event Drawn.seed"
+
+
 def test_a_second_endpoint_exposes_a_false_claim_to_be_arbitrum(story: Story) -> None:
     with arbitrum_proxy(story.stage.anvil.rpc_url, 0) as url:
         wrong = verify(story.stage, story.task, url, story.stage.anvil.rpc_url).wrong
