@@ -23,6 +23,16 @@ def steps_of_task(rows: Sequence[EgressRow], task_digest: str) -> int:
     return sum(entry.steps for entry in _works(rows) if entry.task_digest == task_digest)
 
 
+def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
+    """Count the replies of the last 24 hours that depend on records."""
+    return sum(
+        isinstance(row.entry, Departure)
+        and row.entry.depends_on_records
+        and row.entry.time_unix_s > now_unix_s - DAY_S
+        for row in rows
+    )
+
+
 def mu_squared_of_year(rows: Sequence[EgressRow], now_unix_s: int) -> float:
     """What the departures of the last 365 days cost in privacy."""
     return math.fsum(

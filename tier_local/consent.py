@@ -38,6 +38,7 @@ CREATE TABLE IF NOT EXISTS uses (
     task_name TEXT, task_digest TEXT, round INTEGER, parent_digest TEXT, use TEXT, records BLOB,
     time_unix_s INTEGER, UNIQUE (task_digest, round, parent_digest, use, records)
 );
+CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLOB NOT NULL);
 """
 
 
@@ -108,10 +109,24 @@ class Book:
         """The hashes of all records that were withdrawn."""
         return {each for (each,) in self._database.execute("SELECT hash FROM withdrawn")}
 
+    def vote_groups(self, min_records: int) -> list[list[bytes]]:
+        """Return the groups that were formed with this minimum size; see ``tier_local.vote_groups``."""
+        rows = self._database.execute("SELECT hashes FROM vote_groups WHERE min_records = ?", (min_records,))
+        return [list(_pieces(joined)) for (joined,) in rows]
+
+    def add_vote_groups(self, min_records: int, groups: Iterable[Sequence[bytes]]) -> None:
+        """Store new groups of keyed hashes permanently."""
+        rows = [(min_records, b"".join(group)) for group in groups]
+        self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
+
+    def keyed_hash(self, content: bytes) -> bytes:
+        """Hash ``content`` with the book's secret key."""
+        return hmac.digest(self._key, content, "sha256")[:_HASH_BYTES]
+
     def _hash(self, messages: Sequence[Message]) -> bytes:
         # Without label and spacing: a record stays the same one when those are corrected.
         words = json.dumps([(message.role, message.content.split()) for message in messages])
-        return hmac.digest(self._key, words.encode(), "sha256")[:_HASH_BYTES]
+        return self.keyed_hash(words.encode())
 
 
 def first_trainings(found: Iterable[Finding]) -> list[Finding]:

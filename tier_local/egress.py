@@ -60,7 +60,7 @@ class Part(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    what: Literal["adapter", "figures", "sums", "refusal", "failure", "summary"]
+    what: Literal["adapter", "figures", "sums", "dry_run", "refusal", "failure", "summary"]
     size_bytes: _Count
     digest: Digest
 
@@ -94,6 +94,8 @@ class Departure(_Entry):
     parts: Annotated[tuple[Part, ...], Field(min_length=1, max_length=8, strict=False)]
     release: Release | None = None
     """None where the policy sets no privacy floor, and for what is no adapter."""
+    depends_on_records: bool = False
+    """Whether the records were opened for this reply; such replies count against the policy's limit."""
 
 
 class EgressRow(ChainedRow):

@@ -97,7 +97,7 @@ class Assignment(_Part):
     only_asks: bool = False
     """Whether the hospital is to say no more than whether it would do this; it then has no adapters yet."""
     rehearses: bool = False
-    """Whether it is to look at its base model too, and to read its records with it, before it says so."""
+    """Whether it is to check its base model and tokenizer too, before it says so."""
 
 
 class Sums(_Part):
@@ -105,7 +105,9 @@ class Sums(_Part):
 
     loss_sums_nats: tuple[float, ...]
     records: tuple[Count, ...]
-    correct: tuple[Count, ...]
+    pooled_loss_sum_nats: float = 0.0
+    pooled_records: Count = 0
+    """Records that are in none of the strata's sums, because those would describe too few patients."""
 
     @classmethod
     def of(cls, sums: StratumSums) -> Self:
@@ -113,7 +115,8 @@ class Sums(_Part):
         return cls(
             loss_sums_nats=tuple(sums.loss_sums.tolist()),
             records=tuple(sums.record_counts.tolist()),
-            correct=tuple(sums.correct_counts.tolist()),
+            pooled_loss_sum_nats=sums.pooled_loss_sum,
+            pooled_records=sums.pooled_records,
         )
 
     def as_arrays(self, strata: int) -> StratumSums:
@@ -122,12 +125,13 @@ class Sums(_Part):
         Raises:
             JobFailed: they are of another number of strata.
         """
-        if {len(self.loss_sums_nats), len(self.records), len(self.correct)} != {strata}:
+        if {len(self.loss_sums_nats), len(self.records)} != {strata}:
             raise JobFailed(f"a hospital's answer does not have sums of {strata} strata")
         return StratumSums(
             loss_sums=np.array(self.loss_sums_nats, dtype=np.float64),
             record_counts=np.array(self.records, dtype=np.int64),
-            correct_counts=np.array(self.correct, dtype=np.int64),
+            pooled_loss_sum=self.pooled_loss_sum_nats,
+            pooled_records=self.pooled_records,
         )
 
 

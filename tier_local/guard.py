@@ -21,7 +21,7 @@ from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST, digest_text, sha256_digest
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
-from tier_local import budgets, consent, privacy, resources, stored_updates
+from tier_local import budgets, consent, privacy, resources, stored_updates, vote_groups
 from tier_local.egress import Departure, EgressLog, Part, Release, Work, locked
 from tier_local.errors import BadInput, InnerRoundError, JobFailed, ModelMissing, Refused
 from tier_local.learning.records import Record
@@ -35,6 +35,7 @@ CLOCK_TOLERANCE_S = 300
 """So far the clock may go back: time servers correct it by seconds."""
 _SECONDS_BETWEEN_CHECKS = 1.0
 _LOG_FILE = "site.log"
+_WORK_FAILED = "the work failed at the hospital; its own log says how"
 
 
 @dataclass(frozen=True)
@@ -73,11 +74,20 @@ class Guard(Protocol):
     def count(self, records: int) -> None:
         """With the records counted, when nothing is to be done with them yet."""
 
+    def log_dry_run(self) -> None:
+        """Write the egress row of a yes to a dry run."""
+
+    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        """Return the indices of the records to evaluate, and for each whether it is reported in the pool."""
+
+    def min_group_records(self) -> int:
+        """Return the minimum number of records that a count or a sum may describe."""
+
     def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
         """Which records may be trained on, by how many tokens the model would learn to say of each."""
 
     def begin(self, records: int) -> None:
-        """With the records counted, before the model is loaded."""
+        """With the records counted, before the work on them begins."""
 
     def limit_gpu(self) -> None:
         """Once torch is there, before it takes a GPU."""
@@ -112,6 +122,15 @@ class OpenGuard:
 
     def count(self, records: int) -> None:
         pass
+
+    def log_dry_run(self) -> None:
+        pass
+
+    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        return dict.fromkeys(range(len(records)), False)
+
+    def min_group_records(self) -> int:
+        return 1
 
     def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
         return [True] * len(answer_tokens)
@@ -171,6 +190,7 @@ class PolicyGuard:
         self._spec: TaskSpec | None = None
         self._records = 0
         self._withdrawn: set[bytes] = set()
+        self._has_read_records = False
         self._next_check_s = 0.0
 
     def admit(self, spec: TaskSpec) -> None:
@@ -178,6 +198,7 @@ class PolicyGuard:
         policy = self._permitting_policy(spec)
         with locked(self._state_folder) as log:
             now_unix_s = self._time_after(log)
+            _require_reply_quota(policy, log, now_unix_s)
             if self._errand.use == "train":
                 _require_steps(policy, spec, log, now_unix_s)
                 # A retry may resend bytes that are paid for; that shows when the parent is here.
@@ -186,32 +207,41 @@ class PolicyGuard:
         resources.limit_memory(policy.resources)
 
     def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+        self._has_read_records = True
         with consent.opened(self._state_folder) as book:
-            left = book.without_withdrawn(records)
             self._withdrawn = book.withdrawn()
-        if not left:
-            raise Refused(Rule.LEAST_RECORDS, f"all {len(records)} records were withdrawn")
-        return left
+            return book.without_withdrawn(records)
 
     def count(self, records: int) -> None:
+        self._has_read_records = True
         spec = self._admitted()
         _require_records(self._permitting_policy(spec), spec, self._errand.use == "train", records)
 
+    def log_dry_run(self) -> None:
+        policy = self._permitting_policy(self._admitted())
+        with locked(self._state_folder) as log:
+            now_unix_s = self._time_after(log)
+            _require_reply_quota(policy, log, now_unix_s)
+            log.append(self._departure(policy.digest, now_unix_s, (_json_part("dry_run", {}),), None))
+
+    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        min_records = self.min_group_records()
+        with consent.opened(self._state_folder) as book:
+            selected = vote_groups.select_records(book, records, self._admitted().data, min_records)
+        self.note(f"voting on {len(selected)} of {len(records)} records; the rest are in no complete group")
+        return selected
+
+    def min_group_records(self) -> int:
+        return self._permitting_policy(self._admitted()).min_group_records
+
     def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
         most = self._permitting_policy(self._admitted()).most_answer_tokens
-        permitted = [most is None or tokens <= most for tokens in answer_tokens]
-        if not any(permitted):
-            shortest = min(answer_tokens)
-            raise Refused(
-                Rule.MOST_ANSWER_TOKENS,
-                f"the shortest answer has {shortest} tokens, the policy permits {most}",
-            )
-        return permitted
+        return [most is None or tokens <= most for tokens in answer_tokens]
 
     def begin(self, records: int) -> None:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
-        self._records = records
+        self._records, self._has_read_records = records, True
         _require_records(policy, spec, self._errand.use == "train", records)
         if self._errand.use != "train":
             return
@@ -261,10 +291,13 @@ class PolicyGuard:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         _require_records(policy, spec, self._errand.use == "train", self._records)
+        if any(sums.has_group_below(policy.min_group_records) for sums in answer.sums.values()):
+            raise Refused(Rule.LEAST_RECORDS, "min_group_records was raised during the vote")
         if policy.privacy is not None and policy.privacy.figures == "withheld":
             answer = replace(answer, figures={})
         with locked(self._state_folder) as log:
             now_unix_s = self._time_after(log)
+            _require_reply_quota(policy, log, now_unix_s)
             release = None
             if policy.privacy is not None and answer.adapter is not None:
                 noised, release = self._noised(policy.privacy, parent, answer.adapter, log, now_unix_s)
@@ -276,18 +309,28 @@ class PolicyGuard:
         _note(self._state_folder, error.detail if isinstance(error, Refused) else str(error))
         try:
             policy = read_policy(self._policy_file)
-            words_may_leave, policy_digest = policy.logs_may_leave, policy.digest
         except Refused:
-            words_may_leave, policy_digest = False, ZERO_DIGEST
-        said = error if isinstance(error, Refused) or words_may_leave else without_words(error)
+            policy = None
+        if isinstance(error, Refused):
+            said: InnerRoundError = error
+        elif self._has_read_records:
+            # One error for all causes: its class or its place in the code could depend on a record.
+            said = JobFailed(_WORK_FAILED)
+        else:
+            said = error if policy is not None and policy.logs_may_leave else without_words(error)
         if isinstance(error, Refused) and error.rule is Rule.EGRESS_LOG:
             # There is no log that could take a row; the sentence says just that.
             return said
-        body = {"exit_code": int(said.exit_code), "message": str(said)}
-        part = _json_part("refusal" if isinstance(said, Refused) else "failure", body)
         try:
             with locked(self._state_folder) as log:
                 time_unix_s = max(int(self._now_unix_s()), log.newest_unix_s)
+                if self._has_read_records and policy is not None and _is_over_quota(policy, log, time_unix_s):
+                    # Jobs that ran at the same time used it up, so this job's outcome must not leave.
+                    said = Refused(Rule.REPLIES_PER_DAY, "the limit was reached during the work")
+                    self._has_read_records = False
+                body = {"exit_code": int(said.exit_code), "message": str(said)}
+                part = _json_part("refusal" if isinstance(said, Refused) else "failure", body)
+                policy_digest = ZERO_DIGEST if policy is None else policy.digest
                 log.append(self._departure(policy_digest, time_unix_s, (part,), None))
         except Refused as refused:
             _note(self._state_folder, refused.detail)
@@ -384,6 +427,7 @@ class PolicyGuard:
             recipient=self._errand.recipient,
             parts=parts,
             release=release,
+            depends_on_records=self._has_read_records and parts[0].what != "summary",
         )
 
 
@@ -397,15 +441,32 @@ def guard_of(
 
 
 def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: int) -> None:
-    if records < policy.least_records:
+    # One threshold and one rule for "none" and "a few": a task chooses which records are usable.
+    min_records = max(policy.least_records, policy.min_group_records)
+    if records < min_records:
         raise Refused(
-            Rule.LEAST_RECORDS, f"there are {records} records, the policy wants {policy.least_records}"
+            Rule.LEAST_RECORDS, f"there are {records} records to use, the policy wants {min_records}"
         )
+    # Rounded like the count that is reported, so that probing the limit does not give the exact one.
+    records -= records % policy.min_group_records
     most_epochs = policy.work.most_epochs_per_round
     epochs = spec.training.steps * min(spec.training.batch_records, records) / records
     if training and most_epochs is not None and epochs > most_epochs:
         raise Refused(
             Rule.EPOCHS_PER_ROUND, f"the task means {epochs:.2f} epochs, the policy permits {most_epochs}"
+        )
+
+
+def _is_over_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> bool:
+    limit = policy.max_replies_per_day
+    return limit is not None and budgets.count_replies_in_day(log.rows, now_unix_s) >= limit
+
+
+def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> None:
+    if _is_over_quota(policy, log, now_unix_s):
+        raise Refused(
+            Rule.REPLIES_PER_DAY,
+            f"{policy.max_replies_per_day} replies left in 24 hours; wait, or raise max_replies_per_day",
         )
 
 
@@ -446,7 +507,7 @@ def _plain(sums: StratumSums) -> dict[str, list[str]]:
     return {
         "loss_sums": [repr(float(value)) for value in sums.loss_sums],
         "record_counts": [str(int(value)) for value in sums.record_counts],
-        "correct_counts": [str(int(value)) for value in sums.correct_counts],
+        "pooled": [repr(sums.pooled_loss_sum), str(sums.pooled_records)],
     }
 
 
@@ -461,7 +522,7 @@ def without_words(error: InnerRoundError) -> InnerRoundError:
         return ModelMissing("the base model is missing; at the hospital run `collegium hospital fetch-model`")
     if isinstance(error, BadInput):
         return BadInput("the hospital's input is wrong; its own log says how")
-    return JobFailed("the work failed at the hospital; its own log says how")
+    return JobFailed(_WORK_FAILED)
 
 
 def _note(state_folder: Path, words: str) -> None:

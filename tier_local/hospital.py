@@ -112,6 +112,8 @@ def first_policy(site: str, data_folder: Path) -> dict[str, object]:
         "resources": {"most_memory_bytes": None, "gpu_memory_share": 1.0},
         "hours": None,
         "least_records": 1,
+        "min_group_records": 5,
+        "max_replies_per_day": 500,
         "privacy": None,
         "logs_may_leave": False,
         "summary_may_leave": False,

@@ -83,7 +83,7 @@ def _rehearsal(
     for site in there:
         own = [each for each in objections if each.site == site]
         if not own:
-            yield ok(site, "it would train and vote: policy, records and base model fit the task")
+            yield ok(site, "it would train and vote: policy, base model and number of records fit the task")
         else:
             yield (failed if site in unable and not are_enough else note)(site, _words(own))
 

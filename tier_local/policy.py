@@ -157,9 +157,13 @@ class Policy(_Part):
     resources: Resources
     hours: Hours | None
     least_records: Annotated[int, Field(ge=1, le=10**12)]
+    min_group_records: Annotated[int, Field(ge=1, le=10**6)]
+    """Minimum number of records that a count or a sum may describe; see ``vote_groups``."""
+    max_replies_per_day: Annotated[int, Field(ge=1, le=10**9)] | None
+    """Limit on replies that depend on records, in any 24 hours."""
     privacy: PrivacyFloor | None
     logs_may_leave: bool
-    """Whether the words of an error may leave; they may name files and lines, never a record."""
+    """Whether the text of an error may leave. That of an error in the work on records never does."""
     summary_may_leave: bool
     """Whether a summary of the egress log goes with the answers, for the network to declare at the hub."""
     kill_switch_file: Annotated[

@@ -37,6 +37,8 @@ def _lines(policy: Policy) -> Iterator[str]:
     yield f"GPU: {'none' if share is None else f'at most {share:.0%} of its memory'}"
     yield from _hours(policy)
     yield f"records: at least {policy.least_records}"
+    yield f"records that a count or a sum describes: at least {policy.min_group_records}"
+    yield f"replies that depend on records, in 24 hours: {_most(policy.max_replies_per_day)}"
     yield from _privacy(policy.privacy)
     yield f"words of errors: {'may leave' if policy.logs_may_leave else 'stay'}"
     yield f"summary of the egress log: {'may go to the hub' if policy.summary_may_leave else 'stays'}"

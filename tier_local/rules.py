@@ -24,13 +24,13 @@ class Rule(Enum):
     BASE_MODELS = "base_models"
     PRECISIONS = "precisions"
     TRAINERS = "trainers"
-    MOST_ANSWER_TOKENS = "most_answer_tokens"
     DATA_SETS = "data_sets"
     STEPS_PER_ROUND = "steps_per_round"
     EPOCHS_PER_ROUND = "epochs_per_round"
     STEPS_PER_DAY = "steps_per_day"
     STEPS_PER_TASK = "steps_per_task"
     LEAST_RECORDS = "least_records"
+    REPLIES_PER_DAY = "replies_per_day"
     MEMORY = "memory"
     GPU = "gpu"
     FIGURES = "figures"
@@ -55,13 +55,13 @@ _SENTENCES = {
     Rule.BASE_MODELS: "the policy does not permit this base model",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this training code",
-    Rule.MOST_ANSWER_TOKENS: "every answer is longer than the policy permits a model to learn",
     Rule.DATA_SETS: "the policy does not permit this use of these records",
     Rule.STEPS_PER_ROUND: "the task asks for more steps in a round than the policy permits",
     Rule.EPOCHS_PER_ROUND: "the task would go through the records more often than the policy permits",
     Rule.STEPS_PER_DAY: "the steps that the policy permits in 24 hours are used up",
     Rule.STEPS_PER_TASK: "the steps that the policy permits to this task are used up",
     Rule.LEAST_RECORDS: "there are fewer records than the policy demands",
+    Rule.REPLIES_PER_DAY: "the replies about records that the policy permits in 24 hours are used up",
     Rule.MEMORY: f"the work needs more memory than the hospital has for it; {LESS_MEMORY}",
     Rule.GPU: f"the work needs more GPU memory than the hospital has for it; {LESS_MEMORY}",
     Rule.FIGURES: "the policy lets no figures about records out, and this work is nothing else",

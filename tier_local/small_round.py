@@ -20,7 +20,7 @@ from tier_local.exchange import WORK_OF, Assignment, JobKind, SiteFile
 from tier_local.guard import PolicyGuard
 from tier_local.learning import model_cache
 from tier_local.resources import limit_to_free_memory, refusal_of
-from tier_local.trainer import errand_of, rehearse
+from tier_local.trainer import check_records, errand_of
 
 if TYPE_CHECKING:
     from tier_local.learning.encoding import Example
@@ -41,7 +41,7 @@ def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         # The hospital's own people ask, and so the hours do not count.
         guard = PolicyGuard(errand_of(site, assignment), site.policy_file, site.state_folder, any_hour=True)
         try:
-            encoded = rehearse(site, assignment, guard)
+            encoded = check_records(site, assignment, guard)
         except ModelMissing:
             at = " --at FOLDER" if spec.base_model.source.kind == "folder" else ""
             words = f"{spec.base_model.source} is not in {site.model_cache}"

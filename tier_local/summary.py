@@ -28,14 +28,18 @@ _KINDS: Mapping[str, DepartureKind] = {
     "refusal": "refusal",
     "failure": "failure",
 }
-"""By a part's name in the log. Summaries themselves are not counted."""
+"""By a part's name in the log. Dry runs, and summaries themselves, are not counted."""
 
 
 def summary_of(rows: Sequence[EgressRow], floor: PrivacyFloor | None, now_unix_s: int) -> EgressSummary:
     """The summary of a log, under a policy with this privacy floor."""
     of_tasks: dict[str, list[Departure]] = {}
     for row in reversed(rows):
-        if isinstance(row.entry, Departure) and row.entry.task_digest != ZERO_DIGEST:
+        if (
+            isinstance(row.entry, Departure)
+            and row.entry.task_digest != ZERO_DIGEST
+            and any(part.what in _KINDS for part in row.entry.parts)
+        ):
             of_tasks.setdefault(row.entry.task_digest, []).append(row.entry)
     # Those with updates stay longest: a server could else push them out with tasks that are refused.
     kept = set(sorted(of_tasks, key=lambda task: not _updates(of_tasks[task]))[:MOST_SUMMARY_TASKS])

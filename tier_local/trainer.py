@@ -1,15 +1,16 @@
 """What runs at a hospital: trains or measures on the hospital's records.
 
 It is installed at the hospital; a job only says what to do (``executor`` is NVFlare's side of it, ``Wire``
-the way of adapters). The records never leave this process; what does is an adapter, or sums of losses. What
-is wrong with a hospital's input is said in the answer, so that the operator reads a sentence and not a log.
+the way of adapters). The records never leave this process; what does is an adapter, or sums of losses.
+Errors, refusals and dry runs must not depend on what one record says (ADR 0069): all that can fail without
+records is done before they are read, and records that do not fit the task are skipped and logged locally.
 """
 
 import logging
 import shutil
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -18,6 +19,7 @@ from contracts.api.status import SiteNews
 from contracts.errors import ContractViolation
 from contracts.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
+from contracts.task.data import strata_of
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.approval import record_offer
 from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused
@@ -36,17 +38,19 @@ from tier_local.exchange import (
 )
 from tier_local.guard import Answer, Errand, Guard, guard_of
 from tier_local.learning import model_cache
-from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE, Record, read_records
+from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
+from tier_local.learning.scoring import LOSS_DECIMALS, StratumSums
 from tier_local.learning.trainers import TrainingContext, failure_of, require_installed, train_with
-from tier_local.report import Progress, Stage, finite
+from tier_local.report import Progress, Stage
 from tier_local.resources import limit_to_free_memory, refusal_of, uses_gpu
 from tier_local.transfers import Wire, fetch_adapter, offer_adapter
 
 if TYPE_CHECKING:
     from tier_local.learning.encoding import Encoded, Encoder
-    from tier_local.learning.learner import Learner
+    from tier_local.learning.learner import Learner, TrainedAdapter
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
+_MAX_LOGGED_REASONS = 3
 _log = logging.getLogger(__name__)
 
 
@@ -84,17 +88,24 @@ class _Hospital:
             for name, offered in assignment.adapters.items()
         }
         self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
-        self._encoder, self._encoded = _encoded(site, assignment, self._spec, self._model_folder, guard)
-        guard.begin(len(self._encoded.examples))
-        # Imports torch, which everything from here on needs.
+        encoder = _load_encoder(self._spec, self._model_folder)
         guard.limit_gpu()
         limit_to_free_memory()
+        is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
+        self._learner = self._load_learner(encoder) if is_builtin else None
+        # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
+        self._encoded = _encode(site, assignment, self._spec, encoder, guard, strict=site.policy_file is None)
+        guard.begin(len(self._encoded.examples))
 
     def answer(self) -> Reply:
         """The answer to the server's task."""
-        parent = self._adapters[PARENT]
-        answer = self._train(parent) if self._assignment.kind == "train" else self._measure()
-        self._guard.note_use(self._encoded.records, self._assignment.round_number)
+        parent, records = self._adapters[PARENT], self._encoded.records
+        if self._assignment.kind == "train":
+            answer = self._train(parent)
+        else:
+            selected = self._guard.select_for_vote(records)
+            answer, records = self._measure(selected), [records[index] for index in selected]
+        self._guard.note_use(records, self._assignment.round_number)
         return self._reply(self._guard.let_out(parent, answer))
 
     def _train(self, parent: Mapping[str, FloatArray]) -> Answer:
@@ -103,27 +114,19 @@ class _Hospital:
         trainer = self._spec.training.trainer
         seed = batch_seed(self._spec.training.seed, self._site.site, self._assignment.parent_digest)
         progress = _ProgressFile(self._site.progress_file, Stage.TRAINING, "steps", self._guard)
-        figures: dict[str, float | None] = {
-            "records": len(self._encoded.examples),
-            "records_too_long": self._encoded.too_long,
-        }
-        if trainer == BUILTIN_TRAINER:
-            examples, round_number = self._encoded.examples, self._assignment.round_number
-            trained = self._learner().train(parent, examples, seed, round_number, progress)
-            adapter: Tensors = trained.tensors
-            figures |= {
-                "learnt_tokens": trained.learnt_tokens,
-                "first": finite(trained.first_loss_nats),
-                "last": finite(trained.last_loss_nats),
-            }
-        else:
+        examples, trained = self._encoded.examples, None
+        if self._learner is None:
             adapter = self._trained_by_others(trainer, parent, seed, progress)
+        else:
+            trained = self._learner.train(parent, examples, seed, self._assignment.round_number, progress)
+            adapter = trained.tensors
+            if trained.dropped_examples:
+                self._guard.note(f"{trained.dropped_examples} examples diverged and were left out of steps")
+        figures = _training_metrics(self._encoded, trained, self._guard.min_group_records())
         figures["on_gpu"] = int(uses_gpu())
-        # What is not finite is not said, so that the egress log has just what leaves.
-        said = {name: figure for name, figure in figures.items() if figure is not None}
-        words = ", ".join(f"{name} {figure:g}" for name, figure in said.items())
+        words = ", ".join(f"{name} {figure:g}" for name, figure in figures.items())
         self._guard.note(f"trained by {trainer}, base model in {self._spec.base_model.precision}: {words}")
-        return Answer(adapter=adapter, figures=said)
+        return Answer(adapter=adapter, figures=figures)
 
     def _trained_by_others(
         self, trainer: str, parent: Tensors, seed: str, progress: Callable[[int, int], None]
@@ -150,17 +153,26 @@ class _Hospital:
         finally:
             shutil.rmtree(self._trainers_folder, ignore_errors=True)
 
-    def _learner(self) -> "Learner":
+    def _load_learner(self, encoder: "Encoder") -> "Learner":
         from tier_local.learning.learner import Learner
 
-        learner = Learner(self._model_folder, self._spec, self._encoder, self._site.threads)
+        learner = Learner(self._model_folder, self._spec, encoder, self._site.threads)
+        # Raises if the manifest does not fit the model, while the reason may still be told.
+        learner.with_adapter(self._adapters[PARENT])
         # Now the model's file is in memory too.
         limit_to_free_memory()
         return learner
 
-    def _measure(self) -> Answer:
+    def _measure(self, selected: Mapping[int, bool]) -> Answer:
+        assert self._learner is not None
+        if not selected:
+            # No refusal, so that the network can still vote with its other hospitals.
+            empty = StratumSums.none(len(strata_of(self._spec.data)))
+            return Answer(sums=dict.fromkeys(self._adapters, empty))
         progress = _ProgressFile(self._site.progress_file, Stage.MEASURING, "records", self._guard)
-        return Answer(sums=self._learner().measure(self._adapters, self._encoded.examples, progress))
+        examples = [self._encoded.examples[index] for index in selected]
+        sums = self._learner.measure(self._adapters, examples, progress, list(selected.values()))
+        return Answer(sums={name: each.rounded() for name, each in sums.items()})
 
     def _reply(self, answer: Answer) -> Reply:
         """What may leave, on its way."""
@@ -195,41 +207,78 @@ def _digest_of_parent(assignment: Assignment, spec: TaskSpec) -> str | None:
     return assignment.parent_digest if is_alone else None
 
 
-def _records(site: SiteFile, assignment: Assignment, spec: TaskSpec, guard: Guard) -> Sequence[Record]:
-    file_name = TRAINING_FILE if assignment.kind == "train" else HELDOUT_FILE
-    return guard.consented(read_records(site.data_folder / file_name, spec.data))
+def _training_metrics(
+    encoded: "Encoded", trained: "TrainedAdapter | None", min_records: int
+) -> dict[str, float]:
+    """Build the metrics of a training run, none of which describes fewer than ``min_records`` records."""
+    counts = {"records": len(encoded.examples), "records_too_long": encoded.too_long}
+    metrics: dict[str, float] = {name: count - count % min_records for name, count in counts.items()}
+    if trained is not None and trained.records_per_loss >= min_records:
+        metrics |= {
+            # Two significant digits: the exact total changes with the length of a single answer.
+            "learnt_tokens": round(trained.learnt_tokens, 2 - len(str(trained.learnt_tokens))),
+            "first": round(trained.first_loss_nats, LOSS_DECIMALS),
+            "last": round(trained.last_loss_nats, LOSS_DECIMALS),
+        }
+    return metrics
 
 
-def _encoded(
-    site: SiteFile, assignment: Assignment, spec: TaskSpec, model_folder: Path, guard: Guard
-) -> "tuple[Encoder, Encoded]":
-    """The records as the model gets them; for training, those that the policy lets it learn."""
-    records = _records(site, assignment, spec, guard)
-    # Late, so that bad records are reported without the seconds that these imports take.
+def _records_file(site: SiteFile, assignment: Assignment) -> Path:
+    return site.data_folder / (TRAINING_FILE if assignment.kind == "train" else HELDOUT_FILE)
+
+
+def _load_encoder(spec: TaskSpec, model_folder: Path) -> "Encoder":
+    # Late, so that a refusal comes without the seconds that these imports take.
     # First, because a thread may be at it (job_process): whoever comes into transformers by another
     # door meanwhile, finds it half made.
     import tier_local.learning.learner  # noqa: F401
     from tier_local.learning.encoding import Encoder, load_tokenizer
 
-    encoder = Encoder(load_tokenizer(model_folder), spec.data)
-    encoded = encoder.encode(records, guard.keep_going)
+    return Encoder(load_tokenizer(model_folder), spec.data)
+
+
+def _encode(
+    site: SiteFile, assignment: Assignment, spec: TaskSpec, encoder: "Encoder", guard: Guard, *, strict: bool
+) -> "Encoded":
+    """Read and tokenize the records that the policy permits; unusable ones raise only if ``strict``.
+
+    Otherwise a task that leaves out one label would ask whether any patient has it.
+    """
+    reasons: list[str] = []
+    on_unusable = None if strict else reasons.append
+    records = guard.consented(read_records(_records_file(site, assignment), spec.data, on_unusable))
+    if strict and not records:
+        # All were withdrawn, which the encoder would report as "too long".
+        guard.count(0)
+    encoded = encoder.encode(records, guard.keep_going, on_unusable)
+    if reasons:
+        first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
+        guard.note(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
     if assignment.kind == "train":
         encoded = encoded.only(guard.learnable(encoded.answer_tokens))
-    return encoder, encoded
+    return encoded
 
 
-def rehearse(site: SiteFile, assignment: Assignment, guard: Guard) -> "Encoded":
-    """Do all that comes before the base model is loaded. Raises what would keep the site from the work."""
+def check_records(site: SiteFile, assignment: Assignment, guard: Guard) -> "Encoded":
+    """Encode the records for the hospital's own doctor. The outcome must not be sent to anyone.
+
+    Raises:
+        InnerRoundError: Something would keep the site from the work, or a record does not fit the task.
+    """
     spec = _admitted_spec(assignment, guard)
-    _, encoded = _encoded(site, assignment, spec, model_cache.find(spec.base_model, site.model_cache), guard)
+    encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
+    encoded = _encode(site, assignment, spec, encoder, guard, strict=True)
     guard.count(len(encoded.examples))
     return encoded
 
 
-def _would_work(site: SiteFile, assignment: Assignment, guard: Guard) -> None:
-    """Raise what would keep the site from the work, as far as that shows before it."""
+def _dry_run(site: SiteFile, assignment: Assignment, guard: Guard) -> None:
+    """Raise what would keep the site from the work. Counts the lines of the records, and parses none."""
     spec = _admitted_spec(assignment, guard)
-    guard.count(len(_records(site, assignment, spec, guard)))
+    if assignment.rehearses:
+        _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
+    guard.count(count_lines(_records_file(site, assignment)))
+    guard.log_dry_run()
 
 
 def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
@@ -247,7 +296,7 @@ def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
     )
     said = _answer(site, assignment, guard, wire)
     news = SiteNews(name=site.site, certificate_ends_unix_s=site.certificate_ends_unix_s)
-    # A mere yes has no row in the egress log, so it brings no new summary.
+    # The summary does not count dry runs, so a mere yes brings no new one.
     if is_failure(said) or not (assignment.only_asks or assignment.rehearses):
         # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
         with suppress(Refused, ValueError):
@@ -259,11 +308,8 @@ def _answer(site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) ->
     try:
         if site.state_folder is not None:
             record_offer(site.state_folder, TaskSpec.parse(assignment.spec.encode()))
-        if assignment.rehearses:
-            rehearse(site, assignment, guard)
-            return reply_meta(Reply())
-        if assignment.only_asks:
-            _would_work(site, assignment, guard)
+        if assignment.rehearses or assignment.only_asks:
+            _dry_run(site, assignment, guard)
             return reply_meta(Reply())
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
         Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)

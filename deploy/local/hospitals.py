@@ -15,6 +15,8 @@ HOSPITALS = tuple(f"hospital-{number}" for number in range(1, HOSPITALS_PER_NETW
 """The names within every network."""
 THREADS_PER_HOSPITAL = 1
 """Several networks compute side by side on this machine, so each hospital takes one core."""
+MIN_RECORDS_FOR_GROUPS = 10
+"""Held-out records per hospital: twice a first policy's group size, because some may be too long."""
 
 
 def policy_file(layout: Layout, network: str, hospital: str) -> Path:
@@ -22,11 +24,20 @@ def policy_file(layout: Layout, network: str, hospital: str) -> Path:
     return layout.network(network) / hospital / "policy" / "policy.json"
 
 
-def write_policies(layout: Layout, network: str, task_digest: str) -> None:
-    """Write the policies of a network's hospitals, each of which approves the run's task."""
+def write_policies(layout: Layout, network: str, task_digest: str, *, has_few_records: bool = False) -> None:
+    """Write the policies of a network's hospitals.
+
+    Args:
+        layout: The run's folders.
+        network: The network's name.
+        task_digest: The run's task, which each hospital approves.
+        has_few_records: The hospitals hold too few records for groups, so the policies demand none.
+    """
     for hospital in HOSPITALS:
         policy = first_policy(hospital, layout.data / network / hospital)
         told = {"tasks": [task_digest], "logs_may_leave": True, "summary_may_leave": True}
+        if has_few_records:
+            policy["min_group_records"] = 1
         write_policy(policy_file(layout, network, hospital), policy | told)
 
 

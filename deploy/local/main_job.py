@@ -26,7 +26,7 @@ from deploy.local.commands import Commands
 from deploy.local.council import THRESHOLD, agreed, found_council, start_council
 from deploy.local.enrolment import enrol_networks
 from deploy.local.federations import start_hospitals
-from deploy.local.hospitals import HOSPITALS, write_policies
+from deploy.local.hospitals import HOSPITALS, MIN_RECORDS_FOR_GROUPS, write_policies
 from deploy.local.hosts import Hosts
 from deploy.local.layout import Layout, write_json
 from deploy.local.money import make_funder, pay_in, wait_for_payout
@@ -60,6 +60,7 @@ from deploy.local.test_set import BASE, TRAINED, Measured, TestSet
 from deploy.local.watch import RoundWatcher
 from orchestrator.commands.output import CommandError
 from tier_local.learning.model_cache import folder_of
+from tier_local.learning.records import HELDOUT_FILE, count_lines
 
 COMMAND_TIMEOUT_S = 120.0
 GENESIS_TIMEOUT_S = 600.0
@@ -217,8 +218,9 @@ class MainJob:
             timeout_s=GENESIS_TIMEOUT_S,
         )
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
+        fewest = min(map(count_lines, self._layout.data.glob(f"*/*/{HELDOUT_FILE}")))
         for name in self._profile.networks:
-            write_policies(self._layout, name, spec.digest)
+            write_policies(self._layout, name, spec.digest, has_few_records=fewest < MIN_RECORDS_FOR_GROUPS)
 
     def _deal(self, own: OwnData) -> Path:
         """Deal the file to the hospitals; the draft of a task for it."""

@@ -4,7 +4,7 @@ The first argument says how. Both sign with their own key and follow the protoco
 
 * ``poison`` trains like everybody and then sends parent − 5 · (trained − parent), but for LoRA's A. As a
   voter it measures nothing and reports losses by which every proposal does eight nats of harm.
-* ``break`` sends, in the first round only, numbers so large that the model gives no finite loss.
+* ``break`` sends, in the first round only, numbers so large that every voter calls the file BROKEN.
 """
 
 import argparse

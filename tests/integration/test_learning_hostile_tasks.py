@@ -65,7 +65,8 @@ def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
     with caplog.at_level(logging.ERROR):
         failure = failure_in(ask(site, spec, "evaluate", genesis))
     assert failure is not None
-    assert failure[1].startswith("the work failed: ValueError in test_learning_hostile_tasks.py line ")
+    assert "ValueError" not in failure[1]
+    assert "ValueError in test_learning_hostile_tasks.py line " in (folder / "state" / "site.log").read_text()
     assert "in fails" in caplog.text
     assert WORD not in caplog.text + (folder / "state" / "site.log").read_text()
 

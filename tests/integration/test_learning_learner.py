@@ -189,7 +189,6 @@ def test_losses_do_not_depend_on_what_shares_the_batch(folder: Path, spec: TaskS
     together = learner.measure(adapter, several, lambda *_: None)["x"]
     alone = [learner.measure(adapter, [example], lambda *_: None)["x"] for example in several]
     assert together.loss_sums == pytest.approx(sum(one.loss_sums for one in alone), abs=1e-5)
-    assert together.correct == sum(one.correct for one in alone)
 
 
 @pytest.mark.parametrize("kind", ["one token", "words", "chat"])
@@ -218,7 +217,7 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
             for tensors in (parent, trained.tensors)
         )
         assert after.loss_nats(1) < before.loss_nats(1) / 2
-        assert after.correct == len(records)
+        assert learner.measure_each({"x": trained.tensors}, examples, lambda *_: None)["x"].right.all()
         return spec.manifest.encode(trained.tensors), trained.first_loss_nats, trained.last_loss_nats
 
     adapter, first, last = train("one")

@@ -41,6 +41,10 @@ def give_policy(world: LocalWorld, number: int, **changes: Any) -> Path:
     return folder
 
 
+def is_dry_run(entry: Work | Departure) -> bool:
+    return isinstance(entry, Departure) and entry.parts[0].what == "dry_run"
+
+
 def approved_digest(folders: list[Path]) -> str:
     """What the network would approve."""
     policies = [read_policy(folder / "policy.json") for folder in folders]
@@ -86,7 +90,7 @@ def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(
         rows = read_rows(folder / "state")
         assert check_log(folder / "state", rows) == ()
         # A refusal or a departure of the test before may lie in front.
-        entries = [row.entry for row in rows][-4:]
+        entries = [row.entry for row in rows if not is_dry_run(row.entry)][-4:]
         assert [type(entry) for entry in entries] == [Work, Departure, Work, Departure]
         releases = [entry.release for entry in entries if isinstance(entry, Departure)]
         assert [release.mu_squared for release in releases if release is not None] == [1.0, 0.0]

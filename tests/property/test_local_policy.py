@@ -60,6 +60,8 @@ policies = st.builds(
         "resources": {"most_memory_bytes": None, "gpu_memory_share": None},
         "hours": hours,
         "least_records": 1,
+        "min_group_records": 1,
+        "max_replies_per_day": None,
         "privacy": None,
         "logs_may_leave": False,
         "summary_may_leave": False,

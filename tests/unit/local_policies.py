@@ -57,6 +57,8 @@ def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
         "resources": {"most_memory_bytes": None, "gpu_memory_share": None},
         "hours": None,
         "least_records": 1,
+        "min_group_records": 1,
+        "max_replies_per_day": None,
         "privacy": None,
         "logs_may_leave": True,
         "summary_may_leave": False,

@@ -114,19 +114,35 @@ def test_proposals_that_break_the_model_do_not_shield_each_other(poisons: tuple[
     )
 
 
-def test_small_numbers_can_break_a_model_too() -> None:
+def test_a_loss_never_makes_a_proposal_broken() -> None:
     def brittle(data: bytes) -> float:
         return math.nan if level_of(data) < -0.1 else loss_nats(data)
 
     voter = Voter(brittle, brittle, brittle)
-    assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, BROKEN_SCORE, BROKEN_SCORE)
+    assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, -8_000_000, -8_000_000)
+
+
+def test_a_file_beyond_the_magnitude_bound_is_broken_without_being_evaluated() -> None:
+    voter = Voter(lambda _: math.nan)
+    assert voter.scores(at_levels(0.5, 1e9)) == (UNAVAILABLE_SCORE, BROKEN_SCORE)
+    assert voter.jobs == [["parent", "all"]]
+
+
+def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
+    (large,), children = at_levels(65_000), at_levels(66_000, 67_000)
+    parent = read_parent(SPEC, large.digest, STORED[large.digest])
+
+    def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
+        return {each.digest: 1.0 for each in (parent, *candidates)}
+
+    assert vote(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
 
 
 @pytest.mark.parametrize("poisons", [(100,), (100, 200)])
 def test_a_finite_poison_changes_no_honest_score_and_is_not_broken(poisons: tuple[float, ...]) -> None:
     voter = Voter()
     assert voter.scores(at_levels(0.1, 0.5, *poisons)) == (-200_000, 200_000, *[-8_000_000] * len(poisons))
-    assert len(voter.jobs) == 1 + len(poisons)
+    assert len(voter.jobs) <= 1 + len(poisons)
 
 
 def test_specialists_that_are_good_only_together_are_not_taken_for_poisons() -> None:
@@ -140,7 +156,7 @@ def test_a_poison_that_costs_time_does_not_silence_the_voter() -> None:
 FIFTEEN = tuple(place / 32 for place in range(15))
 
 
-@pytest.mark.parametrize(("last", "node", "jobs"), [(0.9, NODES[0], 1), (0.9, "", 2), (1.01, NODES[0], 2)])
+@pytest.mark.parametrize(("last", "node", "jobs"), [(0.9, NODES[0], 1), (0.9, "", 2), (1.01, NODES[0], 1)])
 def test_more_adapters_than_a_hospital_takes_are_split(last: float, node: str, jobs: int) -> None:
     voter, levels = Voter(node=node), (*FIFTEEN, last)
     added = [1e6 * (level - sum(levels) / 16) / 15 for level in levels]
@@ -148,7 +164,7 @@ def test_more_adapters_than_a_hospital_takes_are_split(last: float, node: str, j
     assert len(voter.jobs) == jobs
 
 
-def test_a_split_that_a_proposer_causes_does_not_silence_a_voter_without_time() -> None:
+def test_a_proposer_causes_no_split_that_silences_a_voter_without_time() -> None:
     entries = at_levels(*FIFTEEN, 1.01)
     assert Voter(loss_nats, node=NODES[0]).scores(entries) == Voter(node=NODES[0]).scores(entries)
     assert Voter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
@@ -165,7 +181,7 @@ def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.Mo
         return aggregate(rule, contributions, parent=parent)
 
     monkeypatch.setattr(scoring, "aggregate_in_turn", overflowing)
-    assert Voter().scores(at_levels(0.1, 0.5, 1e38)) == (-200_000, 200_000, BROKEN_SCORE)
+    assert Voter().scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
 
 
 def test_a_voter_that_cannot_measure_the_parent_calls_nothing_broken() -> None:

@@ -85,8 +85,7 @@ def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None
     with pytest.raises(Refused) as refused:
         guard.note_use(records, 1)
     assert refused.value.rule is Rule.CONSENT
-    with pytest.raises(Refused, match="least_records"):
-        guard.consented(RECORDS[2:])
+    assert guard.consented(RECORDS[2:]) == []
 
 
 def test_without_its_key_the_book_permits_nothing(hospital: Hospital) -> None:

@@ -21,7 +21,7 @@ from tier_local.exchange import (
 )
 from tier_local.learning.scoring import StratumSums
 
-SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), np.array([1, 0, 0]))
+SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), 7.5, 5)
 
 
 def test_a_reply_survives_the_way() -> None:
@@ -34,7 +34,7 @@ def test_a_reply_survives_the_way() -> None:
     sums = back.sums["all"].as_arrays(strata=3)
     np.testing.assert_array_equal(sums.loss_sums, SUMS.loss_sums)
     np.testing.assert_array_equal(sums.record_counts, SUMS.record_counts)
-    np.testing.assert_array_equal(sums.correct_counts, SUMS.correct_counts)
+    assert (sums.pooled_loss_sum, sums.pooled_records) == (7.5, 5)
 
 
 def test_sums_of_other_strata_are_refused() -> None:

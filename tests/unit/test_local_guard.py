@@ -49,7 +49,7 @@ def answer(seed: int = 2) -> Answer:
 
 def sums() -> Answer:
     counts = np.array([3, 4])
-    return Answer(sums={"parent": StratumSums(np.array([1.5, np.nan]), counts, counts)})
+    return Answer(sums={"parent": StratumSums(np.array([1.5, np.nan]), counts)})
 
 
 def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> Answer:
@@ -185,7 +185,7 @@ def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> 
     guard = hospital.guard()
     guard.admit(hospital.spec)
     assert guard.learnable([20, 21, 0]) == [True, False, True]
-    assert refused(guard.learnable, [21, 400]) is Rule.MOST_ANSWER_TOKENS
+    assert guard.learnable([21, 400]) == [False, False]
     hospital.permit()
     assert guard.learnable([21, 400]) == [True, True]
 

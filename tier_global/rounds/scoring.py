@@ -7,6 +7,9 @@ that was evaluated.
 An ordinary vote is one inner job. A poison that ruins the aggregate is in both terms of every other score,
 and the difference of two ruined models has any sign. So it is set aside, and the rest is compared again.
 A hospital takes the parent and 16 adapters in a job; more are split into several jobs.
+
+Reveals are public, so BROKEN is decided from a proposal's file alone. If it depended on a loss, a proposer
+could build an adapter that overflows on one word and read on chain which network has such a patient.
 """
 
 import logging
@@ -21,7 +24,7 @@ from contracts.aggregation import Contribution, aggregate_in_turn
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.rounds import ProposalAnswer
 from contracts.errors import InvalidAdapter
-from contracts.manifest import Manifest
+from contracts.manifest import Manifest, Tensors
 from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.parent import Parent, next_tensors
 from contracts.settlement import aggregation_weights
@@ -31,8 +34,10 @@ from tier_global.errors import InnerJobFailed
 from tier_global.rounds.files import FileMissing, RoundFiles
 
 MICRONATS_PER_NAT = 1_000_000
-_ORDINARY = 1.0
-"""The largest number of an adapter that is taken for harmless unseen."""
+MAX_MAGNITUDE_RATIO = 2.0**16
+"""A proposal is BROKEN if it holds a value above this many times max(1, the parent's largest magnitude).
+
+Relative, so that an accepted adapter just below the bound cannot push the next honest ones over it."""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 RUIN_NATS = 0.5
 """A model whose loss is so much above the parent's is ruined: far more than the noise of a round."""
@@ -128,9 +133,11 @@ def vote(
     Raises:
         InnerJobFailed: the aggregate of all, or one that leaves a proposal out, was not measured.
     """
-    usable = {place: entry.contribution for place, entry in enumerate(entries) if entry.contribution}
+    limit = MAX_MAGNITUDE_RATIO * max(1.0, _max_magnitude(parent.adapter))
+    readable = {place: entry.contribution for place, entry in enumerate(entries) if entry.contribution}
+    usable = {place: each for place, each in readable.items() if _max_magnitude(each.tensors) <= limit}
     comparison = _Comparison(files, spec, parent, usable, voter, evaluate)
-    measured = comparison.scores()
+    measured = comparison.scores() | dict.fromkeys(readable.keys() - usable.keys(), BROKEN_SCORE)
     return Vote(
         tuple(
             0 if entry.node == voter else entry.sentinel_micronats or measured[place]
@@ -165,28 +172,21 @@ class _Comparison:
 
     def scores(self) -> dict[int, int]:
         """A score by place, at least for each proposal of another node."""
-        suspects = [place for place in self._scored if _could_overflow(self._usable[place])]
-        try:
-            self._measure(self._all, alone=suspects)
-        except InnerJobFailed as error:
-            if any(digest and digest not in self.losses_nats for digest in self._digests.values()):
-                raise
-            # A proposer decides whether it is a suspect: a job for suspects alone must not cost the vote.
-            log.warning("the vote goes on without some adapters' own losses: %s", error.detail)
+        self._measure(self._all)
         if not math.isfinite(self.losses_nats[self._parent.digest]):
             # This voter measures nothing, for want of records say: no proposal is to blame.
             return dict.fromkeys(self._all, UNAVAILABLE_SCORE)
         found = self._added_to(self._all)
         try:
-            poisons = self._poisons() | self._broken()
+            poisons = self._poisons()
             found |= poisons
             rest = self._all.difference(poisons)
-            self._measure(rest, alone=poisons)
+            self._measure(rest)
             found |= self._added_to(rest)
         except InnerJobFailed as error:
             # Silence is a fault, and a poison must not be able to cause it by costing time.
             log.warning("the vote keeps the scores that it has; a further job failed: %s", error.detail)
-        return found | self._broken()
+        return found
 
     def _poisons(self) -> dict[int, int]:
         """What ruins the aggregate of all, with its score."""
@@ -208,14 +208,6 @@ class _Comparison:
         # By itself an honest specialist's adapter can look harmful too, but far less so.
         return {place: score for place, score in alone.items() if 2 * score <= min(alone.values())}
 
-    def _broken(self) -> dict[int, int]:
-        """Those whose own file was evaluated and gave no finite loss."""
-        return {
-            place: BROKEN_SCORE
-            for place, each in self._usable.items()
-            if not math.isfinite(self.losses_nats.get(each.digest, 0.0))
-        }
-
     def _added_to(self, places: _Places) -> dict[int, int]:
         return {
             place: improvement_micronats(self._loss(places - {place}), self._loss(places))
@@ -229,7 +221,7 @@ class _Comparison:
         digest = self._digests[places]
         return math.nan if digest is None else self.losses_nats[digest]
 
-    def _measure(self, places: _Places, alone: Iterable[int]) -> None:
+    def _measure(self, places: _Places, alone: Iterable[int] = ()) -> None:
         """Evaluate what is new of: the aggregate of ``places``, that without each, and some by themselves."""
         wanted = {"all": places} | {
             f"without-{place}": places - {place} for place in sorted(places & self._scored)
@@ -267,9 +259,8 @@ class _Comparison:
             candidates = candidates[size:] if can_measure else ()
 
 
-def _could_overflow(contribution: Contribution) -> bool:
-    """Whether a model with this adapter could go beyond float32; what is trained lies below that."""
-    return any(float(np.abs(tensor).max(initial=0.0)) > _ORDINARY for tensor in contribution.tensors.values())
+def _max_magnitude(tensors: Tensors) -> float:
+    return max(float(np.abs(tensor).max(initial=0.0)) for tensor in tensors.values())
 
 
 def improvement_micronats(before_nats: float, after_nats: float) -> int:

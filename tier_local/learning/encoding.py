@@ -182,24 +182,43 @@ class Encoder:
                 "tokenizer_config.json of its folder, and add that under a new name"
             )
 
-    def encode(self, records: Sequence[Record], keep_going: Callable[[], None] = lambda: None) -> Encoded:
-        """The records as examples. ``keep_going`` is called before each of them, and may raise.
+    def encode(
+        self,
+        records: Sequence[Record],
+        keep_going: Callable[[], None] = lambda: None,
+        on_unusable: Callable[[str], None] | None = None,
+    ) -> Encoded:
+        """Tokenize the records that fit the task.
+
+        Args:
+            records: Records of the task.
+            keep_going: Called before each record; may raise.
+            on_unusable: If given, records that the template rejects are skipped, and this is called with the
+                reason for each. The result may then be empty.
 
         Raises:
-            BadInput: the template cannot be split before its answers, or all records are too long.
+            BadInput: Only without ``on_unusable``: the template rejects a record, or all are too long.
         """
         found = Encoded(examples=[], records=[], answer_tokens=[], too_long=0)
+        unusable = 0
         for record in records:
             keep_going()
-            whole = self._example(record)
+            try:
+                whole = self._example(record)
+            except BadInput as error:
+                if on_unusable is None:
+                    raise
+                on_unusable(str(error))
+                unusable += 1
+                continue
             example = None if whole is None else self._fitting(whole)
             if whole is not None and example is not None:
                 found.examples.append(example)
                 found.records.append(record)
                 found.answer_tokens.append(int(whole.learnt.sum()))
-        if not found.examples:
+        if not found.examples and on_unusable is None:
             raise BadInput(f"every record is longer than the task's {self._data.max_tokens} tokens")
-        return replace(found, too_long=len(records) - len(found.examples))
+        return replace(found, too_long=len(records) - unusable - len(found.examples))
 
     def asked(self, messages: Sequence[Message]) -> NDArray[np.int32]:
         """The tokens after which the model answers; for a task of choices the last message is the text."""

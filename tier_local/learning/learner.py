@@ -31,7 +31,7 @@ from tier_local.learning.adapters.blocks import blocks_of
 from tier_local.learning.encoding import Batch, Encoder, Example, batches_by_length
 from tier_local.learning.language_model import LanguageModel, load
 from tier_local.learning.objectives import Picked, nats, objective_of
-from tier_local.learning.scoring import StratumSums
+from tier_local.learning.scoring import StratumSums, clip_losses
 from tier_local.learning.shared_blocks import SharedBlocks
 
 _MEASURED_TOKENS = 2048
@@ -42,6 +42,8 @@ _LENGTH_POOL_BATCHES = 8
 """So many batches of shuffled examples are sorted by length before they are cut apart."""
 _LEAST_RATE_SHARE = 0.1
 """What a falling learning rate comes down to."""
+_MAX_GRADIENT_NORM = 1e15
+"""A gradient above this has diverged. The norm of 4,096 smaller ones together is still finite in float32."""
 
 Progress = Callable[[int, int], None]
 """Told (done, total) after every step or batch, and before every part of a batch that is computed alone."""
@@ -49,13 +51,17 @@ Progress = Callable[[int, int], None]
 
 @dataclass(frozen=True)
 class TrainedAdapter:
-    """An adapter after training; the mean loss per answer token of its first and its last steps (nats)."""
+    """An adapter after training; the mean clipped loss per record of its first and last steps (nats)."""
 
     tensors: dict[str, FloatArray]
     first_loss_nats: float
     last_loss_nats: float
     learnt_tokens: int
     """How many answer tokens the steps learnt from, repetitions counted."""
+    records_per_loss: int
+    """Distinct records behind the first or the last loss, whichever has fewer."""
+    dropped_examples: int
+    """How often an example was left out of a step because its gradient diverged."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -90,7 +96,8 @@ class Learner:
     ) -> TrainedAdapter:
         """Train from ``parent`` for the task's number of steps; the same arguments give the same bytes.
 
-        ``seed`` decides which examples a step sees; nothing else is random.
+        ``seed`` decides which examples a step sees; nothing else is random. An example whose gradient
+        diverges contributes nothing, and training goes on: a failure would reveal that such a record exists.
         """
         training = self._spec.training
         self._adapter.load(parent)
@@ -101,7 +108,10 @@ class Learner:
         rows = [self._objective.to_learn(example) for example in examples]
         batches = endless_batches(rows, training.batch_records, seed)
         losses: list[float] = []
-        learnt_tokens = 0
+        ends = max(1, training.steps // 4)
+        first_rows: set[Example] = set()
+        last_rows: set[Example] = set()
+        learnt_tokens = dropped = 0
         # Blocks are computed a second time only in the model's training mode; nothing else differs, since
         # there is no dropout.
         self._adapter.outer.train(training.checkpointing)
@@ -109,39 +119,66 @@ class Learner:
             for group in optimizer.param_groups:
                 group["lr"] = learning_rate(training, (round_number - 1) * training.steps + step)
             optimizer.zero_grad(set_to_none=True)
-            loss, tokens = self._add_gradients(next(batches), partial(progress, step, training.steps))
+            batch, keep_going = next(batches), partial(progress, step, training.steps)
+            tokens = len(self._objective.picked(Batch.of(batch)).targets)
+            losses_B = self._add_gradients(batch, tokens, keep_going)
+            if _has_diverged(parameters):
+                losses_B = self._recompute_without_diverging(batch, tokens, keep_going)
+                dropped += int(np.isnan(losses_B).sum())
             torch.nn.utils.clip_grad_norm_(parameters, training.gradient_clip_norm)
             optimizer.step()
-            losses.append(loss)
+            losses.append(float(clip_losses(losses_B).mean()))
             learnt_tokens += tokens
+            if step < ends:
+                first_rows.update(batch)
+            if step >= training.steps - ends:
+                last_rows.update(batch)
             progress(step + 1, training.steps)
         self._adapter.outer.eval()
         # Gradients and moments are three times as large as what was trained.
         optimizer.zero_grad(set_to_none=True)
         optimizer.state.clear()
-        ends = max(1, training.steps // 4)
         return TrainedAdapter(
             tensors=self._adapter.extract(),
             first_loss_nats=float(np.mean(losses[:ends])),
             last_loss_nats=float(np.mean(losses[-ends:])),
             learnt_tokens=learnt_tokens,
+            records_per_loss=min(len(first_rows), len(last_rows)),
+            dropped_examples=dropped,
         )
 
     def measure(
-        self, adapters: Mapping[str, Tensors | None], examples: Sequence[Example], progress: Progress
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: Progress,
+        is_pooled: Sequence[bool] | None = None,
     ) -> dict[str, StratumSums]:
-        """The losses of each adapter on all ``examples``, per stratum; None is the base model alone."""
-        strata = np.array([example.stratum for example in examples])
-        count = len(strata_of(self._spec.data))
-        return {
-            name: StratumSums.of(found.losses_nats, found.right, strata, count)
-            for name, found in self.measure_each(adapters, examples, progress).items()
-        }
+        """Sum each adapter's clipped losses per stratum. No record changes a sum by more than the clip value.
+
+        Args:
+            adapters: The adapters by name; None is the base model alone.
+            examples: At least one record.
+            progress: Called between batches.
+            is_pooled: For each example, whether it goes into the pool instead of its stratum. Default: none.
+        """
+        strata_B = np.array([example.stratum for example in examples])
+        is_pooled_B = np.array([False] * len(examples) if is_pooled is None else is_pooled)
+        sums = {}
+        for name, found in self.measure_each(adapters, examples, progress).items():
+            losses_B = found.losses_nats.copy()
+            # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
+            for index in np.flatnonzero(~np.isfinite(losses_B)):
+                alone = self.measure_each({name: adapters[name]}, [examples[index]], lambda *_: None)
+                losses_B[index] = alone[name].losses_nats[0]
+                progress(len(examples), len(examples))
+            sums[name] = StratumSums.of(losses_B, strata_B, is_pooled_B, len(strata_of(self._spec.data)))
+        return sums
 
     def measure_each(
         self, adapters: Mapping[str, Tensors | None], examples: Sequence[Example], progress: Progress
     ) -> dict[str, OfRecords]:
-        """What each adapter makes of every example; None is the base model alone."""
+        """Return each adapter's raw loss on every example, maybe not finite; None is the base model alone."""
         rows = [row for example in examples for row in self._objective.to_measure(example)]
         rows_of_record = len(rows) // len(examples)
         found = {name: _Found(len(rows)) for name in adapters}
@@ -175,32 +212,51 @@ class Learner:
         return self._adapter.outer
 
     def _add_gradients(
-        self, examples: Sequence[Example], keep_going: Callable[[], None]
-    ) -> tuple[float, int]:
-        """Add the gradients of a whole batch; its mean loss per answer token, and how many there are.
+        self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
+    ) -> NDArray[np.float64]:
+        """Add the examples' gradients, and return each example's mean loss per answer token.
 
-        Every answer token counts the same, in whichever part of the batch it is computed. ``keep_going`` is
-        called before each part: a task may ask for batches that take hours.
+        Each of the step's ``step_tokens`` answer tokens counts the same, in whichever part of the batch it is
+        computed. ``keep_going`` is called before each part: a task may ask for batches that take hours.
         """
         at_a_time = self._spec.training.micro_batch_records or len(examples)
-        batches = [
-            Batch.of(examples[start : start + at_a_time]) for start in range(0, len(examples), at_a_time)
-        ]
-        picked_of = [self._objective.picked(batch) for batch in batches]
-        tokens = sum(len(picked.targets) for picked in picked_of)
-        loss = 0.0
-        for batch, picked in zip(batches, picked_of, strict=True):
+        losses = []
+        for start in range(0, len(examples), at_a_time):
             keep_going()
+            batch = Batch.of(examples[start : start + at_a_time])
+            picked = self._objective.picked(batch)
             hidden_NH = _pick(self._model.hidden(self._tokens(batch)), picked)
             # The output layer's gradients are made piece by piece, and come together in these.
             leaf_NH = hidden_NH.detach().requires_grad_()
+            token_losses = []
             for piece_NH, of_piece_N in _pieces(leaf_NH, self._targets(picked)):
-                scores_N = self._objective.scores(self._model.logits(piece_NH))
-                part = nats(scores_N, of_piece_N).sum() / tokens
-                part.backward()  # type: ignore[no-untyped-call]
-                loss += part.item()
+                losses_N = nats(self._objective.scores(self._model.logits(piece_NH)), of_piece_N)
+                (losses_N.sum() / step_tokens).backward()  # type: ignore[no-untyped-call]
+                token_losses.append(losses_N.detach().double().cpu().numpy())
             hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
-        return loss, tokens
+            losses.append(np.bincount(picked.rows, np.concatenate(token_losses)) / np.bincount(picked.rows))
+        return np.concatenate(losses)
+
+    def _recompute_without_diverging(
+        self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
+    ) -> NDArray[np.float64]:
+        """Replace the gradients by the sum over the examples that do not diverge; NaN is the others' loss."""
+        parameters = list(self._adapter.parameters.values())
+        totals = [torch.zeros_like(parameter) for parameter in parameters]
+        losses_B = np.full(len(examples), np.nan)
+        for index, example in enumerate(examples):
+            for parameter in parameters:
+                parameter.grad = None
+            (loss,) = self._add_gradients([example], step_tokens, keep_going)
+            if _has_diverged(parameters):
+                continue
+            losses_B[index] = loss
+            for total, parameter in zip(totals, parameters, strict=True):
+                if parameter.grad is not None:
+                    total.add_(parameter.grad)
+        for total, parameter in zip(totals, parameters, strict=True):
+            parameter.grad = total
+        return losses_B
 
     def _shared_blocks(self, rows: Sequence[Example]) -> SharedBlocks | None:
         """What computes the lower blocks once, where there are any and this model can be split."""
@@ -292,6 +348,12 @@ def endless_batches(
         starts = range(0, pool_records, batch_records)
         for start in order.sample(starts, len(starts)):
             yield pool[start : start + batch_records]
+
+
+def _has_diverged(parameters: Sequence[Tensor]) -> bool:
+    norm = torch.nn.utils.get_total_norm([each.grad for each in parameters if each.grad is not None])
+    # Written so that NaN has diverged too.
+    return not float(norm) <= _MAX_GRADIENT_NORM
 
 
 def _pick(hidden_BTH: Tensor, picked: Picked) -> Tensor:

@@ -115,7 +115,9 @@ class Packing:
     def inputs(self, dtype: torch.dtype) -> dict[str, Tensor]:
         """What a model of transformers is called with."""
         mask_GNN = torch.zeros(self.sees.shape, dtype=dtype, device=self.sees.device)
-        mask_GNN.masked_fill_(~self.sees, torch.finfo(dtype).min)
+        # Not the lowest finite number: a hostile adapter's attention scores could outweigh that, and let one
+        # record change the losses of the others in its pack.
+        mask_GNN.masked_fill_(~self.sees, -torch.inf)
         return {
             "input_ids": self.tokens,
             "position_ids": self.places,

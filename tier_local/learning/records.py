@@ -5,7 +5,7 @@ A line is ``{"text": …, "label": …}`` for a task of choices. For one of conv
 ``collegium local data check`` makes such files of what people have.
 
 Errors name the file and the line and say what is wrong with it; they never quote a record, because
-they leave the hospital.
+they end up in logs.
 """
 
 import codecs
@@ -68,13 +68,31 @@ class NotUsable(ValueError):
         super().__init__(f"{where}: {reason}")
 
 
-def read_records(path: Path, data: ChatData | ChoicesData) -> tuple[Record, ...]:
-    """All records of the file at ``path``, in the file's order; empty lines are skipped.
+def read_records(
+    path: Path, data: ChatData | ChoicesData, on_unusable: Callable[[str], None] | None = None
+) -> tuple[Record, ...]:
+    """Read the records of a file, in its order; empty lines are skipped.
+
+    Args:
+        path: A file of JSON lines.
+        data: The task's description of its records.
+        on_unusable: If given, lines that are no record of the task are skipped, and this is called with the
+            reason for each. The result may then be empty.
 
     Raises:
-        BadInput: the file is missing or holds no record, or a line is not a record of the task.
+        BadInput: The file cannot be read. Without ``on_unusable`` also: a line is no record of the task, or
+            there is no record.
     """
-    return tuple(_read(path, RecordReader(data).record).values())
+    return tuple(_read(path, RecordReader(data).record, on_unusable).values())
+
+
+def count_lines(path: Path) -> int:
+    """Count the non-empty lines of a file without parsing them.
+
+    Raises:
+        BadInput: The file cannot be read or is empty.
+    """
+    return len(_read(path, lambda _line: None))
 
 
 def count_records(path: Path) -> int:
@@ -97,7 +115,9 @@ def _is_talk(line: bytes) -> bool:
     return re.search(rb'"messages"\s*:', line) is not None
 
 
-def _read(path: Path, read_line: Callable[[bytes], _Found]) -> dict[int, _Found]:
+def _read(
+    path: Path, read_line: Callable[[bytes], _Found], on_unusable: Callable[[str], None] | None = None
+) -> dict[int, _Found]:
     records = {}
     try:
         with path.open("rb") as lines:
@@ -105,10 +125,13 @@ def _read(path: Path, read_line: Callable[[bytes], _Found]) -> dict[int, _Found]
                 try:
                     records[number] = read_line(line)
                 except NotUsable as error:
-                    raise BadInput(f"{path} line {number}: {error}") from None
+                    reason = f"{path} line {number}: {error}"
+                    if on_unusable is None:
+                        raise BadInput(reason) from None
+                    on_unusable(reason)
     except OSError as error:
         raise BadInput(f"cannot read the records {path}: {error.strerror}") from error
-    if not records:
+    if not records and on_unusable is None:
         raise BadInput(f"{path} holds no record")
     return records
 

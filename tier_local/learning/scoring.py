@@ -1,50 +1,59 @@
-"""Losses by stratum: what a hospital counts, and what its network makes of all hospitals' counts.
+"""Stratified losses: the sums that a hospital reports, and the loss that its network computes from them.
 
-A hospital sends per stratum the sum of its losses and the number of
-its records; the network's loss is the mean, over the strata that hold enough records in the whole
-network, of the strata's mean losses: every stratum weighs the same, however rare it is in one house.
+A hospital clips each record's loss and reports one sum and one count per stratum. Records that it cannot
+report under their stratum without describing too few patients go into one pool. The network's loss is the
+mean of the strata's mean losses, so every stratum weighs the same however rare it is at one hospital.
 
 Shapes: B records, S strata (in the order of ``contracts.task.data.strata_of``).
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Self
 
 import numpy as np
 from numpy.typing import NDArray
 
+MAX_LOSS_NATS = 8.0
+"""Clip value of one record's loss. Guessing among 1,000 labels, the most a task can have, costs 6.9 nats."""
+POOLED_RECORDS_PER_STRATUM = 5
+"""The pool holds the rare strata, so it weighs as one stratum for every this many records."""
+LOSS_DECIMALS = 2
+"""Precision of the losses that leave a hospital. Further digits would only serve as a fingerprint."""
+
+
+def clip_losses(losses_B: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Clip records' losses (nats) to [0, MAX_LOSS_NATS]; a non-finite loss counts as the clip value."""
+    return np.where(np.isfinite(losses_B), np.clip(losses_B, 0.0, MAX_LOSS_NATS), MAX_LOSS_NATS)
+
 
 @dataclass(frozen=True)
 class StratumSums:
-    """One adapter's losses on some records: per stratum the sum (nats), the records, the right answers."""
+    """One adapter's summed losses (nats) and record counts, per stratum and for the pool."""
 
     loss_sums: NDArray[np.float64]
     record_counts: NDArray[np.int64]
-    correct_counts: NDArray[np.int64]
+    pooled_loss_sum: float = 0.0
+    pooled_records: int = 0
 
     @classmethod
     def of(
         cls,
         losses_B: NDArray[np.float64],
-        right_B: NDArray[np.bool_],
         strata_B: NDArray[np.int64],
+        is_pooled_B: NDArray[np.bool_],
         strata: int,
-    ) -> "StratumSums":
-        """Records' losses (nats) and whether each was answered right, added up by stratum."""
-        return cls(
-            loss_sums=np.bincount(strata_B, weights=losses_B, minlength=strata).astype(np.float64),
-            record_counts=np.bincount(strata_B, minlength=strata),
-            correct_counts=np.bincount(strata_B, weights=right_B, minlength=strata).astype(np.int64),
-        )
+    ) -> Self:
+        """Clip records' losses (nats) and add each to its stratum or to the pool."""
+        cells_B = np.where(is_pooled_B, strata, strata_B)
+        sums = np.bincount(cells_B, weights=clip_losses(losses_B), minlength=strata + 1).astype(np.float64)
+        counts = np.bincount(cells_B, minlength=strata + 1)
+        return cls(sums[:strata], counts[:strata], float(sums[strata]), int(counts[strata]))
 
     @classmethod
     def none(cls, strata: int) -> "StratumSums":
         """No records at all."""
-        return cls(
-            loss_sums=np.zeros(strata, dtype=np.float64),
-            record_counts=np.zeros(strata, dtype=np.int64),
-            correct_counts=np.zeros(strata, dtype=np.int64),
-        )
+        return cls(np.zeros(strata, dtype=np.float64), np.zeros(strata, dtype=np.int64))
 
     @classmethod
     def total(cls, parts: Sequence["StratumSums"]) -> "StratumSums":
@@ -54,28 +63,40 @@ class StratumSums:
             total = cls(
                 loss_sums=total.loss_sums + part.loss_sums,
                 record_counts=total.record_counts + part.record_counts,
-                correct_counts=total.correct_counts + part.correct_counts,
+                pooled_loss_sum=total.pooled_loss_sum + part.pooled_loss_sum,
+                pooled_records=total.pooled_records + part.pooled_records,
             )
         return total
 
-    @property
-    def records(self) -> int:
-        """Records in all strata."""
-        return int(self.record_counts.sum())
+    def rounded(self) -> Self:
+        """Return the sums rounded to ``LOSS_DECIMALS``."""
+        return replace(
+            self,
+            loss_sums=self.loss_sums.round(LOSS_DECIMALS),
+            pooled_loss_sum=round(self.pooled_loss_sum, LOSS_DECIMALS),
+        )
 
     @property
-    def correct(self) -> int:
-        """Right answers in all strata."""
-        return int(self.correct_counts.sum())
+    def records(self) -> int:
+        """Records in all strata and in the pool."""
+        return int(self.record_counts.sum()) + self.pooled_records
+
+    def has_group_below(self, min_records: int) -> bool:
+        """Return whether a stratum or the pool holds some records, but fewer than ``min_records``."""
+        return any(0 < count < min_records for count in (*self.record_counts, self.pooled_records))
 
     def strata_with(self, least_records: int) -> int:
         """How many strata hold at least ``least_records`` records."""
         return int((self.record_counts >= least_records).sum())
 
     def loss_nats(self, least_records: int) -> float:
-        """The stratified loss; NaN when no stratum holds ``least_records`` records or a loss is NaN."""
+        """Return the stratified loss over the pool and the strata with at least ``least_records`` records.
+
+        NaN if there is neither.
+        """
         counted_S = self.record_counts >= max(least_records, 1)
-        if not counted_S.any():
+        weight = int(counted_S.sum()) + self.pooled_records / POOLED_RECORDS_PER_STRATUM
+        if weight == 0:
             return float("nan")
         means = self.loss_sums[counted_S] / self.record_counts[counted_S]
-        return float(means.mean())
+        return float(means.sum() + self.pooled_loss_sum / POOLED_RECORDS_PER_STRATUM) / weight

@@ -1,0 +1,183 @@
+"""A server or a proposer cannot make a hospital's replies single out one record."""
+
+import json
+import random
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+
+from contracts.digests import sha256_digest
+from contracts.manifest import FloatArray, Tensors
+from contracts.task import TaskSpec
+from contracts.task.base_model import FolderSource
+from deploy.local import random_llama
+from tests.integration.local_world import draft, write_records
+from tests.task_specs import changed
+from tests.unit.local_policies import policy_fields
+from tests.unit.local_wire import WireDouble
+from tier_local import commands, consent, trainer
+from tier_local.egress import Departure, read_rows
+from tier_local.exchange import PARENT, Assignment, Meta, SiteFile, assignment_meta, refused_rule_in, reply_in
+from tier_local.learning import model_cache
+from tier_local.learning.encoding import Encoder, load_tokenizer
+from tier_local.learning.language_model import load
+from tier_local.learning.learner import Learner
+from tier_local.learning.records import Message, Record, read_records
+from tier_local.learning.scoring import MAX_LOSS_NATS
+from tier_local.rules import Rule
+from tier_local.transfers import offer_adapter
+
+TRIGGER = "q"
+"""A letter that ``write_records`` never uses."""
+
+
+class Task:
+    """A tiny task whose adapter is on the first block, where a token's input is its embedding."""
+
+    def __init__(self, folder: Path) -> None:
+        self.cache = folder / "models"
+        random_llama.write(folder / "made")
+        adapter = {"method": "lora", "rank": 2, "alpha": 2, "modules": ["v_proj"], "blocks": [0]}
+        (folder / "draft.json").write_text(json.dumps(draft(adapter=adapter)))
+        source = FolderSource(kind="folder", name="random-llama")
+        model_cache.add(source, self.cache, folder / "made")
+        self.spec = commands.genesis(folder / "draft.json", self.cache, folder / "task")
+        self.genesis = self.spec.manifest.decode((folder / "task" / "adapter.safetensors").read_bytes())
+        self.model_folder = model_cache.find(self.spec.base_model, self.cache)
+        self.encoder = Encoder(load_tokenizer(self.model_folder), self.spec.data)
+
+    def build_trap(self) -> dict[str, FloatArray]:
+        """Build an adapter that overflows on the trigger, and changes nothing on the records' other tokens."""
+        model: Any = load(self.model_folder, "float32", torch.device("cpu")).model
+        inputs_VH = model.layers[0].input_layernorm(model.embed_tokens.weight).double().numpy()
+        tokens = [0, *load_tokenizer(self.model_folder).encode(f"mnopxy\n{TRIGGER}")]
+        wanted = 4.0 * (np.array(tokens) == tokens[-1])
+        row_H = np.linalg.lstsq(inputs_VH[tokens], wanted)[0]
+        name_a, name_b = sorted(self.genesis)
+        cancelling = np.zeros_like(self.genesis[name_b])
+        cancelling[0] = 2.0**127, -(2.0**127)
+        return {name_a: np.stack([row_H, row_H]).astype(np.float32), name_b: cancelling}
+
+
+@pytest.fixture(scope="module")
+def task(tmp_path_factory: pytest.TempPathFactory) -> Task:
+    return Task(tmp_path_factory.mktemp("task"))
+
+
+@pytest.fixture(autouse=True)
+def _no_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(trainer, "limit_to_free_memory", lambda: None)
+
+
+def make_site(folder: Path, task: Task, *more_lines: str) -> SiteFile:
+    """A hospital with 20 ordinary records and these lines."""
+    for name in ("train.jsonl", "heldout.jsonl"):
+        write_records(folder / "records" / name, 20, random.Random(1))
+        with (folder / "records" / name).open("a") as file:
+            file.writelines(f"{line}\n" for line in more_lines)
+    (folder / "policy.json").write_text(json.dumps(policy_fields(folder, min_group_records=5)))
+    (folder / "policy.json").chmod(0o600)
+    return SiteFile(
+        site="hospital-1",
+        data_folder=folder / "records",
+        model_cache=task.cache,
+        threads=1,
+        progress_file=folder / "progress.json",
+        process_file=folder / "process",
+        policy_file=folder / "policy.json",
+        state_folder=folder / "state",
+    )
+
+
+def ask(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: bool) -> Meta:
+    wire = WireDouble()
+    fields: Mapping[str, Any] = {
+        "kind": kind,
+        "spec": spec.canonical_bytes().decode(),
+        "parent_digest": sha256_digest(spec.manifest.encode(parent)),
+        "round_number": 1,
+        "adapters": {PARENT: offer_adapter(wire, spec.manifest, parent, site.data_folder.parent)},
+    }
+    return trainer.answer(site, assignment_meta(Assignment(**fields, **more)), wire)
+
+
+def line(text: str, label: str = "a") -> str:
+    return json.dumps({"text": text, "label": label})
+
+
+def questions(*texts: str) -> list[Record]:
+    return [Record((Message(role="user", content=text),), 0) for text in texts]
+
+
+def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task: Task) -> None:
+    learner, trap = Learner(task.model_folder, task.spec, task.encoder, 1), {"trap": task.build_trap()}
+    # They begin alike, so that they share a pack.
+    examples = task.encoder.encode(questions(*(f"mnopmnop{end}" for end in f"mnxy{TRIGGER}"))).examples
+    assert np.isnan(learner.measure_each(trap, examples, lambda *_: None)["trap"].losses_nats).sum() > 1
+    without, with_it = (learner.measure(trap, some, lambda *_: None) for some in (examples[:-1], examples))
+    assert with_it["trap"].loss_sums[0] - without["trap"].loss_sums[0] == pytest.approx(
+        MAX_LOSS_NATS, abs=1e-3
+    )
+
+
+def test_a_record_that_overflows_adds_nothing_to_a_training_that_goes_on(task: Task) -> None:
+    training = {"steps": 1, "batch_records": 8, "learning_rate": 0.01, "seed": 1}
+    # So small a scale keeps the other records' gradients finite.
+    adapter = task.spec.adapter.model_dump(mode="json") | {"alpha": 1e-30}
+    spec, trap = changed(task.spec, training=training, adapter=adapter), task.build_trap()
+    learner = Learner(task.model_folder, spec, task.encoder, 1)
+    examples = task.encoder.encode(questions("mnopm", "mnopx", "mnopy", f"mnop{TRIGGER}")).examples
+    without, with_it = (
+        learner.train(trap, some, "s", 1, lambda *_: None) for some in (examples[:-1], examples)
+    )
+    assert (without.dropped_examples, with_it.dropped_examples) == (0, 1)
+    assert np.isfinite([with_it.first_loss_nats, with_it.last_loss_nats]).all()
+    name = min(trap)
+    assert (with_it.tensors[name] != trap[name]).any()
+    np.testing.assert_allclose(with_it.tensors[name], without.tensors[name], atol=1e-4)
+
+
+@pytest.mark.parametrize("odd", [line("mnopx", "rare"), line("m" * 100), line(" "), "not JSON"])
+def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_path: Path, odd: str) -> None:
+    sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, odd)
+    for kind in ("train", "evaluate"):
+        for more in ({"only_asks": True}, {"rehearses": True}, {}):
+            one, other = (reply_in(ask(site, task.spec, task.genesis, kind, **more)) for site in sites)
+            assert one.model_dump(exclude={"adapter"}) == other.model_dump(exclude={"adapter"})
+    entries = [row.entry for row in read_rows(tmp_path / "with" / "state")]
+    logged = [
+        each.parts[0].what for each in entries if isinstance(each, Departure) and each.depends_on_records
+    ]
+    assert logged == ["dry_run", "dry_run", "adapter", "dry_run", "dry_run", "sums"]
+
+
+def test_a_task_for_one_rare_label_is_refused_whether_or_not_a_patient_has_it(
+    task: Task, tmp_path: Path
+) -> None:
+    spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["c", "d"]})
+    sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
+    for kind in ("train", "evaluate"):
+        one, other = (ask(site, spec, task.genesis, kind) for site in sites)
+        assert one == other
+        assert refused_rule_in(one) is Rule.LEAST_RECORDS
+    assert "line 1: label" in (tmp_path / "with" / "state" / "site.log").read_text()
+
+
+def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
+    site = make_site(tmp_path, task)
+    counts = [reply_in(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records]
+    with consent.opened(tmp_path / "state") as book:
+        first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
+        book.withdraw(book.hashes([first.messages]), 1)
+    counts.append(reply_in(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records)
+    assert counts == [(10, 10), (5, 10)]
+
+
+def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:
+    spec = changed(task.spec, training={"steps": 1, "batch_records": 4, "learning_rate": 0.01, "seed": 1})
+    reply = reply_in(ask(make_site(tmp_path, task, line("mnopx")), spec, task.genesis, "train"))
+    assert (reply.records, reply.learnt_tokens, reply.first_loss_nats) == (20, 0, None)
