@@ -51,7 +51,7 @@ class Task:
         self.encoder = Encoder(load_tokenizer(self.model_folder), self.spec.data)
 
     def build_trap(self) -> dict[str, FloatArray]:
-        """Build an adapter that overflows on the trigger, and changes nothing on the records' other tokens."""
+        """Build an adapter that overflows on the trigger, and changes nothing on other letters."""
         model: Any = load(self.model_folder, "float32", torch.device("cpu")).model
         inputs_VH = model.layers[0].input_layernorm(model.embed_tokens.weight).double().numpy()
         tokens = [0, *load_tokenizer(self.model_folder).encode(f"mnopxy\n{TRIGGER}")]
