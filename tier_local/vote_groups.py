@@ -67,12 +67,7 @@ def _form_groups(strata: Mapping[bytes, int], min_records: int) -> list[list[byt
         by_stratum[strata[member]].append(member)
     groups = [group for members in by_stratum.values() for group in _split(members, min_records)]
     pool = sorted(each for members in by_stratum.values() if len(members) < min_records for each in members)
-    if groups and 0 < len(pool) < min_records:
-        # Taken from the largest stratum, which is the most likely to keep a group of its own.
-        largest = max(by_stratum.values(), key=len)
-        donor = next(group for group in groups if largest[0] in group)
-        groups.remove(donor)
-        pool += donor
+    # A pool that is too small waits. Filling it from a large stratum would reveal a rare label.
     return groups + _split(pool, min_records)
 
 

@@ -167,6 +167,13 @@ def test_a_task_for_one_rare_label_is_refused_whether_or_not_a_patient_has_it(
     assert "line 1: label" in (tmp_path / "with" / "state" / "site.log").read_text()
 
 
+def test_a_single_record_with_a_rare_label_changes_no_vote(task: Task, tmp_path: Path) -> None:
+    spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["a", "b", "c"]})
+    sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
+    one, other = (reply_in(ask(site, spec, task.genesis, "evaluate")) for site in sites)
+    assert one == other
+
+
 def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task)
     counts = [reply_in(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records]

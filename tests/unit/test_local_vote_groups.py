@@ -39,7 +39,7 @@ def cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
     ("counts", "sizes"),
     [
         ((12, 5, 2, 2, 1), {0: 12, 1: 5, POOL: 5}),
-        ((10, 1), {0: 5, POOL: 6}),
+        ((10, 1), {0: 10}),
         ((2, 2, 1), {POOL: 5}),
         ((2, 2), {}),
     ],
