@@ -168,7 +168,7 @@ class Learner:
         for name, found in self.measure_each(adapters, examples, progress).items():
             losses_B = found.losses_nats.copy()
             # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
-            for index in np.flatnonzero(~np.isfinite(losses_B)):
+            for index in np.flatnonzero(~np.isfinite(losses_B)).tolist():
                 alone = self.measure_each({name: adapters[name]}, [examples[index]], lambda *_: None)
                 losses_B[index] = alone[name].losses_nats[0]
                 progress(len(examples), len(examples))
