@@ -21,6 +21,9 @@ class WithdrawalAnswer(Answer):
 
     ``models`` follow from them as the chain is now, by task and round. ``last_model_before`` is null where
     none does. ``remedy`` is null until an admin has recorded one.
+
+    ``published_rounds`` are the rounds of the task, from ``first_round`` on, in which a proposal of this
+    network was opened. Those adapters stay public whether or not they were accepted.
     """
 
     id: int
@@ -31,6 +34,7 @@ class WithdrawalAnswer(Answer):
     declared_unix_s: int
     models: tuple[ModelPlace, ...]
     last_model_before: ModelPlace | None
+    published_rounds: tuple[int, ...]
     remedy: Remedy | None
     next_task: int | None
     reason: str | None

@@ -72,8 +72,7 @@ class WithdrawalService:
     def _told(self, unit: Unit, kind: str, row: Withdrawal) -> WithdrawalAnswer:
         unit.flush()
         unit.refresh(row)
-        # Without the node: every role reads the stream.
-        told = Announcement(kind, row.task, facts={"withdrawal": row.id})
+        told = Announcement(kind, row.task, node=row.node, facts={"withdrawal": row.id})
         unit[StreamRepository].append(told, self.clock.now_unix_s())
         return with_lineage(unit, [row])[0]
 
@@ -133,12 +132,16 @@ def with_lineage(unit: Unit, rows: Sequence[Withdrawal]) -> list[WithdrawalAnswe
     }
     for (task, number), digest in sorted(finals.items()):
         models[task].append(ModelPlace(task=task, round=number, digest=digest))
-    accepted = chain.accepted_rounds({row.node for row in rows})
+    proposed = chain.proposal_rounds({row.node for row in rows})
     descent_of = cache(partial(descent, models))
 
     def answer(row: Withdrawal) -> WithdrawalAnswer:
-        first = min((n for n in accepted.get((row.node, row.task), ()) if n >= row.first_round), default=None)
+        is_accepted = proposed.get((row.node, row.task), {})
+        published = sorted(number for number in is_accepted if number >= row.first_round)
+        first = next((number for number in published if is_accepted[number]), None)
         before, following = (None, ()) if first is None else descent_of(row.task, first)
-        return WithdrawalAnswer.of(row, models=following, last_model_before=before)
+        return WithdrawalAnswer.of(
+            row, models=following, last_model_before=before, published_rounds=tuple(published)
+        )
 
     return list(map(answer, rows))

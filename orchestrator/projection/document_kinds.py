@@ -32,6 +32,8 @@ class Label(StrEnum):
     """Of a result: "points" or "fault"."""
     ACCEPTED = "accepted"
     """Of a final round: the nodes whose updates are in its aggregate."""
+    PROPOSED = "proposed"
+    """Of any round: the nodes whose proposals were opened, and so are public."""
     CLOSED = "closed"
     """The phase that a round ended in. The values of all labels below are digests."""
     POLICY = "policy"
@@ -60,6 +62,7 @@ def labels_of(value: state.Projected) -> Iterator[tuple[Label, str]]:
                 yield Label.HAS, "fault"
         case state.RoundState():
             for proposal in value.proposals:
+                yield Label.PROPOSED, proposal.node
                 yield Label.ARTIFACT, proposal.adapter_digest
                 yield Label.ARTIFACT, proposal.report_digest
             for attestation in value.attestations:

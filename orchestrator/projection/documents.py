@@ -132,11 +132,11 @@ class DocumentStore:
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
 
-    def labelled(self, label: Label, values: Collection[str] | None = None) -> list[tuple[str, str]]:
-        """Key and value of a label wherever it is, or only with some values; no document is read."""
-        query = select(LABELS.c.key, LABELS.c.value).filter_by(label=label)
+    def labelled(self, *labels: Label, values: Collection[str] | None = None) -> list[tuple[str, str, str]]:
+        """Return label, key and value of some labels, optionally only with some values; reads no document."""
+        query = select(LABELS.c.label, LABELS.c.key, LABELS.c.value).where(LABELS.c.label.in_(labels))
         query = query if values is None else query.where(LABELS.c.value.in_(values))
-        return [(key, value) for key, value in self._session.execute(query)]
+        return [(label, key, value) for label, key, value in self._session.execute(query)]
 
     def count(self, label: Label) -> dict[str, int]:
         """How many documents have a label, by its value."""

@@ -218,14 +218,18 @@ class ProjectionRepository(Repository):
 
     def final_digests(self) -> dict[tuple[int, int], str]:
         """The aggregates of all final rounds, by task and round."""
-        return {_task_and_round(key): digest for key, digest in self._documents.labelled(Label.MODEL)}
+        return {_task_and_round(key): digest for _, key, digest in self._documents.labelled(Label.MODEL)}
 
-    def accepted_rounds(self, nodes: Collection[str]) -> dict[tuple[str, int], list[int]]:
-        """The final rounds whose aggregates hold an update of some nodes, by node and task."""
-        found: dict[tuple[str, int], list[int]] = {}
-        for key, node in self._documents.labelled(Label.ACCEPTED, nodes):
+    def proposal_rounds(self, nodes: Collection[str]) -> dict[tuple[str, int], dict[int, bool]]:
+        """Return, by node and task, the rounds in which a node's proposal was opened.
+
+        Each round maps to whether it is final and its aggregate includes that proposal.
+        """
+        found: dict[tuple[str, int], dict[int, bool]] = {}
+        for label, key, node in self._documents.labelled(Label.PROPOSED, Label.ACCEPTED, values=nodes):
             task, number = _task_and_round(key)
-            found.setdefault((node, task), []).append(number)
+            rounds = found.setdefault((node, task), {})
+            rounds[number] = rounds.get(number, False) or label == Label.ACCEPTED
         return found
 
     def count_rounds(self) -> dict[str, int]:

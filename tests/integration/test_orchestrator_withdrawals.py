@@ -1,6 +1,7 @@
 """Withdrawals of consent at the hub: which models follow, who sees it, and what may be recorded as done."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -87,6 +88,16 @@ def test_models_follow_from_the_first_update_that_was_accepted(rig: Rig) -> None
         assert [each.id for each in withdrawals_touching(unit, digest=model(2, 1))] == [1, 2]
         assert [each.id for each in withdrawals_touching(unit, task=4)] == [2]
         assert withdrawals_touching(unit, digest=model(1, 0)) == []
+
+
+def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) -> None:
+    with rig.records.write() as unit:
+        aborted = replace(final(1, 5, model(1, 4), OTHER), phase=Phase.ABORTED, aggregate_digest=None)
+        unit[ProjectionRepository].save(aborted, replace(aborted, round=6, proposals=aborted.proposals[1:]))
+    found = declare(rig, 4).json()
+    assert (found["models"], found["published_rounds"]) == ([], [4, 5])
+    assert declare(rig, 6).json()["published_rounds"] == []
+    assert "4, 5" in words_of(rig.client_of(NODE).declare_withdrawal(NODE, task=1, first_round=4, records=2))
 
 
 def test_a_network_declares_and_sees_its_own_only(rig: Rig) -> None:

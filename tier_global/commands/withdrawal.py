@@ -36,14 +36,20 @@ def words_of(found: WithdrawalAnswer) -> str:
     head = (
         f"withdrawal {found.id}: {found.records} records, task {found.task}, from round {found.first_round}"
     )
+    lines = [head]
     if (before := found.last_model_before) is None:
-        return f"{head}\nNo model follows from them so far: no update of yours was accepted since."
-    return "\n".join(
-        [
-            head,
+        lines.append("No shared model follows from them so far: no update of yours was accepted since.")
+    else:
+        lines += [
             "These models follow from them:",
             *(f"  task {model.task}, round {model.round}: {model.digest}" for model in found.models),
             f"The last model before is that of round {before.round}: {before.digest}",
-            "The hub's admin records what is done about it.",
         ]
-    )
+    if found.published_rounds:
+        lines += [
+            f"Your proposals in these rounds are published: {', '.join(map(str, found.published_rounds))}.",
+            "Accepted or not, every member can still download them and any aggregate computed from them.",
+        ]
+    if before is not None or found.published_rounds:
+        lines.append("The hub's admin records what is done about it.")
+    return "\n".join(lines)
