@@ -82,7 +82,7 @@ def build_services(
         ModelService(records, artifacts),
         DraftService(records, artifacts, orders),
         EvidenceService(records, artifacts, deployment),
-        EventFeed(records),
+        EventFeed(records, tokens.filter_valid),
         ArtifactService(
             records, artifacts, Grants(records, artifacts, tokens), clock, options.artifact_daily_bytes
         ),

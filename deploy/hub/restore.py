@@ -7,11 +7,13 @@ row that was anchored, with a row that says which are lost.
 from contextlib import closing
 from itertools import chain as joined
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from sqlalchemy import delete, select
 
 from contracts.audit import AuditRow
 from contracts.audit_check import RESTORE, Gap
+from contracts.rpc.client import Endpoints
 from contracts.settings_file import read_values
 from deploy.hub import chain, steps
 from deploy.hub.backup import Backup, artifacts_of, key_files
@@ -23,6 +25,7 @@ from deploy.hub.ports import is_taken
 from orchestrator.access.attempts import attempt_here
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
+from orchestrator.chain.factory import open_reader
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
 from orchestrator.commands.server import trusting
 from orchestrator.commands.users import acting_as, user_of
@@ -30,12 +33,20 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.enrolment.tables import InviteRecord
-from orchestrator.identity.tables import SessionRecord, TokenRecord
+from orchestrator.identity.tables import (
+    ChallengeKeyRow,
+    PasskeyRecord,
+    PersonRecord,
+    SessionRecord,
+    TokenRecord,
+)
 from orchestrator.lease.tables import Lease
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revisions
 from orchestrator.outbox.tables import IntentRow, TransactionRow
 from orchestrator.settings import Settings, settings_of
+from orchestrator.webhooks.tables import Subscription
+from orchestrator.worker.indexer import Indexer
 
 
 def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool) -> steps.Made:
@@ -71,10 +82,13 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
         load_database(settings, folder / backup.database)
         with acting_as(user_of(settings)):
             migrate(settings.database_url)
+            report = _revoke_credentials(settings)
             gap = _go_on(settings, backup, relayer)
+            _catch_up(settings, backup)
             for role in ("admin", "auditor"):
                 (settings.token_folder / role).unlink(missing_ok=True)
-        yield "the database; all tokens, sessions and open invites of before are worthless"
+        yield "the database, brought up to date with the chain: dismissed networks stay locked out"
+        yield from report
         if gap is not None:
             yield f"a row in the audit log that says: {gap.reason}"
         yield from joined(
@@ -131,8 +145,40 @@ def _load_artifacts(settings: Settings, backup: Backup, folder: Path) -> steps.M
     yield f"{len(backup.artifacts)} artifacts in {settings.artifact_folder}"
 
 
+def _revoke_credentials(settings: Settings) -> list[str]:
+    """Delete every credential, because any may have been revoked since the backup; return what to do next."""
+    with closing(open_database(settings)) as records, records.write() as unit:
+        query = select(PersonRecord).filter_by(way="passkey").order_by(PersonRecord.id)
+        people = [f"{person.name} ({person.role})" for person in unit.scalars(query)]
+        # Only the host: the path of a webhook's URL often holds the receiver's secret.
+        receivers = [str(urlsplit(url).hostname) for url in unit.scalars(select(Subscription.url))]
+        # The challenge key goes too: the record of which signed challenges were used is lost.
+        for table in (SessionRecord, TokenRecord, PasskeyRecord, Subscription, ChallengeKeyRow):
+            unit.execute(delete(table))
+        unit.execute(delete(InviteRecord).where(InviteRecord.enrolment.is_(None)))
+    report = ["all tokens, sessions, sign-in links, passkeys, open invites and webhooks are revoked"]
+    if people:
+        report += [
+            f"these people need a new passkey, unless they have left since the backup: {', '.join(people)}",
+            "let an admin back in with `collegium dashboard-link --person NAME`; under Settings, People, "
+            "that admin removes who has left and creates a link for everybody else",
+        ]
+    if settings.oidc_issuer is not None:
+        report.append("single sign-on works at once: check that oidc_roles in hub.toml is still right")
+    if receivers:
+        report.append(f"create again the webhooks that you still want; they went to: {', '.join(receivers)}")
+    return report
+
+
+def _catch_up(settings: Settings, backup: Backup) -> None:
+    """Index the chain before the hub can start, or a dismissed network could sign in until the worker has."""
+    reader = open_reader(Endpoints(settings.chain_rpc_urls()), backup.deployment)
+    with closing(open_database(settings)) as records:
+        Indexer(records, reader, SystemClock(), backup.deployment.block, settings.confirmations).run_once()
+
+
 def _go_on(settings: Settings, backup: Backup, relayer: str) -> Gap | None:
-    """End what may have been revoked since, and join the audit log to its anchors; what is lost of it."""
+    """Join the audit log to its anchors; what is lost of it."""
     now_unix_s = SystemClock().now_unix_s()
     with closing(open_database(settings)) as records:
         with records.read() as unit:
@@ -141,9 +187,7 @@ def _go_on(settings: Settings, backup: Backup, relayer: str) -> Gap | None:
             chain.anchored_epochs(settings, sorted(senders)), key=lambda each: each.last, default=None
         )
         with records.write() as unit:
-            for table in (SessionRecord, TokenRecord, Lease):
-                unit.execute(delete(table))
-            unit.execute(delete(InviteRecord).where(InviteRecord.enrolment.is_(None)))
+            unit.execute(delete(Lease))
             last, closed, gap = unit[AuditRepository].last(), unit[AuditRepository].last_epoch(), None
             if epoch is not None and (closed is None or closed.first <= epoch.last):
                 # The chain has all that this database still wants to anchor.

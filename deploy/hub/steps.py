@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from sqlalchemy import delete
+from sqlalchemy import select
 
 from contracts.deployment import Deployment
 from contracts.signatures import new_private_key
@@ -27,7 +27,8 @@ from orchestrator.commands.users import HUB, PROXY, SUPERLINK, User, acting_as, 
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
 from orchestrator.database.engine import open_engine
-from orchestrator.identity.tables import TokenRecord
+from orchestrator.identity.revocation import revoke
+from orchestrator.identity.tables import TokenRecord, remove_expired
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revision_of
@@ -143,7 +144,11 @@ def make_tokens(settings: Settings) -> Made:
             if not (file := settings.token_folder / role).exists():
                 with attempting(attempt_here("first_token")):
                     with records.write() as unit:
-                        unit.execute(delete(TokenRecord).filter_by(name=f"first {role}", issued_by="the hub"))
+                        # Replacing an expired token is no revocation: what was created with it stays.
+                        remove_expired(unit, TokenRecord, clock.now_unix_s())
+                        query = select(TokenRecord).filter_by(name=f"first {role}", issued_by="the hub")
+                        for lost in unit.scalars(query).all():
+                            revoke(unit, lost)
                     put(file, f"{tokens.issue(role, f'first {role}')}\n".encode(), PRIVATE)
                 yield f"the {role}'s token: {file}"
         is_new = not conductor.exists()

@@ -100,7 +100,7 @@ class Upkeep:
             case "nodes":
                 if self._nodes is None or self.settings.flower_home is None:
                     return None
-                self._keep_keys(self.settings.flower_home, self._nodes, tasks)
+                self._keep_keys(self.settings.flower_home, self._nodes)
                 return self._nodes_missing(task for task in tasks if _is_approved(task))
             case "approvals":
                 return self._nodes_missing(task for task in tasks if not _is_approved(task))
@@ -138,8 +138,8 @@ class Upkeep:
         ]
         return "; ".join(short) or None
 
-    def _keep_keys(self, home: Path, known: SuperLinkNodes, tasks: list[TaskState]) -> None:
-        """Register admitted nodes' keys; remove those of dismissed ones, once their last round is over."""
+    def _keep_keys(self, home: Path, known: SuperLinkNodes) -> None:
+        """Register admitted nodes' keys; remove those of dismissed ones, also during a round."""
         with self.records.read() as unit:
             admitted = {node.node: node.admitted for node in unit[ProjectionRepository].nodes()}
             approved = select(EnrolmentRecord).filter_by(status="approved")
@@ -148,19 +148,13 @@ class Upkeep:
                 for each in unit.scalars(approved)
                 if admitted.get(each.node)
             }
-            rounds = (
-                unit[ProjectionRepository].round(task.task, task.rounds_requested)
-                for task in tasks
-                if task.has_open_round
-            )
-            seated = {node for state in rounds if state is not None for node in state.seats}
         for key, node in wanted.items():
             if key and key not in known.keys:
                 self._tell_flower(
                     f"the Flower key of {node}", "registered", partial(register_node, home, node, key)
                 )
         for each in known.keys.values():
-            if admitted.get(each.node) is False and each.node not in seated:
+            if admitted.get(each.node) is False:
                 self._tell_flower(
                     f"the Flower key of {each.node}", "removed", partial(unregister_node, home, each.id)
                 )

@@ -457,7 +457,8 @@ class MainJob:
         link = self._collegium("dashboard-link", "--token-file", str(token_file), secret_output=True)["url"]
         self._console.print(f"dashboard: {link}", soft_wrap=True)
         self._console.print(
-            f"  (it signs in once; later: {self.addresses.orchestrator_url} with the token in {token_file};\n"
+            f"  (open it and press Sign in: it works once;\n"
+            f"  later: {self.addresses.orchestrator_url} with the token in {token_file};\n"
             "  docs/dashboard.md says how to be the administrator)",
             soft_wrap=True,
         )

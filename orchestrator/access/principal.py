@@ -1,6 +1,6 @@
 """Who asks, and in which role."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import get_args
 
 from contracts.api.identity import Role
@@ -29,6 +29,12 @@ class Principal:
     """The number of who is at a browser, if the hub knows them by name."""
     signed_in_unix_s: int | None = None
     """Since when there is the session; None for a token."""
+    session: int | None = None
+    """The id of the browser session, if the request came with one."""
+    passkey: int | None = None
+    """The id of the passkey that the person signed in with."""
+    token_hash: str | None = field(default=None, repr=False)
+    """The hash of the API token that was presented; it changes when the token is rotated."""
 
     def is_fresh(self, now_unix_s: int) -> bool:
         """Whether it may make what outlasts it: an old cookie is the likeliest thing to be stolen."""

@@ -20,22 +20,22 @@ class Downloads:
         # The pieces are read by threads.
         self._lock = threading.Lock()
 
-    def require_room(self, principal: Principal) -> None:
-        """Refuse another one. Raises TooManyRequests."""
-        most = MOST_OF_ONE[principal.role]
-        if self._of_one[principal.account] >= most:
-            raise TooManyRequests(f"you read {most} artifacts already; wait for one", _LATER_S)
-
     def counted(self, principal: Principal, pieces: Generator[bytes]) -> Generator[bytes]:
-        """The same pieces; they count until all are taken or the generator is closed."""
-        self._add(principal.account, 1)
+        """Yield an empty piece once the download has a slot, then ``pieces``; closing frees the slot.
+
+        Raises:
+            TooManyRequests: The principal has reached its limit of concurrent downloads.
+        """
+        account, most = principal.account, MOST_OF_ONE[principal.role]
+        with self._lock:
+            if self._of_one[account] >= most:
+                raise TooManyRequests(f"you read {most} artifacts already; wait for one", _LATER_S)
+            self._of_one[account] += 1
         try:
+            yield b""
             yield from pieces
         finally:
-            self._add(principal.account, -1)
-
-    def _add(self, account: str, more: int) -> None:
-        with self._lock:
-            self._of_one[account] += more
-            if not self._of_one[account]:
-                del self._of_one[account]
+            with self._lock:
+                self._of_one[account] -= 1
+                if not self._of_one[account]:
+                    del self._of_one[account]

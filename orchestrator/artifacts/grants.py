@@ -6,7 +6,7 @@ bounded: so many files, each no larger than an adapter or a report.
 
 from dataclasses import dataclass
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, select
 
 from contracts.api.rounds import GrantAnswer
 from contracts.messages import MAX_REPORT_BYTES
@@ -17,6 +17,7 @@ from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import logged_digest
 from orchestrator.common.errors import Conflict, NotAllowed, TooLarge
 from orchestrator.database import Records
+from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenOrder, TokenService
 from orchestrator.projection.lookups import round_of_unit, task_of_unit
@@ -39,6 +40,9 @@ class Grants:
     def give(self, task: int, round_number: int, node: str, by: Principal) -> GrantAnswer:
         """A grant for an open round, in the place of the node's last one for the task.
 
+        A node that was dismissed after the draw gets one too, so that the conductor carries on.
+        Like all of that node's tokens, it does not authenticate.
+
         Raises:
             NotFound: the chain has no such round.
             Conflict: it is closed.
@@ -60,9 +64,8 @@ class Grants:
             if (last := unit.get(Grant, (task, node))) is not None:
                 unit.execute(delete(TokenRecord).filter_by(id=last.token, node=node, name=GRANT))
                 files = last.files if last.round == round_number else []
-            token = self.tokens.add(unit, order, issued_by=by.name)
-            # SQLite gives the number of a token that has ended to the next one.
-            unit.execute(update(Grant).filter_by(token=token.token).values(token=0))
+            issuers = collect_issuers(unit, by, self.tokens.clock.now_unix_s())
+            token = self.tokens.add(unit, order, issued_by=by.name, issuers=issuers)
             unit.merge(Grant(task, node, round_number, token.token, most_bytes, files))
         return GrantAnswer(secret=token.secret)
 

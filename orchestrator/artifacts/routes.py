@@ -111,7 +111,6 @@ def get_artifact(
 ) -> Response:
     """The bytes, or one range of them. Readers get only what the chain has made public."""
     downloads: Downloads = request.app.state.downloads
-    downloads.require_room(principal)
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
     headers, store = _headers(digest, size_bytes), services[ArtifactService].store
     span = None if is_known(request, headers["ETag"]) else asked_span(request, headers["ETag"], size_bytes)

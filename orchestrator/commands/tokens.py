@@ -69,9 +69,9 @@ def rotate(
 
 @tokens.answering("revoke")
 def revoke(number: NumberOption, api: Hub) -> Answer:
-    """Make a token, and the sessions that it opened, worthless at once."""
+    """Revoke a token and every credential derived from it."""
     api.revoke_token(number)
-    return Answer({"token": number}, f"token {number} is revoked")
+    return Answer({"token": number}, f"token {number} is revoked, with every credential derived from it")
 
 
 def write_secret(

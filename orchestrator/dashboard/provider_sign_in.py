@@ -87,7 +87,11 @@ def _person(
     if not secret or not code or not hmac.compare_digest(state.encode(), attempt.state.encode()):
         raise Unauthenticated("this sign-in was not begun in this browser, or took too long; try again")
     person = provider.finish(attempt, _redirect_url(services), code, issuer)
-    grant = services[AppOptions].roles.grant_for(person)
+    try:
+        grant = services[AppOptions].roles.grant_for(person)
+    except NotAllowed:
+        services[PeopleService].revoke_provider_access(person)
+        raise
     return services[PeopleService].came_by_provider(person, grant)
 
 

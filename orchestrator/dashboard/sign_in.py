@@ -12,8 +12,10 @@ from orchestrator.access.principal import Principal
 from orchestrator.common.errors import NotAllowed, OrchestratorError, Unauthenticated
 from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE, HtmlRoute, Problem, way_back
 from orchestrator.dashboard.rendering import render
+from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.options import AppOptions
+from orchestrator.projection.names import NameRepository
 from orchestrator.web.services import Services, ServicesOfApp, services_of
 
 if TYPE_CHECKING:
@@ -22,36 +24,48 @@ if TYPE_CHECKING:
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 
-@router.get("/login")
+@router.api_route("/login", methods=["GET", "HEAD"])
 def show_sign_in(
     request: Request, services: ServicesOfApp, ticket: Annotated[str, Query(max_length=200)] = ""
 ) -> Response:
-    """The sign-in page, or, with a ticket, a session."""
+    """Show the sign-in page or, for a sign-in link, a confirmation page.
+
+    This changes nothing, because mail scanners and other sites can make a browser open any address.
+    """
     if not ticket:
         return sign_in_page(request, None)
-    if "prefetch" in request.headers.get("sec-purpose", ""):
-        # A browser that looks ahead must not use the link up.
-        return Response(status_code=503)
     try:
-        secret = services[SessionService].redeem_ticket(ticket)
+        holder = services[SessionService].inspect_ticket(ticket)
+    except Unauthenticated as error:
+        return sign_in_page(request, error)
+    with services.records.read() as unit:
+        network = unit[NameRepository].names().get(holder.node or "")
+    name = holder.name if holder.person is None else services[PeopleService].get(holder.person).name
+    return render(request, "sign_in/confirm", ticket=ticket, name=name, holder=holder, network=network)
+
+
+@router.post("/login/link")
+def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
+    """Consume a sign-in link and open its session. ``HtmlRoute`` has refused forms from other sites."""
+    try:
+        secret = services[SessionService].redeem_ticket(request.state.form.get("ticket", ""))
     except Unauthenticated as error:
         return sign_in_page(request, error)
     holder = services[SessionService].holder_of(secret)
     # Who comes by a person's link has no passkey yet, or has lost it.
     is_for_passkey = holder is not None and holder.person is not None and passkeys_of(services).is_possible
-    return signed_in(request, secret, "/account" if is_for_passkey else None)
+    page = "/account" if is_for_passkey else way_back(request)
+    return _with_cookie(RedirectResponse(page, 303), request, secret)
 
 
 @router.post("/login")
 def sign_in(request: Request, services: ServicesOfApp) -> Response:
     """A session for the token in the form."""
     try:
-        holder = _holder(services, request.state.form.get("token", "").strip())
+        secret = services[SessionService].open(_holder(services, request.state.form.get("token", "").strip()))
     except (Unauthenticated, NotAllowed) as error:
         return sign_in_page(request, error)
-    return _with_cookie(
-        RedirectResponse(way_back(request), 303), request, services[SessionService].open(holder)
-    )
+    return _with_cookie(RedirectResponse(way_back(request), 303), request, secret)
 
 
 @router.get("/login/passkey")
@@ -65,11 +79,10 @@ def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
     """A session for whoever has signed it."""
     try:
         holder = passkeys_of(services).holder_of(request.state.form.get("answer", ""))
-    except Unauthenticated as error:
+        secret = services[SessionService].open(holder)
+    except (Unauthenticated, NotAllowed) as error:
         return sign_in_page(request, error)
-    return _with_cookie(
-        RedirectResponse(way_back(request), 303), request, services[SessionService].open(holder)
-    )
+    return _with_cookie(RedirectResponse(way_back(request), 303), request, secret)
 
 
 @router.post("/logout")
@@ -107,9 +120,9 @@ def sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
     )
 
 
-def signed_in(request: Request, secret: str, page: str | None = None) -> Response:
+def signed_in(request: Request, secret: str) -> Response:
     """A page that leads on. A redirect that began on another site would come without the strict cookie."""
-    onward = render(request, "sign_in/onward", url=page or way_back(request), lead="signed-in")
+    onward = render(request, "sign_in/onward", url=way_back(request), lead="signed-in")
     return _with_cookie(onward, request, secret)
 
 

@@ -1,11 +1,14 @@
-"""What all tables share. Each subject has its own in a ``tables.py``, where ``migrate`` finds them.
+"""What all tables share. Each subject has its own in a ``tables.py``, where ``all_tables`` finds them.
 
 Amounts of token exceed 64 bits and are kept as decimal text; times are unix seconds.
 """
 
+from functools import cache
+from importlib import import_module
+from pathlib import Path
 from typing import Any, ClassVar
 
-from sqlalchemy import JSON, BigInteger, ColumnElement, Dialect, Integer, String, collate
+from sqlalchemy import JSON, BigInteger, ColumnElement, Dialect, Integer, MetaData, String, collate
 from sqlalchemy.orm import DeclarativeBase, InstrumentedAttribute, MappedAsDataclass, Session
 from sqlalchemy.types import TypeDecorator
 
@@ -43,6 +46,14 @@ class Record(MappedAsDataclass, Base):
     """A table whose rows the code passes around as they are. A change counts only within a writing unit."""
 
     __abstract__ = True
+
+
+@cache
+def all_tables() -> MetaData:
+    """Import the tables of all subjects and return their metadata."""
+    for file in Path(__file__).parents[1].glob("*/tables.py"):
+        import_module(f"orchestrator.{file.parent.name}.tables")
+    return Base.metadata
 
 
 def by_bytes(session: Session, column: ColumnElement[Any] | InstrumentedAttribute[Any]) -> ColumnElement[Any]:

@@ -68,9 +68,9 @@ def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentAnswer
     status_code=HTTPStatus.CREATED,
     dependencies=[Depends(holds_a_secret)],
 )
-def invite_network(request: InviteRequest, services: ServicesOfApp, _: Caller) -> InviteAnswer:
+def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Caller) -> InviteAnswer:
     """Make an invite that lets one statement of one network in."""
-    return services[EnrolmentService].invite(request.network, request.group, request.lasts_s)
+    return services[EnrolmentService].invite(caller, request.network, request.group, request.lasts_s)
 
 
 @router.get("", operation_id="list_enrolments")

@@ -12,6 +12,7 @@ from contracts.deployment import Deployment
 from contracts.messages import Enrolment
 from contracts.orders import Admit
 from orchestrator.access.attempts import identify
+from orchestrator.access.principal import Principal
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
@@ -24,6 +25,7 @@ from orchestrator.enrolment.checks import check_invite, check_statement
 from orchestrator.enrolment.tables import EnrolmentRecord, InviteRecord
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
+from orchestrator.identity.revocation import collect_issuers
 
 _PREFIX = "collegium_invite_"
 _SECRET_BYTES = 32
@@ -51,7 +53,7 @@ class EnrolmentService:
     signatures: SignatureService
     orders: OrderService
 
-    def invite(self, network: str, group: int, lasts_s: int) -> InviteAnswer:
+    def invite(self, caller: Principal, network: str, group: int, lasts_s: int) -> InviteAnswer:
         """A new invite and its secret, which nobody sees again.
 
         Raises:
@@ -62,6 +64,7 @@ class EnrolmentService:
         with self.records.write() as unit:
             self.orders.free_name(unit, network)
             record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + lasts_s)
+            record.issuers = collect_issuers(unit, caller, now_unix_s)
             unit.add(record)
         return InviteAnswer.of(record, secret=secret)
 
@@ -95,6 +98,7 @@ class EnrolmentService:
             unit.add(record)
             unit.flush()
             invite.enrolment = record.id
+            invite.issuers = []  # A used invite is no longer a credential, so no revocation deletes it.
             announcement = Announcement(
                 "enrolment.received", node=statement.node, facts={"network": statement.network}
             )

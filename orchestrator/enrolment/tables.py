@@ -7,6 +7,7 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from contracts.api.enrolment import EnrolmentStatus
 from orchestrator.database.base import Address, DigestText, Record, RowNumber
+from orchestrator.identity.tables import DerivedRecord
 
 
 class EnrolmentRecord(Record):
@@ -25,7 +26,7 @@ class EnrolmentRecord(Record):
     reason: Mapped[str | None] = mapped_column(String(500), default=None)
 
 
-class InviteRecord(Record):
+class InviteRecord(DerivedRecord):
     """An invite; its secret is with the network alone, and ``digest`` is the secret's SHA-256."""
 
     __tablename__ = "enrolment_invites"

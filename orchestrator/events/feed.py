@@ -7,7 +7,8 @@ has missed from the database. Whoever keeps up is served from the newest events,
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -18,11 +19,13 @@ from orchestrator.access.turns import Turns
 from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
 from orchestrator.database import Records
 from orchestrator.events.queries import StreamRepository
-from orchestrator.events.rules import StreamEvent
+from orchestrator.events.rules import StreamEvent, is_visible
 from orchestrator.web.waiting import in_turn
 
 _POLL_S = 0.2
 _HEARTBEAT_S = 15.0
+_IDLE_CHECK_S = 1.0
+"""How often credentials are checked while there are no events."""
 BATCH = 200
 PROMPT_BATCHES = 2000
 """Of the past, for a member's streams together; more than all of the hub's own need after a restart."""
@@ -40,12 +43,23 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class EventFeed:
-    """Gives events as they come, to a bounded number of followers in one event loop."""
+    """Gives events as they come, to a bounded number of followers in one event loop.
+
+    Args:
+        records: The database.
+        filter_valid: Returns those of some principals whose credentials are still valid. It is called after
+            events are read and before they are handed out, so none that follows a revocation is delivered.
+        most_followers: Limit on the streams of all principals together.
+    """
 
     records: Records
+    filter_valid: Callable[[Collection[Principal]], Collection[Principal]]
     most_followers: int = MOST_FOLLOWERS
     _followers: int = 0
     _of_one: Counter[str] = field(default_factory=Counter)
+    _streams: Counter[Principal] = field(default_factory=Counter)
+    _revoked: set[Principal] = field(default_factory=set)
+    """Principals whose streams must end, and have not yet."""
     _newest: deque[StreamEvent] = field(default_factory=lambda: deque(maxlen=_NEWEST))
     _looked_to: int | None = None
     """Every event up to this number is in ``_newest``, or was pushed out of it, or came before it began."""
@@ -70,13 +84,7 @@ class EventFeed:
         with self.records.read() as unit:
             return unit[StreamRepository].last_id()
 
-    def require_room(self, principal: Principal) -> None:
-        """Refuse another follower when there are too many.
-
-        Raises:
-            TooManyRequests: the principal has as many as it may.
-            Unavailable: all together are too many.
-        """
+    def _require_room(self, principal: Principal) -> None:
         most = MOST_OF_ONE[principal.role]
         if self._of_one[principal.account] >= most:
             raise TooManyRequests(f"you follow the events {most} times already; end one first", _LATER_S)
@@ -84,50 +92,76 @@ class EventFeed:
             raise Unavailable("too many programs follow the events already; try again later")
 
     async def follow(self, after_id: int, principal: Principal) -> AsyncGenerator[Batch]:
-        """The events after a number, for ever, some at a time.
+        """Yield the events after an id that the principal may see, until its credential is no longer valid.
 
-        A batch is empty now and then, as a sign of life. Of those who found room at the same moment, and are
-        too many together, the last get nothing.
+        The first batch is empty and comes at once: the stream has then been counted against the limits.
+        Later empty batches are heartbeats.
+
+        Raises:
+            TooManyRequests: The principal has reached its limit of streams.
+            Unavailable: All principals together have.
         """
-        try:
-            self.require_room(principal)
-        except (TooManyRequests, Unavailable):
-            return
+        # No await between the check and the count, or concurrent requests would all pass the check.
+        self._require_room(principal)
         self._followers += 1
         self._of_one[principal.account] += 1
+        self._streams[principal] += 1
         try:
-            last_id = after_id
+            yield ()
+            loop = asyncio.get_running_loop()
+            last_id, heartbeat_s = after_id, loop.time() + _HEARTBEAT_S
             while True:
                 self._keep_looking()
                 # Taken before looking, so that what comes in between is not missed.
                 news = self._news
-                events = await self._after(last_id, principal.account)
-                if events:
-                    last_id = events[-1].id
-                    yield events
-                    continue
-                try:
-                    async with asyncio.timeout(_HEARTBEAT_S):
-                        await news.wait()
-                except TimeoutError:
-                    yield ()
+                events = await self._after(last_id, principal)
+                if principal in self._revoked:
+                    return
+                last_id = events[-1].id if events else last_id
+                visible = tuple(event for event in events if is_visible(event.announcement, principal))
+                if visible or loop.time() >= heartbeat_s:
+                    yield visible
+                    heartbeat_s = loop.time() + _HEARTBEAT_S
+                elif not events:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout_at(heartbeat_s):
+                            await news.wait()
         finally:
             self._followers -= 1
             self._of_one[principal.account] -= 1
             if not self._of_one[principal.account]:
                 del self._of_one[principal.account]
+            self._streams[principal] -= 1
+            if not self._streams[principal]:
+                del self._streams[principal]
+                self._revoked.discard(principal)
             if self._followers == 0 and self._looking is not None:
                 self._looking.cancel()
                 self._looking = None
 
-    async def _after(self, last_id: int, account: str) -> Batch:
+    async def _after(self, last_id: int, principal: Principal) -> Batch:
         if self._looked_to is not None and last_id >= self._looked_to:
             return ()
         if self._newest and self._newest[0].id <= last_id + 1:
             return tuple(event for event in self._newest if event.id > last_id)[:BATCH]
-        await asyncio.sleep(min(_HEARTBEAT_S, self._past.take(account, _HEARTBEAT_S)))
-        read = partial(asyncio.to_thread, self.events_after, last_id, BATCH)
-        return await in_turn({}, self._reading.of(account, 1), read)
+        await asyncio.sleep(min(_HEARTBEAT_S, self._past.take(principal.account, _HEARTBEAT_S)))
+
+        def read() -> tuple[Batch, bool]:
+            return self.events_after(last_id, BATCH), bool(self.filter_valid([principal]))
+
+        turn = self._reading.of(principal.account, 1)
+        events, is_valid = await in_turn({}, turn, partial(asyncio.to_thread, read))
+        if not is_valid:
+            self._revoked.add(principal)
+        return events
+
+    async def _end_revoked_streams(self) -> None:
+        """Check the credentials of all followers in one read."""
+        principals = set(self._streams)
+        valid = await asyncio.to_thread(self.filter_valid, principals)
+        if revoked := (principals.difference(valid) & self._streams.keys()) - self._revoked:
+            self._revoked |= revoked
+            self._wake()
 
     def _keep_looking(self) -> None:
         """Have somebody look, also when the last one met an error that nobody foresaw."""
@@ -142,6 +176,7 @@ class EventFeed:
 
     async def _look(self) -> None:
         """Read what is new for everybody, until nobody follows."""
+        loop, check_s = asyncio.get_running_loop(), 0.0
         while True:
             try:
                 if self._looked_to is None:
@@ -149,6 +184,9 @@ class EventFeed:
                     # What came in until now is in the database only: whoever waits has to look there.
                     self._wake()
                 events = await asyncio.to_thread(self.events_after, self._looked_to, BATCH)
+                if events or loop.time() >= check_s:
+                    await self._end_revoked_streams()
+                    check_s = loop.time() + _IDLE_CHECK_S
             except RecordsUnavailable:
                 events = ()
             if events:

@@ -2,11 +2,12 @@
 
 from collections.abc import Collection, Iterable
 
-from sqlalchemy import delete, func, select
+from sqlalchemy import delete, func, or_, select
 
 from contracts.api.events import EventAnswer
+from orchestrator.access.principal import Principal
 from orchestrator.database import Repository
-from orchestrator.events.rules import Announcement, StreamEvent
+from orchestrator.events.rules import PUBLIC_PREFIXES, UNRESTRICTED_ROLES, Announcement, StreamEvent
 from orchestrator.events.tables import StreamRow
 
 
@@ -28,17 +29,21 @@ class StreamRepository(Repository):
 
     def newest(
         self,
+        reader: Principal,
         limit: int,
         task: int | None = None,
         round_number: int | None = None,
         kinds: Collection[str] = (),
     ) -> list[EventAnswer]:
-        """The newest lines, newest first; of a task, its round and some kinds, where these are named."""
+        """Return the newest events that a reader may see, newest first; filtered by task, round and kinds."""
         about = {
             name: is_so for name, is_so in (("task", task), ("round", round_number)) if is_so is not None
         }
         query = select(StreamRow).filter_by(**about).order_by(StreamRow.id.desc()).limit(limit)
         query = query.where(StreamRow.kind.in_(kinds)) if kinds else query
+        if reader.role not in UNRESTRICTED_ROLES:
+            is_public = StreamRow.node.is_(None) & or_(*map(StreamRow.kind.startswith, PUBLIC_PREFIXES))
+            query = query.where(is_public | StreamRow.node.in_([reader.node] if reader.node else []))
         return list(map(EventAnswer.of, self._session.scalars(query)))
 
     def last_id(self) -> int:

@@ -1,6 +1,5 @@
 """What happens, as server-sent events; a follower that lost its connection resumes by ``Last-Event-ID``."""
 
-import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Annotated
@@ -19,8 +18,6 @@ from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.services import Services, ServicesOfApp
 
 _MEDIA_TYPE = "text/event-stream"
-_TRUSTED_FOR_S = 5.0
-"""How long after a token was looked at something may be told to whoever showed it."""
 _EXAMPLE = """\
 id: 41
 
@@ -66,10 +63,10 @@ async def follow_events(
     """Events after ``Last-Event-ID``, else after ``after``, else from now on.
 
     The first line says after which event the stream begins, so that a stream that breaks before its first
-    event is resumed where it began. It ends when the token does.
+    event is resumed where it began. It ends when the token does. An operator gets the events about its own
+    network, and the progress of tasks and rounds.
     """
     resume_after = last_event_id if last_event_id is not None else after
-    services[EventFeed].require_room(caller)
     if resume_after is None:
         resume_after = await run_in_threadpool(services[EventFeed].last_event_id)
     headers = {"Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
@@ -79,24 +76,22 @@ async def follow_events(
 @router.get("/newest")
 def list_events(
     services: ServicesOfApp,
-    _: Caller,
+    caller: Caller,
     task: Annotated[int | None, Query(ge=1, lt=1 << 63, description="only events of this task")] = None,
     number: Annotated[int | None, Query(alias="round", ge=1, lt=1 << 32, description="and round")] = None,
 ) -> ListPage[EventAnswer]:
-    """The newest 200 events, newest first, on one page."""
+    """The newest 200 events that the caller may see, newest first, on one page."""
     with services.records.read() as unit:
-        return ListPage(items=tuple(unit[StreamRepository].newest(200, task, number)), next_cursor=None)
+        return ListPage(
+            items=tuple(unit[StreamRepository].newest(caller, 200, task, number)), next_cursor=None
+        )
 
 
 async def _lines(services: Services, caller: Principal, after: int) -> AsyncGenerator[str]:
-    yield f"id: {after}\n\n"
-    looked_at_s = time.monotonic()
     async with aclosing(services[EventFeed].follow(after, caller)) as batches:
+        await anext(batches)
+        yield f"id: {after}\n\n"
         async for events in batches:
-            if time.monotonic() - looked_at_s >= _TRUSTED_FOR_S:
-                if not await run_in_threadpool(services.tokens.still_holds, caller):
-                    return
-                looked_at_s = time.monotonic()
             # One piece for all of them: with many followers, sending is what costs.
             yield "".join(map(_line, events)) or ": still here\n\n"
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from contracts import events
 from contracts.settlement import Fault, Standing
+from orchestrator.access.principal import Principal
 
 Fact = str | int | bool | None
 
@@ -27,6 +28,22 @@ class StreamEvent:
     id: int
     created_unix_s: int
     announcement: Announcement
+
+
+UNRESTRICTED_ROLES = ("admin", "auditor")
+PUBLIC_PREFIXES = ("task.", "round.", "evaluation.", "chain.")
+"""Kinds of events that every role sees, provided that the event is not about a particular network."""
+
+
+def is_visible(event: Announcement, reader: Principal) -> bool:
+    """Check whether a reader may see an event. ``StreamRepository.newest`` applies the same rule in SQL.
+
+    An operator sees the events about its own network, and the progress of tasks and rounds. A new family of
+    events is hidden until it is added to ``PUBLIC_PREFIXES``.
+    """
+    if reader.role in UNRESTRICTED_ROLES:
+        return True
+    return event.kind.startswith(PUBLIC_PREFIXES) if event.node is None else event.node == reader.node
 
 
 _TOLD: dict[type[events.Event], tuple[str, ...]] = {

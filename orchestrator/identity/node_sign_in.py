@@ -16,6 +16,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignature, Unauthenticated
 from orchestrator.database import Records
 from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
+from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.sessions import find_session, keep_session
 from orchestrator.identity.tokens import TokenService
 from orchestrator.projection.lookups import node_of_unit
@@ -41,10 +42,12 @@ class NodeSignInService:
 
         Raises:
             NotFound: the node was never admitted.
+            NotAllowed: it was dismissed.
         """
         expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
         with self.records.read() as unit:
             signer = node_of_unit(unit, node).signer
+            require_not_dismissed(unit, node)
         return self._sign_in(
             node, signer, new_nonce(self._key, Challenge(node, expires_unix_s)), expires_unix_s
         )
@@ -55,6 +58,7 @@ class NodeSignInService:
         Raises:
             Unauthenticated: the challenge is not the hub's, was used or is too old, or neither the signing
                 key nor, where that is a contract, the contract signed.
+            NotAllowed: the node was dismissed.
             TooManyRequests, Unavailable: as ``SignatureService.settle``.
         """
         made = read_nonce(self._key, nonce)
@@ -62,6 +66,7 @@ class NodeSignInService:
             raise Unauthenticated(_WORTHLESS)
         with self.records.read() as unit:
             signer = node_of_unit(unit, made.node).signer
+            require_not_dismissed(unit, made.node)
         asked = self._sign_in(made.node, signer, nonce, made.expires_unix_s)
         try:
             self.signatures.settle(lambda accepted: _require_signed(asked, signature, accepted))

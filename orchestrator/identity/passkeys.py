@@ -8,7 +8,7 @@ What is preserved:
 """
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from ipaddress import ip_address
 from typing import Any
@@ -31,6 +31,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, Unacceptable, Unauthenticated
 from orchestrator.database import Records, Unit
 from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
+from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, find_session, keep_session
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord
 
@@ -95,7 +96,12 @@ class PasskeyService:
                 raise Conflict(f"you have {MOST_PASSKEYS} passkeys, or this one's id is too long")
             self._use_up(unit, challenge, session)
             key, now_unix_s = made.credential_public_key, self.clock.now_unix_s()
-            unit.add(PasskeyRecord(person.id, name, made.credential_id, key, made.sign_count, now_unix_s))
+            issuers = collect_issuers(unit, session, now_unix_s)
+            unit.add(
+                PasskeyRecord(
+                    person.id, name, made.credential_id, key, made.sign_count, now_unix_s, issuers=issuers
+                )
+            )
 
     def begin_signing_in(self) -> Any:
         """What a browser signs with any passkey that it has for this hub."""
@@ -130,7 +136,7 @@ class PasskeyService:
                 raise refusal
             person.seen_unix_s = passkey.used_unix_s = self.clock.now_unix_s()
             passkey.sign_count = proved.new_sign_count
-            holder = person.holder("passkey", person.seen_unix_s + SESSION_S)
+            holder = replace(person.holder("passkey", person.seen_unix_s + SESSION_S), passkey=passkey.id)
             self._use_up(unit, challenge, holder)
             identify(holder.name, holder.role, holder.account)
         return holder

@@ -1,5 +1,6 @@
 """The people who come to the dashboard under their own name: by the identity provider, or by a passkey."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Literal
 
@@ -9,12 +10,14 @@ from sqlalchemy import delete, select
 from contracts.api.identity import PersonAnswer, TicketAnswer
 from contracts.messages import Address
 from orchestrator.access import permissions
+from orchestrator.access.attempts import identify
 from orchestrator.access.principal import Principal
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
-from orchestrator.identity.sessions import SESSION_S, SessionService
+from orchestrator.identity import revocation
+from orchestrator.identity.sessions import SESSION_S, add_link
 from orchestrator.identity.single_sign_on import Person, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord
 from orchestrator.projection.lookups import node_of_unit
@@ -69,34 +72,53 @@ class PeopleService:
         with self.records.read() as unit:
             return _answer(_person(unit, person))
 
-    def remove(self, person: int) -> None:
-        """Forget somebody, with their passkeys, links and sessions. Raises NotFound."""
+    def remove(self, caller: Principal, person: int) -> None:
+        """Remove a person, and revoke every credential that they hold or created. Raises NotFound."""
         with self.records.write() as unit:
-            unit.delete(_person(unit, person))
+            keep = [] if caller.person == person else revocation.load_own_sign_in(unit, caller)
+            revocation.revoke(unit, _person(unit, person), keep=keep)
 
     def remove_passkey(self, caller: Principal, person: int, passkey: int) -> None:
-        """Forget a passkey: one's own, or as an admin anybody's. Raises NotFound.
+        """Revoke a passkey and everything derived from it: one's own, or as an admin anybody's.
 
-        Whoever found it may have signed in, so all of that person's sessions end, but the caller's.
+        All of the person's sessions end, except the caller's.
+
+        Raises:
+            NotFound: There is no such passkey, or none that the caller may remove.
         """
         with self.records.write() as unit:
             record = unit.get(PasskeyRecord, passkey)
             is_meant = record is not None and record.person == person
-            if not is_meant or (caller.role != "admin" and caller.person != person):
+            if record is None or not is_meant or (caller.role != "admin" and caller.person != person):
                 raise NotFound(f"there is no passkey {passkey}")
-            unit.delete(record)
-            own = caller.signed_in_unix_s if caller.person == person else None
+            keep = revocation.load_own_sign_in(unit, caller)
+            own = unit.get(SessionRecord, caller.session) if caller.person == person else None
+            if own is not None:
+                # Replacing a passkey: sign in with the old one, add the new one, remove the old one.
+                passkeys = _person(unit, person).passkeys
+                keep += [own, *(each for each in passkeys if revocation.label(own) in each.issuers)]
+                own.passkey = None if own.passkey == passkey else own.passkey
+            revocation.revoke(unit, record, keep=keep)
             sessions = delete(SessionRecord).filter_by(person=person)
-            unit.execute(sessions if own is None else sessions.where(SessionRecord.opened_unix_s != own))
+            unit.execute(sessions if own is None else sessions.where(SessionRecord.id != own.id))
 
     def link(self, caller: Principal, person: int) -> TicketAnswer:
-        """A link that signs somebody in once, to make a passkey. Raises NotAllowed, NotFound, Conflict."""
+        """Create a link that signs a person in once, to register a passkey.
+
+        The caller sees the link and could use it, so the session and the passkey are derived from the caller.
+
+        Raises:
+            NotAllowed: The caller's sign-in is old, its token narrowed, or the person's network dismissed.
+            NotFound: There is no such person.
+            Conflict: The person signs in at the identity provider.
+        """
         self._require_trust(caller)
-        with self.records.read() as unit:
+        with self.records.write() as unit:
             record = _person(unit, person)
-        if record.way != "passkey":
-            raise Conflict(f"{record.name} signs in at the identity provider, which says who may")
-        return self._link(record, caller.token)
+            if record.way != "passkey":
+                raise Conflict(f"{record.name} signs in at the identity provider, which says who may")
+            issuers = revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
+            return self._link(unit, record, caller.token, issuers)
 
     def link_from_here(self, name: str, *, is_new_admin: bool) -> TicketAnswer:
         """The same for whoever holds the database itself. Raises NotFound, Conflict."""
@@ -108,28 +130,45 @@ class PeopleService:
                 raise NotFound(f"nobody is named {name!r}; --new-admin makes an admin")
             if is_new_admin and record.role != "admin":
                 raise Conflict(f"{name!r} is an {record.role} already")
-        return self._link(record, None)
+            unit.flush()
+            return self._link(unit, record, None, ())
 
     def came_by_provider(self, person: Person, grant: RoleGrant) -> Principal:
-        """Note somebody whom the identity provider has just vouched for; who they are for a session."""
+        """Note somebody whom the identity provider has just vouched for; who they are for a session.
+
+        If their role has changed, the credentials from their earlier role are revoked.
+        """
         name = "".join(filter(str.isprintable, person.name))[:80]
         with self.records.write() as unit:
             record = unit.scalar(select(PersonRecord).filter_by(way="provider", subject=person.subject))
+            if record is not None and (record.role, record.node) != (grant.role, grant.node):
+                revocation.revoke_derived(unit, record)
             record = record or PersonRecord("provider", person.subject, name, grant.role, grant.node)
             record.name, record.role, record.node = name, grant.role, grant.node
             record.seen_unix_s = self.clock.now_unix_s()
             unit.add(record)
         return record.holder("SSO", self.clock.now_unix_s() + SESSION_S)
 
+    def revoke_provider_access(self, person: Person) -> None:
+        """Revoke the credentials of a person whom the identity provider no longer gives any role."""
+        with self.records.write() as unit:
+            record = unit.scalar(select(PersonRecord).filter_by(way="provider", subject=person.subject))
+            if record is not None:
+                identify(record.name, record.role)
+                revocation.revoke(unit, record)
+
     def _require_trust(self, caller: Principal) -> None:
         permissions.require_fresh(caller, self.clock.now_unix_s())
         if caller.operations is not None:
             raise NotAllowed("a person has all rights of a role, so a token that was narrowed lets nobody in")
 
-    def _link(self, record: PersonRecord, token: int | None) -> TicketAnswer:
+    def _link(
+        self, unit: Unit, record: PersonRecord, token: int | None, issuers: Sequence[str]
+    ) -> TicketAnswer:
         """It ends with the token that asked for it, and so does its session."""
-        holder = replace(record.holder("link", self.clock.now_unix_s() + SESSION_S), token=token)
-        return SessionService(self.records, self.clock).link(holder)
+        now_unix_s = self.clock.now_unix_s()
+        holder = replace(record.holder("link", now_unix_s + SESSION_S), token=token)
+        return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.label(record)}))
 
 
 def _named(unit: Unit, name: str) -> PersonRecord | None:

@@ -38,12 +38,15 @@ def create_person_link(person: Number, services: ServicesOfApp, caller: Caller) 
 
 
 @router.delete("/{person}", status_code=HTTPStatus.NO_CONTENT)
-def remove_person(person: Number, services: ServicesOfApp, _: Caller) -> None:
-    """Forget somebody, and sign them out. Whom the identity provider still knows can come again."""
-    services[PeopleService].remove(person)
+def remove_person(person: Number, services: ServicesOfApp, caller: Caller) -> None:
+    """Remove a person, and revoke every credential that they hold or created.
+
+    A person whom the identity provider still gives a role can sign in again.
+    """
+    services[PeopleService].remove(caller, person)
 
 
 @router.delete("/{person}/passkeys/{passkey}", status_code=HTTPStatus.NO_CONTENT)
 def remove_passkey(person: Number, passkey: Number, services: ServicesOfApp, caller: Caller) -> None:
-    """Make a passkey worthless. Only an admin removes other people's."""
+    """Revoke a passkey and every credential derived from it. Only an admin removes other people's."""
     services[PeopleService].remove_passkey(caller, person, passkey)

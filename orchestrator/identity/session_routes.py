@@ -28,7 +28,7 @@ def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -
 
 @router.delete("/v1/sessions/{session}", status_code=HTTPStatus.NO_CONTENT)
 def end_session(session: SessionInPath, services: ServicesOfApp, _: Caller) -> None:
-    """Sign a browser out at once."""
+    """Sign a browser out at once, and revoke the credentials that were created in its session."""
     services[SessionService].end(session)
 
 

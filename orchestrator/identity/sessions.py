@@ -5,6 +5,7 @@ table of their own, so that neither a cookie nor a link ever works as an API tok
 """
 
 import secrets
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
@@ -17,8 +18,8 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unauthenticated
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
+from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, remove_expired
-from orchestrator.identity.tokens import is_live
 
 SESSION_S = 12 * 3600
 TICKET_S = 15 * 60
@@ -32,42 +33,57 @@ class SessionService:
     clock: Clock
 
     def open(self, holder: Principal) -> str:
-        """A session for whoever proved who they are; its secret goes into the cookie and nowhere else."""
-        secret = secrets.token_urlsafe(32)
-        self._add("session", secret, holder)
-        return secret
-
-    def issue_ticket(self, holder: Principal) -> str:
-        """A ticket that opens one session, once, within a quarter of an hour."""
-        issued_unix_s = self.clock.now_unix_s()
-        ticket = f"{issued_unix_s}.{secrets.token_urlsafe(32)}"
-        # Kept until the end of the session that it may open: that end is bound to the token's own.
-        self._add("ticket", ticket, holder)
-        return ticket
-
-    def link(self, holder: Principal) -> TicketAnswer:
-        """Such a ticket, in the address that redeems it."""
-        return TicketAnswer(url=f"/login?ticket={self.issue_ticket(holder)}", lasts_s=TICKET_S)
-
-    def redeem_ticket(self, ticket: str) -> str:
-        """A session in exchange for a ticket, which is used up.
+        """Open a session and return its secret, which goes into the cookie and nowhere else.
 
         Raises:
-            Unauthenticated: the ticket is not known, was used, or is too old.
+            Unauthenticated: The credential that the holder presented has just been revoked.
+            NotAllowed: The holder's network is dismissed.
+        """
+        secret, now_unix_s = secrets.token_urlsafe(32), self.clock.now_unix_s()
+        with self.records.write() as unit:
+            revocation.require_not_dismissed(unit, holder.node)
+            issuers = revocation.collect_issuers(unit, holder, now_unix_s)
+            keep_session(unit, "session", secret, holder, now_unix_s, issuers)
+        return secret
+
+    def link(self, caller: Principal) -> TicketAnswer:
+        """Create a sign-in link for the caller. Raises Unauthenticated."""
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.write() as unit:
+            return add_link(unit, caller, now_unix_s, revocation.collect_issuers(unit, caller, now_unix_s))
+
+    def inspect_ticket(self, ticket: str) -> Principal:
+        """Return whom a ticket would sign in, without consuming it.
+
+        Raises:
+            Unauthenticated: The ticket is unknown, used, expired or revoked.
         """
         with self.records.read() as unit:
-            record = find_session(unit, "ticket", ticket)
-        if record is not None:
-            # Only who shows a ticket that was given out keeps others from writing.
-            with self.records.write() as unit:
-                record = find_session(unit, "ticket", ticket)
-                if record is not None:
-                    unit.delete(record)
-                    identify(record.name, record.role)
-        # A known ticket begins with the time at which we wrote it: its hash covers that.
-        if record is None or self.clock.now_unix_s() >= int(ticket.partition(".")[0]) + TICKET_S:
-            raise Unauthenticated("this sign-in link was used already, or is older than 15 minutes")
-        return self.open(_holder(record))
+            return _holder(self._load_ticket(unit, ticket))
+
+    def redeem_ticket(self, ticket: str) -> str:
+        """Consume a ticket and return the secret of a new session. Raises as ``inspect_ticket``."""
+        # Read first, so that an invalid ticket never takes the write lock.
+        self.inspect_ticket(ticket)
+        secret = secrets.token_urlsafe(32)
+        with self.records.write() as unit:
+            record = self._load_ticket(unit, ticket)
+            identify(record.name, record.role)
+            unit.delete(record)
+            keep_session(unit, "session", secret, _holder(record), self.clock.now_unix_s(), record.issuers)
+        return secret
+
+    def _load_ticket(self, unit: Unit, ticket: str) -> SessionRecord:
+        record, now_unix_s = find_session(unit, "ticket", ticket), self.clock.now_unix_s()
+        if (
+            record is None
+            or now_unix_s >= record.opened_unix_s + TICKET_S
+            or not revocation.filter_valid(unit, [_holder(record)], now_unix_s)
+        ):
+            raise Unauthenticated(
+                "this sign-in link was used already, was revoked, or has expired; ask for a new one"
+            )
+        return record
 
     def holder_of(self, secret: str | None) -> Principal | None:
         """The session behind a cookie, or None when there is no valid one."""
@@ -81,8 +97,11 @@ class SessionService:
             if found is None:
                 return None
             (session, token), now_unix_s = found, self.clock.now_unix_s()
-            has_token = session.token is None or (token is not None and is_live(unit, token, now_unix_s))
-        return _holder(session) if has_token and now_unix_s < session.expires_unix_s else None
+            node = revocation.load_nodes(unit, [_holder(session)]).get(session.node)
+        has_token = session.token is None or (
+            token is not None and revocation.is_live(token, node, now_unix_s)
+        )
+        return _holder(session) if has_token and revocation.is_live(session, node, now_unix_s) else None
 
     def list(self, after: Key | None, limit: int) -> Page[SessionAnswer]:
         """The open sessions, by number."""
@@ -93,24 +112,40 @@ class SessionService:
         return page.shown_as(lambda record: SessionAnswer.of(record, session=record.id))
 
     def end(self, session: int) -> None:
-        """Sign a browser out from now on. Raises NotFound."""
+        """Revoke a session and every credential that was created in it. Raises NotFound."""
         with self.records.write() as unit:
             record = unit.get(SessionRecord, session)
             if record is None or record.kind != "session":
                 raise NotFound(f"there is no session {session}")
-            unit.delete(record)
+            revocation.revoke(unit, record)
 
     def close(self, secret: str) -> None:
-        """End a session."""
+        """Sign out. Credentials that were created in the session stay valid."""
         with self.records.write() as unit:
             unit.execute(delete(SessionRecord).filter_by(secret_hash=_hash("session", secret)))
 
-    def _add(self, kind: SessionKind, secret: str, holder: Principal) -> None:
-        with self.records.write() as unit:
-            keep_session(unit, kind, secret, holder, self.clock.now_unix_s())
+
+def add_link(unit: Unit, holder: Principal, now_unix_s: int, issuers: Sequence[str]) -> TicketAnswer:
+    """Store a ticket that opens one session within 15 minutes, and return the link that carries it.
+
+    Raises:
+        NotAllowed: The holder's network is dismissed.
+    """
+    revocation.require_not_dismissed(unit, holder.node)
+    ticket = secrets.token_urlsafe(32)
+    # Kept until the end of the session that it may open: that end is bound to the token's own.
+    keep_session(unit, "ticket", ticket, holder, now_unix_s, issuers)
+    return TicketAnswer(url=f"/login?ticket={ticket}", lasts_s=TICKET_S)
 
 
-def keep_session(unit: Unit, kind: SessionKind, secret: str, holder: Principal, now_unix_s: int) -> None:
+def keep_session(
+    unit: Unit,
+    kind: SessionKind,
+    secret: str,
+    holder: Principal,
+    now_unix_s: int,
+    issuers: Sequence[str] = (),
+) -> None:
     """Keep a secret's hash for the time of a session, or until the holder's own credential ends."""
     record = SessionRecord(
         kind=kind,
@@ -122,6 +157,8 @@ def keep_session(unit: Unit, kind: SessionKind, secret: str, holder: Principal, 
         token=holder.token,
         opened_unix_s=now_unix_s,
         person=holder.person,
+        passkey=holder.passkey,
+        issuers=[*issuers],
         expires_unix_s=min(now_unix_s + SESSION_S, holder.expires_unix_s),
     )
     remove_expired(unit, SessionRecord, now_unix_s)
@@ -134,7 +171,13 @@ def find_session(unit: Unit, kind: SessionKind, secret: str) -> SessionRecord | 
 
 
 def _holder(record: SessionRecord) -> Principal:
-    return replace(record.holder(record.token), person=record.person, signed_in_unix_s=record.opened_unix_s)
+    return replace(
+        record.holder(record.token),
+        person=record.person,
+        signed_in_unix_s=record.opened_unix_s,
+        session=record.id,
+        passkey=record.passkey,
+    )
 
 
 def _hash(kind: SessionKind, secret: str) -> str:

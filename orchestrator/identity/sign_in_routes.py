@@ -29,13 +29,13 @@ class SignInRequest(Body):
     signature: Signature
 
 
-@router.post("/challenges", status_code=HTTPStatus.CREATED, responses={404: {}})
+@router.post("/challenges", status_code=HTTPStatus.CREATED, responses={403: {}, 404: {}})
 def create_challenge(order: ChallengeRequest, services: ServicesOfApp) -> ChallengeAnswer:
     """Ask for a text that the node's signing key has to sign within five minutes."""
     return ChallengeAnswer.model_validate(services[NodeSignInService].challenge(order.node))
 
 
-@router.post("/tokens", status_code=HTTPStatus.CREATED)
+@router.post("/tokens", status_code=HTTPStatus.CREATED, responses={403: {}})
 def sign_in_node(answer: SignInRequest, services: ServicesOfApp) -> TokenSecretAnswer:
     """Exchange a signed challenge for an operator's token that lasts an hour. A challenge works once."""
     return services[NodeSignInService].redeem(answer.nonce, answer.signature)

@@ -12,7 +12,19 @@ from orchestrator.database.base import Address, Base, Record, RowNumber
 SessionKind = Literal["session", "ticket", "challenge"]
 
 
-class _Credential(Record):
+# Ids are never reused: ``issuers`` refers to them.
+_UNIQUE_IDS = {"sqlite_autoincrement": True}
+
+
+class DerivedRecord(Record):
+    """A credential that is revoked with any of its ``issuers`` (see ``identity.revocation``)."""
+
+    __abstract__ = True
+
+    issuers: Mapped[list[str]] = mapped_column(JSON, default_factory=list, kw_only=True)
+
+
+class _Credential(DerivedRecord):
     """Whom a secret stands for, as in ``Principal``."""
 
     __abstract__ = True
@@ -38,6 +50,7 @@ class TokenRecord(_Credential):
     """
 
     __tablename__ = "api_tokens"
+    __table_args__ = _UNIQUE_IDS
 
     created_unix_s: Mapped[int]
     issued_by: Mapped[str] = mapped_column(String(100))
@@ -48,6 +61,7 @@ class SessionRecord(_Credential):
     """A browser's session, a ticket that opens one, or a challenge that was met; it goes with its token."""
 
     __tablename__ = "sessions"
+    __table_args__ = _UNIQUE_IDS
 
     kind: Mapped[SessionKind] = mapped_column(String(10))
     token: Mapped[int | None] = mapped_column(ForeignKey("api_tokens.id", ondelete="CASCADE"), index=True)
@@ -55,12 +69,14 @@ class SessionRecord(_Credential):
     person: Mapped[int | None] = mapped_column(
         ForeignKey("people.id", ondelete="CASCADE"), index=True, default=None
     )
+    passkey: Mapped[int | None] = mapped_column(default=None)
 
 
-class PasskeyRecord(Record):
+class PasskeyRecord(DerivedRecord):
     """The public half of a passkey (a COSE key), by the id that its authenticator gave it."""
 
     __tablename__ = "passkeys"
+    __table_args__ = _UNIQUE_IDS
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
     person: Mapped[int] = mapped_column(ForeignKey("people.id", ondelete="CASCADE"), index=True)
     name: Mapped[str] = mapped_column(String(100))
@@ -76,7 +92,7 @@ class PersonRecord(Record):
 
     __tablename__ = "people"
     # A number is never given twice: passkeys carry it.
-    __table_args__ = (UniqueConstraint("way", "subject", name="uq_people"), {"sqlite_autoincrement": True})
+    __table_args__ = (UniqueConstraint("way", "subject", name="uq_people"), _UNIQUE_IDS)
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
     way: Mapped[Literal["passkey", "provider"]] = mapped_column(String(10))
     subject: Mapped[str] = mapped_column(String(255))

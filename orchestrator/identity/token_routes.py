@@ -41,7 +41,7 @@ def get_current_token(services: ServicesOfApp, caller: Caller) -> TokenAnswer:
 
 @router.delete("/current", status_code=HTTPStatus.NO_CONTENT)
 def revoke_current_token(services: ServicesOfApp, caller: Caller) -> None:
-    """Make the token that this request shows, and the browser sessions that it opened, worthless at once."""
+    """Revoke the token that this request shows, and every credential derived from it."""
     services[TokenService].revoke(caller, services[TokenService].current(caller).token)
 
 
@@ -53,5 +53,5 @@ def rotate_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) ->
 
 @router.delete("/{token}", status_code=HTTPStatus.NO_CONTENT)
 def revoke_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> None:
-    """Make a token, and the browser sessions that it opened, worthless at once."""
+    """Revoke a token and every credential derived from it: tokens, sessions, passkeys, invites, webhooks."""
     services[TokenService].revoke(caller, token)

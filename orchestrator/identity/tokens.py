@@ -7,8 +7,8 @@ of whoever asks for it; the first ones are made on the hub's own machine.
 import hashlib
 import os
 import secrets
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Annotated
@@ -25,11 +25,11 @@ from orchestrator.access.attempts import attempt_here, attempting
 from orchestrator.access.principal import GRANT, Principal
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable, Unauthenticated
+from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
+from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
-from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.web.bodies import Body
 
 DEFAULT_LIFETIME_S = 90 * 86_400
@@ -94,7 +94,8 @@ class TokenService:
         """A new token in the name of ``caller``.
 
         Raises:
-            NotAllowed: it would have more rights than the caller, or outlive an operator's own token.
+            NotAllowed: it would have more rights than the caller, outlive an operator's own token, or belong
+                to a dismissed network.
             Unacceptable: an operation does not exist or is not its role's; the node does not fit the role.
             Unauthenticated: the caller's own token was revoked or replaced meanwhile.
             Conflict: the node has as many tokens as it may.
@@ -104,13 +105,15 @@ class TokenService:
         _require_within(caller, request.role, request.node, request.operations)
         _require_no_longer(caller, self.clock.now_unix_s() + request.lasts_s)
         with self.records.write() as unit:
+            issuers = self._authorize_change(unit, caller)
+            revocation.require_not_dismissed(unit, request.node)
             # What an operator makes after signing in with a key ends with that key too.
-            signer = self._still(unit, caller)
+            signer = None if caller.node is None else unit.get_one(TokenRecord, caller.token).signer
             remove_expired(unit, TokenRecord, self.clock.now_unix_s())
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
             if len(made) >= MOST_TOKENS_OF_A_NODE:
                 raise Conflict(f"your node has {len(made)} tokens already; revoke one first")
-            return self.add(unit, request, issued_by=caller.name, signer=signer)
+            return self.add(unit, request, issued_by=caller.name, signer=signer, issuers=issuers)
 
     def list(
         self, caller: Principal, after: Key | None, limit: int, *, only_made: bool = False
@@ -135,6 +138,9 @@ class TokenService:
     def rotate(self, caller: Principal, token: int) -> TokenSecretAnswer:
         """A new secret for a token, for as long again; the old one is worthless from now on.
 
+        Its sessions end; other credentials derived from it stay. The caller learns the new secret, so from
+        now on the token is also revoked with the caller.
+
         Raises:
             NotFound: there is no such token, or none that the caller may touch.
             NotAllowed: it has more rights than the caller or outlives an operator's own, or came from
@@ -144,7 +150,7 @@ class TokenService:
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
         permissions.require_fresh(caller, self.clock.now_unix_s())
         with self.records.write() as unit:
-            self._still(unit, caller)
+            issuers = self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
             if record.signer is not None:
                 raise NotAllowed("this token came from signing in with a key: sign in again")
@@ -152,19 +158,23 @@ class TokenService:
             if record.id != caller.token:
                 _require_within(caller, record.role, record.node, record.operations)
                 _require_no_longer(caller, now_unix_s + lifetime_s)
+                if caller.node is not None:
+                    record.signer = unit.get_one(TokenRecord, caller.token).signer
+            record.issuers = sorted({*record.issuers, *issuers} - {revocation.label(record)})
             record.secret_hash = _hash(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))
         return TokenSecretAnswer.of(_answer(record), secret=secret)
 
     def revoke(self, caller: Principal, token: int) -> None:
-        """Make a token and its sessions worthless from now on. Raises NotFound, Unauthenticated."""
+        """Revoke a token and every credential derived from it. Raises NotFound, Unauthenticated."""
         with self.records.write() as unit:
-            self._still(unit, caller)
-            unit.delete(_owned(unit, caller, token))
+            self._authorize_change(unit, caller)
+            record = _owned(unit, caller, token)
+            revocation.revoke(unit, record, keep=revocation.load_own_sign_in(unit, caller))
 
     def authenticate(self, token: str) -> Principal | None:
-        """Who holds the token; None when it is unknown, has expired, or its node has another signing key now.
+        """Return who holds the token, or None if it is unknown or no longer valid (``revocation.is_live``).
 
         The lookup is by the hash of 256 random bits, so what its timing tells is of no use to a guesser.
         """
@@ -173,46 +183,32 @@ class TokenService:
     def _authenticate_all(self, token_hashes: Sequence[str]) -> Sequence[Principal | None]:
         now_unix_s = self.clock.now_unix_s()
         with self.records.read() as unit:
-            found = unit.scalars(select(TokenRecord).where(TokenRecord.secret_hash.in_(set(token_hashes))))
-            holders = {
-                each.secret_hash: each.holder(each.id)
-                for each in found.all()
-                if is_live(unit, each, now_unix_s)
-            }
+            query = select(TokenRecord).where(TokenRecord.secret_hash.in_(set(token_hashes)))
+            found = unit.scalars(query).all()
+            nodes = revocation.load_nodes(unit, found)
+        holders = {
+            each.secret_hash: replace(each.holder(each.id), token_hash=each.secret_hash)
+            for each in found
+            if revocation.is_live(each, nodes.get(each.node), now_unix_s)
+        }
         return [holders.get(token_hash) for token_hash in token_hashes]
 
-    def still_holds(self, principal: Principal) -> bool:
-        """Whether the token that somebody showed is good still, with the same secret."""
+    def filter_valid(self, principals: Collection[Principal]) -> set[Principal]:
+        """Return the principals whose token or session is still valid."""
         with self.records.read() as unit:
-            return self._held(unit, principal) is not None
+            return revocation.filter_valid(unit, principals, self.clock.now_unix_s())
 
-    def _held(self, unit: Unit, principal: Principal) -> TokenRecord | None:
-        """The token that somebody showed; None when it is good no more."""
-        record = None if principal.token is None else unit.get(TokenRecord, principal.token)
-        if record is None or record.expires_unix_s != principal.expires_unix_s:
-            return None
-        return record if is_live(unit, record, self.clock.now_unix_s()) else None
-
-    def _still(self, unit: Unit, caller: Principal) -> str | None:
-        """The signing key that the caller's token rests on, if any.
-
-        It is looked at in the unit that changes tokens: one that was just revoked does not.
-        Raises Unauthenticated.
-        """
-        if caller.signed_in_unix_s is not None:
-            # It was looked at for this request. It is no token, so nothing could end with it.
-            if caller.role != "admin":
-                raise NotAllowed("in the dashboard only an admin changes tokens; use `collegium tokens`")
-            return None
-        record = self._held(unit, caller)
-        if record is None:
-            raise Unauthenticated("the token has expired, or was revoked or replaced")
-        return record.signer
+    def _authorize_change(self, unit: Unit, caller: Principal) -> Sequence[str]:
+        """Check the caller inside the transaction that changes tokens; return the issuers of the result."""
+        if caller.signed_in_unix_s is not None and caller.role != "admin":
+            raise NotAllowed("in the dashboard only an admin changes tokens; use `collegium tokens`")
+        return revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
 
     def issue_to_signer(self, node: str, signer: str, lasts_s: int) -> TokenSecretAnswer:
         """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
         request = TokenOrder(name=f"operator of {node}", role="operator", node=node, lasts_s=lasts_s)
         with self.records.write() as unit:
+            revocation.require_not_dismissed(unit, node)
             issued = self.add(unit, request, issued_by=BY_KEY, signer=signer)
             # The oldest make room: whoever has the key always gets in.
             for token in _of_node(unit, node, by_key=True)[:-MOST_TOKENS_OF_A_NODE]:
@@ -232,7 +228,12 @@ class TokenService:
                 new.write(f"{self.issue('conductor', 'conductor')}\n".encode())
 
     def add(
-        self, unit: Unit, request: TokenOrder, issued_by: str, signer: str | None = None
+        self,
+        unit: Unit,
+        request: TokenOrder,
+        issued_by: str,
+        signer: str | None = None,
+        issuers: Sequence[str] = (),
     ) -> TokenSecretAnswer:
         """A new token, within a unit of whoever has checked that it may be given."""
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
@@ -246,6 +247,7 @@ class TokenService:
             expires_unix_s=now_unix_s + request.lasts_s,
             issued_by=issued_by,
             signer=signer,
+            issuers=[*issuers],
         )
         remove_expired(unit, TokenRecord, now_unix_s)
         unit.add(new)
@@ -258,16 +260,6 @@ def _of_node(unit: Unit, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
     query = select(TokenRecord).filter_by(node=node).where(TokenRecord.name != GRANT).order_by(TokenRecord.id)
     found = unit.scalars(query.limit(3 * MOST_TOKENS_OF_A_NODE))
     return [token for token in found if (token.issued_by == BY_KEY) is by_key]
-
-
-def is_live(unit: Unit, token: TokenRecord, now_unix_s: int) -> bool:
-    """Whether a token has not ended, and the key that it was given to still signs for its node."""
-    if now_unix_s >= token.expires_unix_s:
-        return False
-    if token.signer is None or token.node is None:
-        return True
-    node = unit[ProjectionRepository].node(token.node)
-    return node is not None and node.signer == token.signer
 
 
 def _owned(unit: Unit, caller: Principal, token: int | None) -> TokenRecord:

@@ -2,7 +2,7 @@
 
 from alembic import context
 
-from orchestrator.migrations.migrate import all_tables
+from orchestrator.database.base import all_tables
 
 
 def run() -> None:

@@ -1,16 +1,12 @@
 """Bring a database to the schema that this version of the code needs."""
 
-from importlib import import_module
-from pathlib import Path
-
 from alembic import command
 from alembic.config import Config
-from sqlalchemy import MetaData
 from sqlalchemy.orm import Session
 
 from contracts.audit import AuditEntry
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.database.base import Base
+from orchestrator.database.base import all_tables
 from orchestrator.database.engine import open_engine, writing
 from orchestrator.migrations.revision import revision_of, revisions
 
@@ -52,10 +48,3 @@ def alembic_config() -> Config:
     config = Config()
     config.set_main_option("script_location", _SCRIPTS)
     return config
-
-
-def all_tables() -> MetaData:
-    """The tables of all subjects."""
-    for file in Path(__file__).parents[1].glob("*/tables.py"):
-        import_module(f"orchestrator.{file.parent.name}.tables")
-    return Base.metadata

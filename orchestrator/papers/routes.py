@@ -47,8 +47,7 @@ def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) 
 
 
 def download(request: Request, who: Principal, pieces: Generator[bytes], name: str, kind: str) -> Response:
-    """A file to save; it counts as an artifact on its way. Raises TooManyRequests."""
+    """A file to save; it counts as an artifact on its way."""
     downloads: Downloads = request.app.state.downloads
-    downloads.require_room(who)
     headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}
     return ClosingStream(downloads.counted(who, pieces), headers, kind)

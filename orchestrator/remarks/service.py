@@ -61,7 +61,7 @@ class RemarkService:
         (task, number, node), now_unix_s = subject, self.clock.now_unix_s()
         is_new = unit.get(Remark, (task, number, node, kind)) is None
         remark = unit.merge(Remark(task, number, node, kind, said.reason, caller.name[:100], now_unix_s))
-        # Everybody follows events: they say that there is a remark, and not what it says.
+        # Events also go to webhooks: they say that there is a remark, and not what it says.
         told = Announcement(f"{'fault' if number else 'task'}.{kind}", task, number or None, node)
         if is_new:
             unit[StreamRepository].append(told, now_unix_s)

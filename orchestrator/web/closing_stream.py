@@ -1,10 +1,13 @@
 """Streamed answers that let go of what they read from, however the answer ends."""
 
-from collections.abc import AsyncGenerator, Generator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
 from http import HTTPStatus
 
-from starlette.responses import StreamingResponse
+from starlette.responses import Content, StreamingResponse
 from starlette.types import Receive, Scope, Send
+
+from orchestrator.common.errors import TooManyRequests, Unavailable
+from orchestrator.web.problems import as_problem
 
 
 class ClosingStream(StreamingResponse):
@@ -12,6 +15,9 @@ class ClosingStream(StreamingResponse):
 
     A generator that nobody closes keeps its file open, or its follower counted, until the garbage collector
     comes by.
+
+    The first piece is read before the headers are sent. A source with a concurrency limit takes its slot
+    there, so a request over the limit gets an error status instead of a 200 without content.
     """
 
     def __init__(
@@ -25,11 +31,29 @@ class ClosingStream(StreamingResponse):
         self._pieces = pieces
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the answer."""
+        """Send the response, or the problem that its source raises before the first piece."""
         try:
-            await super().__call__(scope, receive, send)
+            rest = aiter(self.body_iterator)
+            try:
+                first = await anext(rest, b"")
+            except (TooManyRequests, Unavailable) as error:
+                # Kept alive, refused connections would fill the client's connection limit and push out its
+                # accepted streams.
+                refusal = as_problem(error)
+                assert refusal is not None, "both errors have a problem document"
+                refusal.headers["Connection"] = "close"
+                await refusal(scope, receive, send)
+            else:
+                self.body_iterator = _prepend(first, rest)
+                await super().__call__(scope, receive, send)
         finally:
             if isinstance(self._pieces, AsyncGenerator):
                 await self._pieces.aclose()
             else:
                 self._pieces.close()
+
+
+async def _prepend(first: Content, rest: AsyncIterator[Content]) -> AsyncIterator[Content]:
+    yield first
+    async for piece in rest:
+        yield piece

@@ -17,9 +17,6 @@ class Tokens(Protocol):
     def authenticate(self, token: str) -> Principal | None:
         """Who holds the token; None when it is worth nothing."""
 
-    def still_holds(self, principal: Principal) -> bool:
-        """Whether the token that somebody showed is good still."""
-
 
 class Services:
     """One of each: ``services[OrderService]``. What is written to ``records`` is audited."""

@@ -35,9 +35,9 @@ class WebhookRequest(Body):
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(holds_a_secret)])
-def create_webhook(request: WebhookRequest, services: ServicesOfApp, _: Caller) -> WebhookMade:
+def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookMade:
     """Tell a receiver of what happens from now on; the answer is the only one that has the secret."""
-    made, secret = services[WebhookService].subscribe(request.url, request.kinds)
+    made, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
     return WebhookMade.of(made, secret=secret)
 
 

@@ -15,12 +15,14 @@ from dataclasses import dataclass, field
 from sqlalchemy import func, select
 
 from contracts.api.events import DeliveryStatus
+from orchestrator.access.principal import Principal
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unacceptable, Unavailable
 from orchestrator.common.pages import NEWEST, Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
+from orchestrator.identity.revocation import collect_issuers
 from orchestrator.webhooks.ports import WebhookReceivers
 from orchestrator.webhooks.tables import TRIED, Delivery, Subscription
 
@@ -50,8 +52,10 @@ class WebhookService:
     key: WebhookKey | None
     clock: Clock
 
-    def subscribe(self, url: str, kinds: tuple[str, ...]) -> tuple[Subscription, str]:
+    def subscribe(self, caller: Principal, url: str, kinds: tuple[str, ...]) -> tuple[Subscription, str]:
         """A new subscription to what happens from now on, and its secret, which is never shown again.
+
+        It is deleted when the caller's credential is revoked.
 
         Raises:
             Unavailable: this hub has no key for webhooks.
@@ -71,6 +75,7 @@ class WebhookService:
             made = Subscription(
                 url, [*kinds], salt, unit[StreamRepository].last_id(), self.clock.now_unix_s()
             )
+            made.issuers = collect_issuers(unit, caller, made.created_unix_s)
             unit.add(made)
         return made, self.key.secret(salt)
 

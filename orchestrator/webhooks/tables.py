@@ -5,13 +5,14 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from contracts.api.events import DeliveryStatus
 from orchestrator.database.base import Record, RowNumber
+from orchestrator.identity.tables import DerivedRecord
 
 LONGEST_ERROR = 300
 TRIED = "webhook.tried"
 """The kind of event that goes to the one receiver that it names."""
 
 
-class Subscription(Record):
+class Subscription(DerivedRecord):
     """A receiver. ``kinds`` are kinds of events, ``round.*`` means all of a family; none means every kind."""
 
     __tablename__ = "webhooks"

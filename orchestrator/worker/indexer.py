@@ -5,11 +5,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 
+from contracts.events import NodeDismissed, SignerRotated
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.common.clock import Clock
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, announcements_of
+from orchestrator.identity.revocation import revoke_node, revoke_replaced_signers
 from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.outbox.rules import reorganised
 from orchestrator.projection.queries import ProjectionRepository
@@ -113,6 +115,11 @@ class Indexer:
             unit[ProjectionRepository].clear()
             for batch in batches:
                 self._project(unit, batch)
+            # Old events are not replayed here: a network that was admitted again keeps its new credentials.
+            for node in unit[ProjectionRepository].nodes():
+                revoke_replaced_signers(unit, node.node, node.signer)
+                if not node.admitted:
+                    revoke_node(unit, node.node)
             self._reopen(unit, self.first_block, batches, head)
 
     def _stays_lower(self, last: Block, head: Block) -> bool:
@@ -150,6 +157,7 @@ class Indexer:
             if unit[ProjectionRepository].last_block() != last:
                 raise ChainError("another worker indexed the same blocks")
             self._project(unit, batch)
+            _revoke_credentials(unit, batch)
             self._announce(unit, batch)
             # The outbox may have seen a block that left the chain before it was indexed.
             hashes = {block.number: block.hash for block in batch.blocks}
@@ -178,6 +186,7 @@ class Indexer:
             self._reopen(unit, fork.number + 1, batches, head)
             for batch in batches:
                 self._project(unit, batch)
+                _revoke_credentials(unit, batch)
                 self._announce(unit, batch)
 
     def _fork(self, last: Block) -> Block | None:
@@ -214,6 +223,15 @@ class Indexer:
             for announcement in announcements_of(indexed.event):
                 unit[StreamRepository].append(announcement, self.clock.now_unix_s())
                 logger.info("%s", _in_words(announcement))
+
+
+def _revoke_credentials(unit: Unit, batch: _Batch) -> None:
+    """Delete the credentials that a dismissal or a new signing key has made invalid."""
+    for event in (indexed.event for indexed in batch.events):
+        if isinstance(event, NodeDismissed):
+            revoke_node(unit, event.node)
+        elif isinstance(event, SignerRotated):
+            revoke_replaced_signers(unit, event.node, event.signer)
 
 
 def _pieces(batch: _Batch) -> Iterator[_Batch]:

@@ -75,6 +75,7 @@ class Consortium:
         options = {"protocol": "ctap2", "transport": "internal", **able}
         authenticator.send("WebAuthn.addVirtualAuthenticator", {"options": options})
         page.goto(link)
+        press(page, "Sign in")
         page.get_by_label("A name for it").fill("Laptop")
         press(page, "Make a passkey")
         says(page, "You sign in with a passkey")

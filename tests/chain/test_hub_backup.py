@@ -9,18 +9,24 @@ from pathlib import Path
 import pytest
 
 from contracts.digests import sha256_digest
+from contracts.orders import Admit, Dismiss
 from deploy.hub import restore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.commands.server import record_here
 from orchestrator.common.clock import SystemClock
+from orchestrator.common.errors import NotAllowed
 from orchestrator.composition import open_artifacts, open_database
+from orchestrator.identity.revocation import require_not_dismissed
+from orchestrator.identity.tables import PasskeyRecord, SessionRecord
 from orchestrator.identity.tokens import TokenService
+from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.loop import Worker, build_worker
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.test_hub_init import Killed
-from tests.chain.world import wait_until
+from tests.chain.world import World, wait_until
 from tests.integration.databases import Databases
+from tests.integration.orchestrator_rig import NETWORKS
 
 ARTIFACT = b"an adapter"
 DIGEST = sha256_digest(ARTIFACT)
@@ -114,6 +120,32 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
         assert anchor_all(hub, worker) > anchored
     assert hub.done(*VERIFY, *lost.split())["gaps"] == [[saved + 1, anchored]]
     hub.done("projection", "check")
+
+
+def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
+    hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
+    world, node = World(anvil, tmp_path, hub.settings.deployment(), ()), NETWORKS[0].address
+    anvil.give_gas(world.lane.sender)
+    world.order(Admit(node=node, signer=node, group=1))
+    hub.done("dashboard-link", "--person", "Ada", "--new-admin")
+    with worker_of(hub) as worker:
+        worker.indexer.run_once()
+        with worker.outbox.records.write() as unit:
+            require_not_dismissed(unit, node)
+            unit.add(PasskeyRecord(1, "laptop", b"id", b"key", 0, 0))
+            unit.add(Subscription("https://receiver.test/secret-path", [], b"salt", 0, 0))
+    hub.done("hub", "backup", "--out", backup)
+    world.order(Dismiss(node=node))
+
+    report = str(hub.done("hub", "restore", backup, "--replace"))
+    assert all(each in report for each in ("Ada", "dashboard-link", "receiver.test"))
+    assert "secret-path" not in report
+    # No worker has run since the restore.
+    with closing(open_database(hub.settings)) as records, records.read() as unit:
+        assert [unit.count(table) for table in (PasskeyRecord, SessionRecord, Subscription)] == [0, 0, 0]
+        with pytest.raises(NotAllowed):
+            require_not_dismissed(unit, node)
+    hub.done("dashboard-link", "--person", "Ada")
 
 
 def _die(*_: object) -> None:

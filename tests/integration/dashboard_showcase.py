@@ -127,7 +127,7 @@ def declare(services: Services, node: str, ailment: str | None = None, days_left
 def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
     """A network is invited, and asks to join."""
     with attempting(by(ADMIN, "invite_network")):
-        secret = services[EnrolmentService].invite(name, 9, DAY_S).secret
+        secret = services[EnrolmentService].invite(ADMIN, name, 9, DAY_S).secret
     node = address_of(key)
     statement = Enrolment(
         node=node,

@@ -113,6 +113,14 @@ class ContractSignersDouble:
         return signer is not None and signer in (claim.account, self.owners.get(claim.account))
 
 
+def confirm_link(browser: TestClient, url: str) -> httpx.Response:
+    """Submit the form of a sign-in link's confirmation page."""
+    origin = {"Origin": str(browser.base_url).rstrip("/")}
+    return browser.post(
+        "/login/link", data={"ticket": url.partition("ticket=")[2]}, headers=origin, follow_redirects=False
+    )
+
+
 class Rig:
     """Everything together; on a new SQLite database when none is given."""
 

@@ -26,9 +26,12 @@ from contracts.messages import (
 from contracts.orders import Action, Order, OrderFile
 from contracts.task import TaskSpec
 from contracts.terms import Terms
+from orchestrator.access.principal import Principal
 from tests import task_specs
 
 SignedMessage = Approval | Revocation | Rotation | Proposal | Commit | Attestation
+ADMIN = Principal("admin", "admin", 1 << 40)
+"""For tests that call a service directly; it rests on no stored credential."""
 TOKEN = 10**18
 POOL = 300 * TOKEN
 COLLATERAL = 10 * TOKEN

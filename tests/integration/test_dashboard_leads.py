@@ -60,9 +60,10 @@ from tests.integration.dashboard_story import (
     digest,
     words,
 )
+from tests.integration.orchestrator_double_rig import confirm_link
 from tests.integration.test_orchestrator_stored_bounds import ReceiversDouble
 
-ELSEWHERE = {"lead-to-provider": "test_orchestrator_single_sign_on.py"}
+ELSEWHERE = dict.fromkeys(("lead-to-provider", "lead-signed-in"), "test_orchestrator_single_sign_on.py")
 
 
 def leads(answer: httpx.Response) -> list[str]:
@@ -427,7 +428,9 @@ def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
     made = hub.sends("/settings/people/new", "secret-link", name="Ada", role="admin")
     ada = TestClient(hub.app, base_url="https://hub.test", headers={"accept": "text/html"})
     assert leads(ada.get("/")) == ["sign-in"]
-    assert leads(ada.get(re.findall(r'data-copy="(.*?)"', made.text)[0])) == ["signed-in"]
+    link = re.findall(r'data-copy="(.*?)"', made.text)[0]
+    assert leads(ada.get(link)) == ["confirm-link"]
+    assert confirm_link(ada, link).headers["location"] == "/account"
     assert leads(ada.get("/account")) == ["account-none"]
     with story.records.write() as unit:
         unit.add(PasskeyRecord(1, "Laptop", b"id", b"key", 0, story.time_unix_s))

@@ -432,14 +432,14 @@ def test_only_known_files_are_served(browser: TestClient) -> None:
 
 @pytest.mark.parametrize(("is_allowed", "said"), [(True, ["data: changed\n\n"]), (False, [])])
 def test_the_stream_tells_of_a_burst_once_and_ends_with_the_session(
-    story: Story, monkeypatch: pytest.MonkeyPatch, is_allowed: bool, said: list[str]
+    story: Story, is_allowed: bool, said: list[str]
 ) -> None:
-    monkeypatch.setattr(live, "TRUSTED_FOR_S", 0.0)
     story.found()
 
     async def follow() -> list[str]:
         reader = Principal("reader", "auditor", 1 << 40, token=1)
-        lines = live.changes(EventFeed(story.records).follow(0, reader), lambda: is_allowed)
+        feed = EventFeed(story.records, lambda principals: principals if is_allowed else ())
+        lines = live.changes(feed.follow(0, reader))
         assert "retry:" in await anext(lines)
         async with asyncio.timeout(30):
             return [line for line in [await anext(lines, "")] if line]

@@ -21,6 +21,7 @@ from orchestrator.identity.sessions import SESSION_S, TICKET_S, SessionService
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
 from tests.integration.dashboard_story import Story, app_over
+from tests.integration.orchestrator_double_rig import confirm_link
 
 ORIGIN = "http://hub.test"
 
@@ -187,35 +188,45 @@ def _ticket_url(browser: TestClient, token: str) -> str:
 
 def test_a_link_signs_in_once(story: Story, browser: TestClient) -> None:
     url = _ticket_url(browser, _token(story))
-    answer = browser.get(url)
-    assert answer.status_code == 200
-    assert "signed in" in answer.text
+    assert confirm_link(browser, url).status_code == 303
     assert _first_page(browser).status_code == 200
     browser.cookies.clear()
-    again = browser.get(url)
-    assert again.status_code == 401
-    assert "used already" in again.text
-    assert "set-cookie" not in again.headers
+    for again in (browser.get(url), confirm_link(browser, url)):
+        assert again.status_code == 401
+        assert "set-cookie" not in again.headers
 
 
 def test_a_link_expires(story: Story, browser: TestClient) -> None:
     url = _ticket_url(browser, _token(story))
     story.time_unix_s += TICKET_S
-    assert browser.get(url).status_code == 401
+    assert browser.get(url).status_code == confirm_link(browser, url).status_code == 401
 
 
-def test_a_link_with_a_forged_time_is_not_known(story: Story, browser: TestClient) -> None:
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+def test_opening_a_link_neither_consumes_it_nor_signs_in(
+    story: Story, browser: TestClient, method: str
+) -> None:
     url = _ticket_url(browser, _token(story))
-    time_text = url.partition("ticket=")[2].partition(".")[0]
-    forged = url.replace(time_text, str(int(time_text) + 1000))
-    assert browser.get(forged).status_code == 401
-    assert browser.get(url).status_code == 200
+    version = story.records.version()
+    response = browser.request(method, url, headers={"origin": ORIGIN})
+    assert response.status_code == 200
+    assert "set-cookie" not in response.headers
+    assert story.records.version() == version
+    assert confirm_link(browser, url).status_code == 303
 
 
-def test_looking_ahead_does_not_use_a_link_up(story: Story, browser: TestClient) -> None:
-    url = _ticket_url(browser, _token(story))
-    assert browser.get(url, headers={"sec-purpose": "prefetch;prerender"}).status_code == 503
-    assert browser.get(url).status_code == 200
+@pytest.mark.parametrize("origin", [None, "null", "http://evil.test", "http://hub.test.evil.test"])
+def test_another_site_cannot_replace_a_session(story: Story, browser: TestClient, origin: str | None) -> None:
+    _sign_in(browser, _token(story, "admin"))
+    cookie, url = browser.cookies[COOKIE], _ticket_url(browser, _token(story))
+    browser.get(url)
+    form = {"ticket": url.partition("=")[2]}
+    assert (
+        browser.post("/login/link", data=form, headers={"origin": origin} if origin else {}).status_code
+        == 403
+    )
+    assert browser.cookies[COOKIE] == cookie
+    assert confirm_link(browser, url).status_code == 303
 
 
 def test_a_link_is_not_an_api_token_and_its_session_ends_with_the_token(
@@ -224,7 +235,7 @@ def test_a_link_is_not_an_api_token_and_its_session_ends_with_the_token(
     url = _ticket_url(browser, _token(story, expires_unix_s=story.time_unix_s + 60))
     ticket = urlsplit(url).query.partition("=")[2]
     assert TokenService(story.records, story).authenticate(ticket) is None
-    browser.get(url)
+    assert confirm_link(browser, url).status_code == 303
     story.time_unix_s += 60
     assert _first_page(browser).status_code == 303
 
@@ -246,7 +257,7 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     assert "--new-admin makes an admin" in CliRunner().invoke(collegium, order).stdout
     link = json.loads(CliRunner().invoke(collegium, [*order, "--new-admin"]).stdout)["data"]
     story.time_unix_s = int(time.time())
-    assert browser.get(link["url"]).status_code == 200
+    assert confirm_link(browser, link["url"]).status_code == 303
     session = browser.app.state.services[SessionService].holder_of(browser.cookies[COOKIE])  # type: ignore[attr-defined]
     assert (session.name, session.role, session.token) == ("ada" + "x" * 77 + " (link)", "admin", None)
     browser.cookies.clear()
@@ -273,7 +284,7 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> No
     sessions = SessionService(story.records, story)
     holder = TokenService(story.records, story).authenticate(_token(story))
     assert holder is not None
-    first, ticket = sessions.open(holder), sessions.issue_ticket(holder)
+    first, ticket = sessions.open(holder), sessions.link(holder).url.partition("=")[2]
 
     def kept(kind: SessionKind, text: str) -> bool:
         with story.records.read() as unit:
@@ -289,6 +300,12 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> No
     assert not kept("session", f"session:{first}")
     assert not kept("ticket", f"ticket:{ticket}")
     assert kept("session", f"session:{second}")
-    assert sessions.holder_of(second) == replace(
-        holder, expires_unix_s=story.time_unix_s + SESSION_S, signed_in_unix_s=story.time_unix_s
+    opened = sessions.holder_of(second)
+    assert opened is not None
+    assert opened == replace(
+        holder,
+        session=opened.session,
+        token_hash=None,
+        expires_unix_s=story.time_unix_s + SESSION_S,
+        signed_in_unix_s=story.time_unix_s,
     )

@@ -191,16 +191,12 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
     assert around.keys == [(ACCOUNT, FLOWER_KEY)]
 
 
-def test_a_dismissed_nodes_flower_key_goes_when_its_last_round_is_over(around: Around) -> None:
+def test_a_dismissed_nodes_flower_key_goes_at_once_also_during_a_round(around: Around) -> None:
     rig, (dismissed, other) = around.rig, (each.address for each in NETWORKS[:2])
     around.keys += [(dismissed, "a key"), (other, "another"), (RELAYER, "registered by hand")]
     around.look()
     rig.start_task(rounds=1)
     rig.round_in("training")
     rig.order(Dismiss(node=dismissed))
-    around.look()
-    assert len(around.keys) == 3
-
-    rig.play_round()
     around.look()
     assert [node for node, _ in around.keys] == [other, RELAYER]

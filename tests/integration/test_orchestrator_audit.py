@@ -32,7 +32,7 @@ from orchestrator.outbox.queries import OutboxRepository
 from orchestrator.projection.names import NameRepository
 from orchestrator.web.paging import Listing
 from tests.integration.databases import Databases
-from tests.integration.orchestrator_double_rig import DOMAIN, Rig
+from tests.integration.orchestrator_double_rig import DOMAIN, Rig, confirm_link
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS, NETWORKS
 
 ENTRY = AuditEntry(
@@ -182,6 +182,7 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
     browser.post("/logout", headers=origin, follow_redirects=False)
     link = browser.post("/dashboard/tickets", headers={"Authorization": f"Bearer {token}"}).json()["url"]
     assert browser.get(link).status_code == 200
+    assert confirm_link(browser, link).status_code == 303
     said = [(item["principal"], item["operation"], item["reason"]) for item in log_of(rig)]
     assert said == [
         ("anonymous", "sign_in", "unauthenticated"),
@@ -190,8 +191,7 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
         ("admin", "sign_in", None),
         ("admin", "sign_out", None),
         ("admin", "createDashboardTicket", None),
-        ("admin", "show_sign_in", None),
-        ("admin", "show_sign_in", None),
+        ("admin", "sign_in_by_link", None),
     ]
     # Neither the secrets nor digests that a guess could be tried against.
     assert {item["body_digest"] for item in log_of(rig)} == {None}

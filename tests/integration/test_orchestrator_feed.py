@@ -40,7 +40,7 @@ class Setting:
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
     records = open_quick_records(databases.new(tmp_path))
-    yield Setting(records, EventFeed(records))
+    yield Setting(records, EventFeed(records, lambda principals: principals))
     records.close()
 
 
@@ -94,6 +94,7 @@ def test_more_than_memory_holds_comes_from_the_database(
         fast = asyncio.create_task(read(setting.feed, 0, 50))
         slow = setting.feed.follow(0, READER)
         await asyncio.to_thread(setting.happen, 3)
+        await anext(slow)
         got = [event.id for event in await anext(slow)]
         await asyncio.to_thread(setting.happen, 47)
         await fast
@@ -182,11 +183,11 @@ def test_signs_of_life_and_room(setting: Setting, monkeypatch: pytest.MonkeyPatc
 
     async def work() -> None:
         follower = setting.feed.follow(0, READER)
-        assert await anext(follower) == ()
+        assert [await anext(follower), await anext(follower)] == [(), ()]
         with pytest.raises(Unavailable):
-            setting.feed.require_room(READER)
+            await anext(setting.feed.follow(0, READER))
         await follower.aclose()  # type: ignore[attr-defined]
-        setting.feed.require_room(READER)
+        assert setting.feed.followers == 0
         assert setting.feed._looking is None
 
     run(work)
@@ -203,14 +204,15 @@ def test_one_member_follows_a_bounded_number_of_times(
         # Whatever its tokens are called.
         mine = [Principal(f"token {number}", "operator", 1 << 40, node, token=number) for number in range(5)]
         streams = [setting.feed.follow(0, each) for each in mine]
-        got = [await anext(stream, None) for stream in streams]
-        with pytest.raises(TooManyRequests):
-            setting.feed.require_room(mine[0])
-        setting.feed.require_room(Principal("other", "operator", 1 << 40, other, token=9))
+        got = await asyncio.gather(*(anext(stream) for stream in streams), return_exceptions=True)
+        assert sum(isinstance(each, TooManyRequests) for each in got) == 3
+        await streams[0].aclose()
+        for principal in (mine[0], Principal("other", "operator", 1 << 40, other, token=9)):
+            streams.append(setting.feed.follow(0, principal))
+            await anext(streams[-1])
         for stream in streams:
-            await stream.aclose()  # type: ignore[attr-defined]
-        setting.feed.require_room(mine[0])
-        return sum(each is not None for each in got)
+            await stream.aclose()
+        return got.count(())
 
     assert run(work) == 2
 
@@ -248,6 +250,7 @@ def test_who_reads_the_past_again_and_again_waits(setting: Setting, monkeypatch:
             stream = setting.feed.follow(0, principal)
             try:
                 async with asyncio.timeout(1.0):
+                    await anext(stream)
                     return bool(await anext(stream))
             except TimeoutError:
                 return False

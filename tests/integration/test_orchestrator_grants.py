@@ -5,15 +5,12 @@ from pathlib import Path
 
 import httpx
 import pytest
-from sqlalchemy import select
 
 from contracts.digests import sha256_digest
 from contracts.messages import MAX_REPORT_BYTES
 from orchestrator.access.principal import GRANT
 from orchestrator.artifacts.grants import MOST_FILES
-from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.usage import MOST_CHANGES
-from orchestrator.identity.tables import TokenRecord
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS
@@ -129,11 +126,3 @@ def test_a_thief_among_its_operators_does_not_keep_a_node_from_storing(
 
     assert made == [201, 201, 429]
     assert put(rig, headers, b"an adapter").status_code == 201
-
-
-def test_an_old_grant_does_not_speak_for_a_token_that_gets_its_number(rig: Rig) -> None:
-    node = rig.get(ROUND)["proposers"][0]
-    with rig.records.write() as unit:
-        number = max(unit.scalars(select(TokenRecord.id))) + 1
-        unit.add(Grant(0, node, 1, number, 0, []))
-    assert put(rig, grant(rig, node), b"an adapter").status_code == 201

@@ -20,7 +20,7 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.outbox.queries import OutboxRepository
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
-from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, Network, SignedMessage, task_terms
+from tests.integration.orchestrator_rig import ADMIN, BY_ADDRESS, NETWORKS, Network, SignedMessage, task_terms
 
 NODE = NETWORKS[0]
 NEW_KEY = Network("a new key", 9.0)
@@ -237,7 +237,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     (fault,) = collegium("rounds", "faults")[1]["items"]
     assert (fault["node"], fault["fault"], fault["fine"]) == (silent, "silent", None)
     with rig.records.read() as unit:
-        told = unit[StreamRepository].newest(80)
+        told = unit[StreamRepository].newest(ADMIN, 80)
     assert [each.node for each in told if each.kind == "fault.recorded"] == [silent]
 
 

@@ -13,12 +13,13 @@ from sqlalchemy.schema import CreateIndex, CreateTable
 from typer.testing import CliRunner
 
 from orchestrator.cli import app
+from orchestrator.database.base import all_tables
 from orchestrator.database.engine import open_engine
-from orchestrator.migrations.migrate import alembic_config, all_tables, migrate
+from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchema, is_migrated, revisions
 from tests.integration.databases import Databases, all_rows
 
-SCHEMAS = {"0102": "269a8e32f5e3db6a"}
+SCHEMAS = {"0103": "6dfe8a642d5836cd"}
 """By revision. Once a version is released, its digest stays: a change gets a migration and a new entry."""
 
 

@@ -16,7 +16,7 @@ from contracts.sign_in import SignIn
 from orchestrator.identity.challenges import Challenge, new_nonce
 from orchestrator.identity.node_sign_in import CHALLENGE_S, TOKEN_S
 from tests.integration.databases import Databases, all_rows
-from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
+from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig, confirm_link
 from tests.integration.orchestrator_rig import NETWORKS
 from tests.integration.test_orchestrator_membership import NEW_KEY, header, signed
 from tier_global.commands import sign_in as node_side
@@ -179,7 +179,7 @@ def test_a_replaced_key_is_refused_at_once(rig: Rig) -> None:
     before, asked = sign_in(rig), challenge(rig)
     assert who(rig, before).status_code == 200
     session = rig.anonymous.post("/dashboard/tickets", headers={"Authorization": f"Bearer {before}"}).json()
-    rig.anonymous.get(session["url"])
+    confirm_link(rig.anonymous, session["url"])
     assert rig.anonymous.get("/", headers={"accept": "text/html"}).status_code == 200
     rotation = Rotation(**header(), signer=NEW_KEY.address)
     rig.post(f"/v1/nodes/{NODE.address}/rotations", signed(rotation))

@@ -24,7 +24,7 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.outbox.queries import OutboxRepository
 from tests.integration.databases import Databases, open_quick_records
 from tests.integration.orchestrator_chain_double import GAS, LaneDouble
-from tests.integration.orchestrator_rig import DEPLOYMENT, NETWORKS, signed_order, task_terms
+from tests.integration.orchestrator_rig import ADMIN, DEPLOYMENT, NETWORKS, signed_order, task_terms
 from tests.integration.outbox_rig import (
     CONFIRMATIONS,
     Fuse,
@@ -278,7 +278,7 @@ def test_a_refused_call_is_recorded_with_its_reason_and_uses_no_nonce(setting: S
     assert (refused.status, refused.error, refused.nonce) == (IntentStatus.REFUSED, "TaskUnknown", None)
     assert (mined.status, mined.nonce) == (IntentStatus.MINED, 0)
     with setting.records.read() as unit:
-        (event,) = unit[StreamRepository].newest(1)
+        (event,) = unit[StreamRepository].newest(ADMIN, 1)
     assert event.kind == "intent.refused"
     assert event.facts["reason"] == "TaskUnknown"
 

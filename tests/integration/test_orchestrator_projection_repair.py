@@ -19,7 +19,7 @@ from orchestrator.projection.tables import PROJECTION_TABLES
 from orchestrator.worker.projection_repair import ProjectionRepair, Replica
 from tests.integration.databases import Databases, new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import LEASE_S, RULES, Rig
-from tests.integration.orchestrator_rig import NETWORKS
+from tests.integration.orchestrator_rig import ADMIN, NETWORKS
 
 
 class Repairs:
@@ -274,7 +274,7 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
         rig.chain.mine()
     worker.run_once()
     with rig.records.read() as unit:
-        kinds = [each.kind for each in unit[StreamRepository].newest(100)]
+        kinds = [each.kind for each in unit[StreamRepository].newest(ADMIN, 100)]
     assert kinds.count("task.created") == 1
     assert kinds.count("node.admitted") == len(NETWORKS)
     assert "chain.reorganised" not in kinds

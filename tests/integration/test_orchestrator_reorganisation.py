@@ -21,7 +21,7 @@ from orchestrator.worker import indexer
 from orchestrator.worker.indexer import RESTORED_AFTER_S, Indexer
 from tests.integration.databases import Databases, all_rows, statements
 from tests.integration.orchestrator_double_rig import DEPLOYMENT, DOMAIN, RULES, Rig
-from tests.integration.orchestrator_rig import BY_ADDRESS, NETWORKS, task_terms
+from tests.integration.orchestrator_rig import ADMIN, BY_ADDRESS, NETWORKS, task_terms
 
 
 @pytest.fixture
@@ -94,7 +94,7 @@ def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp
 
     with rig.records.read() as unit:
         after = unit[OutboxRepository].by_id(before.id)
-        assert any(each.kind == "chain.reorganised" for each in unit[StreamRepository].newest(50))
+        assert any(each.kind == "chain.reorganised" for each in unit[StreamRepository].newest(ADMIN, 50))
     assert after is not None
     assert (after.status, after.transaction_hash) == (IntentStatus.MINED, before.transaction_hash)
     assert sum(isinstance(event, Proposed) for event in rig.chain.all_events) == 1
@@ -218,7 +218,7 @@ def test_a_chain_that_moves_while_it_is_read_changes_nothing(rig: Rig) -> None:
 
 def reorganisations(rig: Rig) -> int:
     with rig.records.read() as unit:
-        return sum(each.kind == "chain.reorganised" for each in unit[StreamRepository].newest(1000))
+        return sum(each.kind == "chain.reorganised" for each in unit[StreamRepository].newest(ADMIN, 1000))
 
 
 def test_a_head_that_lags_is_waited_for(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:

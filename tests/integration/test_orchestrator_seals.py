@@ -12,7 +12,7 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.outbox.queries import OutboxRepository
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig
-from tests.integration.orchestrator_rig import BY_ADDRESS, REPORT, adapter, task_terms
+from tests.integration.orchestrator_rig import ADMIN, BY_ADDRESS, REPORT, adapter, task_terms
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def all_that_is_told(rig: Rig, node: str) -> str:
     """Every answer that an auditor can get of the round and the node, and every line of the stream."""
     with rig.records.read() as unit:
         told = [
-            repr(unit[StreamRepository].newest(1_000)),
+            repr(unit[StreamRepository].newest(ADMIN, 1_000)),
             repr(unit[OutboxRepository].settled_from_block(0)),
         ]
     names = {

@@ -26,8 +26,9 @@ from orchestrator.common.errors import OrchestratorError, Unauthenticated, Unava
 from orchestrator.dashboard.html_route import COOKIE
 from orchestrator.dashboard.provider_sign_in import ATTEMPT_COOKIE
 from orchestrator.identity.oidc import OidcProvider
+from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import Attempt, RoleMap
+from orchestrator.identity.single_sign_on import Attempt, Person, RoleGrant, RoleMap
 from orchestrator.options import AppOptions
 from tests.integration.databases import Databases, new_database, open_quick_records
 from tests.integration.orchestrator_double_rig import DEPLOYMENT
@@ -106,6 +107,7 @@ def come_back(hub: Hub, url: str) -> httpx.Response:
 def test_an_admin_signs_in_and_out(hub: Hub) -> None:
     answer = come_back(hub, sign_in_at_provider(hub.begin(), "ada"))
     assert answer.status_code == 200, answer.text
+    assert "lead-signed-in" in answer.text
     cookies = {each.split("=")[0]: each.lower() for each in answer.headers.get_list("set-cookie")}
     assert "samesite=strict" in cookies[COOKIE]
     assert "httponly" in cookies[COOKIE]
@@ -127,6 +129,16 @@ def test_somebody_without_a_group_gets_no_role(hub: Hub) -> None:
     assert answer.status_code == 401
     assert "no role" in answer.text
     assert COOKIE not in hub.browser.cookies
+
+
+def test_a_person_who_has_lost_their_role_loses_their_sessions(hub: Hub) -> None:
+    services = hub.browser.app.state.services  # type: ignore[attr-defined]
+    earlier = services[PeopleService].came_by_provider(
+        Person("carl", "carl", frozenset()), RoleGrant("admin")
+    )
+    cookie = services[SessionService].open(earlier)
+    assert come_back(hub, sign_in_at_provider(hub.begin(), "carl")).status_code == 401
+    assert services[SessionService].holder_of(cookie) is None
 
 
 def test_the_browser_is_sent_with_pkce_state_and_nonce(hub: Hub, issuer: str) -> None:

@@ -23,7 +23,7 @@ from orchestrator.webhooks import service as webhooks
 from orchestrator.worker.housekeeping import EVENTS_KEPT_S, INVITES_KEPT_S, forget_what_is_old
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import NO_LIMITS, Rig
-from tests.integration.orchestrator_rig import GENESIS, NETWORKS
+from tests.integration.orchestrator_rig import ADMIN, GENESIS, NETWORKS
 
 NODE, OTHER = (network.address for network in NETWORKS[:2])
 FEW = 3
@@ -152,9 +152,9 @@ def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(webhooks, "MOST_SUBSCRIPTIONS", FEW)
     service = webhooks.WebhookService(rig.records, ReceiversDouble(), webhooks.WebhookKey(b"k"), rig.clock)
     for _ in range(FEW):
-        service.subscribe("https://receiver.test", ())
+        service.subscribe(ADMIN, "https://receiver.test", ())
     with pytest.raises(Unacceptable, match="remove one first"):
-        service.subscribe("https://receiver.test", ())
+        service.subscribe(ADMIN, "https://receiver.test", ())
 
 
 def test_what_is_old_is_forgotten(rig: Rig) -> None:

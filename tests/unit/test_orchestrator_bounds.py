@@ -4,7 +4,7 @@ import re
 from importlib import import_module
 from pathlib import Path
 
-from orchestrator.migrations.migrate import all_tables
+from orchestrator.database.base import all_tables
 from orchestrator.settings import Settings
 from tests.api_description import DESCRIPTION
 

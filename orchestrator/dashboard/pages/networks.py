@@ -58,7 +58,9 @@ def invite(visit: Visitor) -> Response:
         letter = Invite.without_secret(
             request.network, options.public_url, options.hub_ca, visit.services[Deployment]
         )
-        made = visit.services[EnrolmentService].invite(request.network, request.group, request.lasts_s)
+        made = visit.services[EnrolmentService].invite(
+            visit.session, request.network, request.group, request.lasts_s
+        )
         return visit.page("networks/invitation", invite=made, text=letter.text_with(made.secret))
 
     with visit.reading() as whole:

@@ -47,7 +47,7 @@ def show_overview(visit: Visitor) -> Response:
             overview=overview(whole, visit.session),
             tasks=shown,
             accuracies=accuracies(whole, shown),
-            events=whole.unit[StreamRepository].newest(_EVENTS, kinds=_TOLD),
+            events=whole.unit[StreamRepository].newest(visit.session, _EVENTS, kinds=_TOLD),
         )
 
 

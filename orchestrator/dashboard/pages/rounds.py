@@ -37,7 +37,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> R
     with visit.reading() as whole:
         unit, found = whole.unit, whole.task(task)
         state = round_of_unit(unit, task, round_number)
-        events = unit[StreamRepository].newest(_MOST_EVENTS, task, round_number, _HANDED_IN)
+        events = unit[StreamRepository].newest(visit.session, _MOST_EVENTS, task, round_number, _HANDED_IN)
         return visit.page(
             "tasks/round",
             whole=whole,

@@ -66,7 +66,13 @@ def make_link(person: Number, visit: Visitor) -> Response:
 def remove_person(person: Number, visit: Visitor) -> Response:
     """And sign them out."""
     people = visit.services[PeopleService]
-    return _ask(visit, "remove-person", _PEOPLE, lambda: people.remove(person), name=people.get(person).name)
+    return _ask(
+        visit,
+        "remove-person",
+        _PEOPLE,
+        lambda: people.remove(visit.session, person),
+        name=people.get(person).name,
+    )
 
 
 @form_at(router, _PEOPLE + "/{person}/passkeys/{passkey}/removal", "remove_passkey")
@@ -149,7 +155,7 @@ def create_webhook(visit: Visitor) -> Response:
 
     def make() -> Response:
         request = visit.fields(WebhookRequest, kinds=visit.form.get("kinds", "").split())
-        _, secret = visit.services[WebhookService].subscribe(request.url, request.kinds)
+        _, secret = visit.services[WebhookService].subscribe(visit.session, request.url, request.kinds)
         return visit.page("settings/secret", kind="webhook", name=request.url, secret=secret, back=_MESSAGES)
 
     return visit.take("settings/new_message", make)

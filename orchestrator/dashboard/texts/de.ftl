@@ -107,16 +107,16 @@ ask-link = Einen Anmeldelink für { $name } erzeugen?
 lead-ask-link = Wer ihn öffnet, kann unter diesem Namen einen Passkey anlegen. Ging ein Passkey verloren, entfernen Sie diesen auch.
 ask-link-yes = Link erzeugen
 ask-remove-person = { $name } entfernen?
-lead-ask-remove-person = Sitzungen und Passkeys enden damit. Wen Ihr Anmeldedienst kennt, kann wiederkommen.
+lead-ask-remove-person = Sitzungen und Passkeys der Person enden, ebenso alle Zugänge, Einladungen und Webhooks, die sie angelegt hat. Wer seinen Passkey über einen Link dieser Person bekam, braucht einen neuen Link, außer Ihnen. Entfernen Sie die Person auch bei Ihrem Anmeldedienst, falls Sie einen nutzen.
 ask-remove-person-yes = Entfernen
 ask-remove-passkey = Diesen Passkey entfernen?
-lead-ask-remove-passkey = Niemand kann sich mehr damit anmelden, und andere Sitzungen der Person enden.
+lead-ask-remove-passkey = Niemand kann sich mehr damit anmelden, und andere Sitzungen der Person enden. Zugänge, Passkeys, Einladungen und Webhooks, die damit angelegt wurden, enden ebenfalls.
 ask-remove-passkey-yes = Entfernen
 ask-rotate = Diesen Zugang erneuern?
 lead-ask-rotate = Sie erhalten ein neues Geheimnis. Das alte ist sofort wertlos: Halten Sie die Einstellungen des Programms bereit.
 ask-rotate-yes = Erneuern
 ask-revoke = Diesen Zugang entziehen?
-lead-ask-revoke = Das Programm, das ihn nutzt, ist sofort ausgesperrt.
+lead-ask-revoke = Das Programm, das ihn nutzt, ist sofort ausgesperrt. Zugänge, Passkeys, Einladungen und Webhooks, die damit angelegt wurden, enden ebenfalls.
 ask-revoke-yes = Entziehen
 ask-try = Eine Nachricht zur Probe senden?
 lead-ask-try = Sie sagt, dass sie nur eine Probe ist.
@@ -188,7 +188,8 @@ did-declare_policy = Meldete seine Regeln
 did-declare_withdrawal = Meldete einen Widerruf
 did-record_remedy = Hielt fest, was nach einem Widerruf getan wurde
 did-sign_in = Meldete sich mit einem Geheimnis an
-did-show_sign_in = Meldete sich mit einem Link an
+did-show_sign_in = Öffnete einen Anmeldelink
+did-sign_in_by_link = Meldete sich mit einem Link an
 did-sign_in_by_passkey = Meldete sich mit einem Passkey an
 did-finish_single_sign_on = Meldete sich über die Organisation an
 did-sign_in_node = Meldete sich mit dem Schlüssel eines Verbunds an
@@ -399,6 +400,7 @@ noise-sometimes = Nur auf einigen: Es gibt keine Schranke
 noise-always = Auf allen: ε höchstens { $epsilon }, δ { $delta }
 remedy-open = Bisher wurde nichts unternommen.
 remedy-needless = Kein Modell hat daraus gelernt.
+remedy-published = Kein gemeinsames Modell hat daraus gelernt, ein veröffentlichter Vorschlag aber möglicherweise.
 remedy-continued = Die Arbeit geht in { $task } weiter, ab einem Modell, das nicht daraus gelernt hat.
 remedy-retrained = In { $task } wird ohne sie neu trainiert.
 remedy-kept = Die Modelle wurden behalten.
@@ -726,6 +728,8 @@ lead-withdrawal = <strong>{ $n ->
        *[other] { $n } Modelle gehen
     } auf die widerrufenen Daten zurück.</strong>
 lead-withdrawal-none = <strong>Kein Update, das mit den widerrufenen Daten trainiert wurde, wurde angenommen.</strong>
+published-proposals = Veröffentlichte Vorschläge
+published-proposals-stay = Die Vorschläge des Verbunds in diesen Runden wurden möglicherweise mit den Daten trainiert. Ob angenommen oder nicht: Jedes Mitglied kann sie weiter herunterladen, ebenso jedes daraus berechnete Aggregat.
 what-follows = Was darauf zurückgeht
 last-before = Letztes Modell davor
 only-the-first = Keines: nur das, womit die Aufgabe begann.
@@ -840,6 +844,12 @@ first-fits = die erste passende gibt die Rolle
 lead-secret-link = <strong>Dieser Link meldet einmal an, innerhalb von 15 Minuten.</strong> Geben Sie ihn so weiter, dass niemand mitliest.
 lead-secret-token = <strong>Kopieren Sie das Geheimnis jetzt: Es wird nur einmal gezeigt.</strong>
 lead-secret-webhook = <strong>Kopieren Sie das Geheimnis jetzt: Es wird nur einmal gezeigt.</strong> Damit prüft das andere System, dass eine Nachricht von der Zentrale kommt.
+
+## sign_in/confirm.html
+
+lead-confirm-link = Dieser Link meldet Sie einmal an. Fahren Sie nur fort, wenn Sie ihn erwartet haben.
+link-account = Konto
+link-replaces-session = Sind Sie in diesem Browser schon angemeldet, ersetzt dieses Konto das bisherige.
 
 ## sign_in/kept_form.html
 

@@ -108,16 +108,16 @@ ask-link = Make a sign-in link for { $name }?
 lead-ask-link = Whoever opens it can make a passkey in that name. If a passkey was lost, remove that one too.
 ask-link-yes = Make the link
 ask-remove-person = Remove { $name }?
-lead-ask-remove-person = That ends their sessions and passkeys. Whom your sign-in service knows can come again.
+lead-ask-remove-person = This revokes their sessions and passkeys, and all tokens, invitations and webhooks that they created. People who got their passkey through this person's link need a new link, except you. With single sign-on, also remove the person at your identity provider.
 ask-remove-person-yes = Remove
 ask-remove-passkey = Remove this passkey?
-lead-ask-remove-passkey = Nobody can sign in with it any more, and other sessions of its owner end.
+lead-ask-remove-passkey = Nobody can sign in with it any more, and other sessions of its owner end. Tokens, passkeys, invitations and webhooks that were created with it are revoked too.
 ask-remove-passkey-yes = Remove
 ask-rotate = Renew this access?
 lead-ask-rotate = You get a new secret. The old one is worthless from that moment: have the program's settings at hand.
 ask-rotate-yes = Renew it
 ask-revoke = Revoke this access?
-lead-ask-revoke = The program that uses it is shut out at once.
+lead-ask-revoke = The program that uses it is shut out at once. Tokens, passkeys, invitations and webhooks that were created with it are revoked too.
 ask-revoke-yes = Revoke it
 ask-try = Send a message to try it?
 lead-ask-try = It says that it is only a try.
@@ -189,7 +189,8 @@ did-declare_policy = Declared its rules
 did-declare_withdrawal = Reported a withdrawn consent
 did-record_remedy = Recorded what was done about a withdrawal
 did-sign_in = Signed in with a secret
-did-show_sign_in = Signed in with a link
+did-show_sign_in = Opened a sign-in link
+did-sign_in_by_link = Signed in with a link
 did-sign_in_by_passkey = Signed in with a passkey
 did-finish_single_sign_on = Signed in by the organisation
 did-sign_in_node = Signed in with a network's key
@@ -400,6 +401,7 @@ noise-sometimes = On some only: there is no bound
 noise-always = On all: ε at most { $epsilon }, δ { $delta }
 remedy-open = Nothing was done about it yet.
 remedy-needless = No model has learnt from them.
+remedy-published = No shared model has learnt from them, but a published proposal may have.
 remedy-continued = The work goes on in { $task }, from a model that has not learnt from them.
 remedy-retrained = It is trained again without them, in { $task }.
 remedy-kept = The models were kept.
@@ -726,7 +728,9 @@ lead-withdrawal = <strong>{ $n ->
         [one] One model follows
        *[other] { $n } models follow
     } from the withdrawn records.</strong>
-lead-withdrawal-none = <strong>No update that was trained on the withdrawn records was taken in.</strong>
+lead-withdrawal-none = <strong>No update that was trained on the withdrawn records was accepted.</strong>
+published-proposals = Published proposals
+published-proposals-stay = The network's proposals in these rounds may have been trained on the records. Accepted or not, every member can still download them, and any aggregate that was computed from them.
 what-follows = What follows from them
 last-before = Last model before
 only-the-first = None: only what the task began with.
@@ -838,6 +842,12 @@ first-fits = the first that fits gives the role
 lead-secret-link = <strong>This link signs in once, within 15 minutes.</strong> Pass it on in a way that nobody else reads.
 lead-secret-token = <strong>Copy the secret now: it is shown only once.</strong>
 lead-secret-webhook = <strong>Copy the secret now: it is shown only once.</strong> With it, the other system checks that a message is the hub's.
+
+## sign_in/confirm.html
+
+lead-confirm-link = This link signs you in once. Continue only if you expected it.
+link-account = Account
+link-replaces-session = If you are already signed in with this browser, this account replaces that one.
 
 ## sign_in/kept_form.html
 

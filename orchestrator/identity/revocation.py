@@ -1,0 +1,178 @@
+"""Validity and revocation of credentials (ADR 0070).
+
+Every stored credential (token, session, sign-in link, passkey, invite, webhook) has a column ``issuers``: all
+credentials that it was derived from, directly or not, as labels such as ``token:5``. Revoking a credential
+deletes every row that lists it. Expiry deletes only the expired row.
+"""
+
+from collections.abc import Collection, Iterable
+
+from sqlalchemy import Text, cast, delete, select
+
+from orchestrator.access.principal import Principal
+from orchestrator.common.errors import NotAllowed, Unauthenticated
+from orchestrator.database import Unit
+from orchestrator.database.base import all_tables
+from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord, TokenRecord
+from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.projection.state import NodeState
+
+Issuer = TokenRecord | SessionRecord | PasskeyRecord | PersonRecord
+_KINDS: dict[type[Issuer], str] = {
+    TokenRecord: "token",
+    SessionRecord: "session",
+    PasskeyRecord: "passkey",
+    PersonRecord: "person",
+}
+
+
+def label(record: Issuer) -> str:
+    """Return the name under which a credential appears in ``issuers``. Row ids are never reused."""
+    return f"{_KINDS[type(record)]}:{record.id}"
+
+
+def is_live(record: TokenRecord | SessionRecord, node: NodeState | None, now_unix_s: int) -> bool:
+    """Check a token or session against the clock and the chain.
+
+    Args:
+        record: The token or session.
+        node: The state of the record's node. None if it has none, or the node has never been admitted: an
+            admin may issue a network's token before the council has signed.
+        now_unix_s: The current time.
+    """
+    if now_unix_s >= record.expires_unix_s or (node is not None and not node.admitted):
+        return False
+    signer = record.signer if isinstance(record, TokenRecord) else None
+    return signer is None or (node is not None and node.signer == signer)
+
+
+def load_nodes(unit: Unit, holders: Iterable[Principal | TokenRecord]) -> dict[str | None, NodeState]:
+    """Load the nodes of some credentials by address; runs no query if none has a node."""
+    addresses = {each.node for each in holders if each.node is not None}
+    states = unit[ProjectionRepository].nodes_of(addresses).values() if addresses else ()
+    return {state.node: state for state in states}
+
+
+def filter_valid(unit: Unit, principals: Collection[Principal], now_unix_s: int) -> set[Principal]:
+    """Return the principals whose token or session is still valid, in at most three queries."""
+    token_ids = {each.token for each in principals if each.token is not None}
+    session_ids = {each.session for each in principals if each.session is not None}
+    tokens: dict[int | None, TokenRecord] = {}
+    sessions: dict[int | None, SessionRecord] = {}
+    if token_ids:
+        tokens = {
+            row.id: row for row in unit.scalars(select(TokenRecord).where(TokenRecord.id.in_(token_ids)))
+        }
+    if session_ids:
+        query = select(SessionRecord).where(SessionRecord.id.in_(session_ids))
+        sessions = {row.id: row for row in unit.scalars(query)}
+    nodes = load_nodes(unit, [*principals, *tokens.values()])
+
+    def is_valid(principal: Principal) -> bool:
+        token, session = tokens.get(principal.token), sessions.get(principal.session)
+        if principal.token is not None and not (token and is_live(token, nodes.get(token.node), now_unix_s)):
+            return False
+        if principal.session is not None:
+            return session is not None and is_live(session, nodes.get(session.node), now_unix_s)
+        # Rotation keeps a token's id and changes its secret.
+        return token is not None and token.secret_hash == principal.token_hash
+
+    return set(filter(is_valid, principals))
+
+
+def require_not_dismissed(unit: Unit, node: str | None) -> None:
+    """Refuse a new credential for a dismissed network.
+
+    Raises:
+        NotAllowed: The council has dismissed the node (code ``node_dismissed``).
+    """
+    state = None if node is None else unit[ProjectionRepository].node(node)
+    if state is not None and not state.admitted:
+        raise NotAllowed(
+            f"the council has dismissed the node {node}; it has no access until it is admitted again",
+            code="node_dismissed",
+        )
+
+
+def collect_issuers(unit: Unit, caller: Principal, now_unix_s: int) -> list[str]:
+    """Return the ``issuers`` of a credential that ``caller`` creates.
+
+    Call it in the transaction that stores the credential. The caller is checked again there, so a request
+    that was authenticated just before a revocation cannot leave a credential behind.
+
+    Raises:
+        Unauthenticated: The caller's own credential is no longer valid.
+    """
+    sources: list[Issuer | None] = []
+    if caller.session is not None:
+        sources.append(unit.get(SessionRecord, caller.session))
+    elif caller.token is not None:
+        sources.append(unit.get(TokenRecord, caller.token))
+    is_valid = not sources or bool(filter_valid(unit, [caller], now_unix_s))
+    if caller.person is not None:
+        sources.append(unit.get(PersonRecord, caller.person))
+    if caller.passkey is not None:
+        sources.append(unit.get(PasskeyRecord, caller.passkey))
+    if not is_valid or None in sources:
+        raise Unauthenticated("your token or session has expired, or was revoked or replaced; sign in again")
+    labels: set[str] = set()
+    for source in filter(None, sources):
+        labels |= {label(source), *(() if isinstance(source, PersonRecord) else source.issuers)}
+    return _drop_missing(unit, labels)
+
+
+def _drop_missing(unit: Unit, labels: Collection[str]) -> list[str]:
+    """Drop expired issuers, so that the list stays short when each token creates its successor."""
+    kept: list[str] = []
+    for table, kind in _KINDS.items():
+        if ids := [int(each.partition(":")[2]) for each in labels if each.startswith(f"{kind}:")]:
+            kept += (f"{kind}:{found}" for found in unit.scalars(select(table.id).where(table.id.in_(ids))))
+    return sorted(kept)
+
+
+def load_own_sign_in(unit: Unit, caller: Principal) -> list[Issuer]:
+    """Return the passkey that the caller signed in with and its session, for ``revoke(keep=...)``.
+
+    Without this exception an admin who removes the colleague who invited them would lock themselves out.
+    """
+    if caller.passkey is None:
+        return []
+    own = unit.get(PasskeyRecord, caller.passkey), unit.get(SessionRecord, caller.session)
+    return [each for each in own if each is not None]
+
+
+def revoke(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
+    """Delete a credential or a person, and every credential derived from it.
+
+    Args:
+        unit: A writing transaction.
+        record: What is revoked.
+        keep: Derived credentials that survive. What is derived from them does not.
+    """
+    revoke_derived(unit, record, keep=keep)
+    unit.delete(record)
+
+
+def revoke_derived(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
+    """Delete every credential derived from ``record``, but not ``record`` itself. Arguments as ``revoke``."""
+    for table in all_tables().tables.values():
+        if "issuers" in table.c:
+            # A text search works on both databases; the quotes keep token:1 from matching token:12.
+            is_derived = cast(table.c.issuers, Text).contains(f'"{label(record)}"')
+            kept = [each.id for each in keep if each.__table__ is table]
+            unit.execute(delete(table).where(is_derived, table.c.id.not_in(kept)))
+    if isinstance(record, PersonRecord):
+        unit.expire(record, ["passkeys"])
+
+
+def revoke_node(unit: Unit, node: str) -> None:
+    """Revoke all credentials of a dismissed network, so that admitting it again revives none of them."""
+    for person in unit.scalars(select(PersonRecord).filter_by(node=node)).all():
+        revoke_derived(unit, person)
+    # An operator creates tokens of its own node only, and a token's sessions are deleted with it.
+    unit.execute(delete(TokenRecord).filter_by(node=node))
+
+
+def revoke_replaced_signers(unit: Unit, node: str, signer: str) -> None:
+    """Revoke the tokens obtained with a node's earlier signing keys, so that going back revives none."""
+    unit.execute(delete(TokenRecord).filter_by(node=node).where(TokenRecord.signer != signer))

@@ -1,0 +1,48 @@
+"""A sign-in link in Chromium: the confirmation page, and the passkey that is registered through it."""
+
+from pathlib import Path
+
+from playwright.sync_api import expect
+
+from deploy.local.ports import free_ports
+from orchestrator.options import AppOptions
+from tests.browser.chromium import Tabs, served, violations
+from tests.browser.hands import press, says
+from tests.integration.orchestrator_double_rig import NO_LIMITS, Rig
+from tests.integration.orchestrator_rig import NETWORKS
+
+
+def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(
+    tabs: Tabs, tmp_path: Path
+) -> None:
+    (port,) = free_ports(1)
+    url = f"http://localhost:{port}"
+    rig = Rig(tmp_path, options=AppOptions(limits=NO_LIMITS, public_url=url))
+    rig.admit_networks()
+    person = rig.post("/v1/people", {"name": "Ada", "role": "operator", "node": NETWORKS[0].address})[
+        "person"
+    ]
+    link = rig.post(f"/v1/people/{person}/links", {})["url"]
+    with served(rig.app, port):
+        page = tabs.open(url)
+        authenticator = page.context.new_cdp_session(page)
+        authenticator.send("WebAuthn.enable")
+        able = dict.fromkeys(("hasResidentKey", "hasUserVerification", "isUserVerified"), True)
+        options = {"protocol": "ctap2", "transport": "internal", **able}
+        authenticator.send("WebAuthn.addVirtualAuthenticator", {"options": options})
+        page.goto(link)
+        says(page, NETWORKS[0].name)
+        assert page.context.cookies() == []
+        assert violations(page) == []
+        press(page, "Sign in")
+        press(page, "Make a passkey")
+        says(page, "You sign in with a passkey")
+        press(page, "Sign out")
+        press(page, "Sign in with a passkey")
+        expect(page.get_by_role("heading", level=1)).not_to_contain_text("Sign in")
+
+        assert rig.admin.delete("/v1/tokens/current").status_code == 204
+        page.goto("/account")
+        expect(page).to_have_url(f"{url}/login")
+        assert rig.auditor.get("/v1/people").json()["items"][0]["passkeys"] == []
+    rig.close()
