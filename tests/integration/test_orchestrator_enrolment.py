@@ -342,8 +342,8 @@ def test_both_sides_by_their_commands(
     assert again.exit_code == 2
     assert Invite.parse(invite_file.read_text()) == invite
 
-    # The network has lost its keys, and begins anew.
-    inviting = ("invite", "--name", "aurora", "--group", "1", "--out", str(tmp_path / "second"))
+    # The network has lost its keys, and begins anew: in a new group, since it cannot sign for the old one.
+    inviting = ("invite", "--name", "aurora", "--group", "2", "--out", str(tmp_path / "second"))
     assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 3
     ended = ask_hub(hub_url, rig, tmp_path, "end", "1")
     rig.sign_order(json.loads(ended.stdout)["data"])
