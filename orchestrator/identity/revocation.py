@@ -116,7 +116,7 @@ def collect_issuers(unit: Unit, caller: Principal, now_unix_s: int) -> list[str]
     if not is_valid or None in sources:
         raise Unauthenticated("your token or session has expired, or was revoked or replaced; sign in again")
     labels: set[str] = set()
-    for source in filter(None, sources):
+    for source in (each for each in sources if each is not None):
         labels |= {label(source), *(() if isinstance(source, PersonRecord) else source.issuers)}
     return _drop_missing(unit, labels)
 
