@@ -37,7 +37,7 @@ from contracts.signatures import (
 SCORE_LIMIT_MICRONATS = 8_000_000
 """Scores are clipped to ±8 nats."""
 BROKEN_SCORE = -(2**31)
-"""Sentinel: I hold bytes that match the digest, and they break the manifest or give no finite loss."""
+"""Sentinel: I hold bytes that match the digest, and they break the manifest or the bound on magnitudes."""
 UNAVAILABLE_SCORE = BROKEN_SCORE + 1
 """Sentinel: I could not get bytes that match the digest."""
 MAX_REPORT_BYTES = 1 << 20

@@ -1,7 +1,7 @@
 """What an inner job is asked to do.
 
 Whatever the network's environment, the job is the same folder (``job_folder``), the sites run the same code,
-and their answers are folded in the order of their names: the same inputs give the same bytes.
+and their answers are folded in the order of their names: without noise, the same inputs give the same bytes.
 """
 
 import time

@@ -71,7 +71,7 @@ reason = Warum?
 reason-hint = Schreiben Sie nichts über Patientinnen und Patienten.
 ask-council = Sie bereiten einen Beschluss vor. Er gilt, sobald die Mitglieder des Rats ihn unterschrieben haben.
 ask-dismiss = { $name } ausschließen?
-lead-ask-dismiss = Der Verbund wird in keiner Aufgabe mehr gezogen. Seine Punkte behält er, seine Beiträge bleiben in den Modellen.
+lead-ask-dismiss = Der Verbund verliert sofort den Zugang zur Zentrale, auch während einer Runde, und wird nicht mehr gezogen. Seine Punkte behält er, seine Beiträge bleiben in den Modellen. Gehört ihm seine Gruppe, wird deren noch nicht ausgezahlte Vergütung zurückgehalten.
 ask-dismiss-yes = Ausschluss vorbereiten
 ask-refuse = { $name } ablehnen?
 lead-ask-refuse = Der Verbund bleibt draußen. Mit einer neuen Einladung kann er wieder anfragen.
@@ -893,7 +893,7 @@ others-approved = Bisher { $n ->
     } teil.
 decide = Entscheiden
 how-to-leave = Um auszusteigen, führen Sie das auf dem Rechner Ihres Verbunds aus:
-how-to-approve = Ihr Verbund unterschreibt mit seinem eigenen Schlüssel, der Ihren Rechner nie verlässt. Führen Sie das dort aus. Es fragt Ihre Kliniken, zeigt die Bedingungen und unterschreibt. Diese Seite merkt, wenn es geschehen ist.
+how-to-approve = Ihr Verbund unterschreibt mit seinem eigenen Schlüssel, der Ihren Rechner nie verlässt. Führen Sie das dort aus. Es fragt Ihre Kliniken, zeigt die Bedingungen und unterschreibt. Auch jede Klinik muss der Aufgabe zustimmen, mit collegium hospital approve. Diese Seite merkt, wenn es geschehen ist.
 not-for-you = Nichts für Sie? Sagen Sie, warum.
 decline-hint = Das lesen die Leute des Konsortiums, nicht die anderen Verbünde.
 decline = Ablehnen

@@ -72,7 +72,7 @@ reason = Why?
 reason-hint = Write nothing about a patient.
 ask-council = You prepare a resolution. It takes effect when the council's members have signed it.
 ask-dismiss = Dismiss { $name }?
-lead-ask-dismiss = It is drawn no more, in any task. It keeps its points, and what it added stays in the models.
+lead-ask-dismiss = It loses its access to the hub at once, even during a round, and is drawn no more. It keeps its points, and what it added stays in the models. If it owns its group, the group's unclaimed pay is held.
 ask-dismiss-yes = Prepare the dismissal
 ask-refuse = Refuse { $name }?
 lead-ask-refuse = It stays outside. With a new invitation it can ask again.
@@ -891,7 +891,7 @@ others-approved = { $n ->
     } part so far.
 decide = Decide
 how-to-leave = To leave the task, run this on your network's machine:
-how-to-approve = Your network signs with its own key, which never leaves your machine. Run this there. It asks your hospitals, shows the terms, and signs. This page notices when it is done.
+how-to-approve = Your network signs with its own key, which never leaves your machine. Run this there. It asks your hospitals, shows the terms, and signs. Each hospital must approve the task too, with collegium hospital approve. This page notices when it is done.
 not-for-you = Not for you? Say why.
 decline-hint = The consortium's people read this; other networks do not.
 decline = Say no
