@@ -6,11 +6,11 @@ folder, so that approving one needs no file transfer. They are untrusted and per
 
 import json
 import os
-import re
 import stat
 from collections.abc import Sequence
 from pathlib import Path
 
+from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpec
 from contracts.files import write_whole, written_whole
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -65,7 +65,7 @@ def approve_task(policy_file: Path, digest: str) -> None:
         Refused: The policy is missing, unsafe or invalid.
         BadInput: The digest is malformed, or the policy cannot be written or is full.
     """
-    if not re.fullmatch(r"0x[0-9a-f]{64}", digest):
+    if not is_digest(digest):
         raise BadInput(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)

@@ -466,7 +466,7 @@ def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> Non
     if _is_over_quota(policy, log, now_unix_s):
         raise Refused(
             Rule.REPLIES_PER_DAY,
-            f"{policy.max_replies_per_day} replies left in 24 hours; wait, or raise max_replies_per_day",
+            f"{policy.max_replies_per_day} replies were sent in 24 hours; wait, or raise max_replies_per_day",
         )
 
 

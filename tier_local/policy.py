@@ -163,7 +163,7 @@ class Policy(_Part):
     """Limit on replies that depend on records, in any 24 hours."""
     privacy: PrivacyFloor | None
     logs_may_leave: bool
-    """Whether the text of an error may leave. That of an error in the work on records never does."""
+    """Whether the text of an error may leave. It never does once records were opened."""
     summary_may_leave: bool
     """Whether a summary of the egress log goes with the answers, for the network to declare at the hub."""
     kill_switch_file: Annotated[

@@ -69,8 +69,8 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ),
         (
             "Sends",
-            f"to your network's server: an update of {values:,} numbers after training, and losses on your "
-            f"held-out records in up to {len(strata_of(data))} groups for each vote",
+            f"to your network's server: an update of {values:,} numbers after training, and for each vote "
+            f"your held-out losses, summed in up to {len(strata_of(data))} strata and a pool",
         ),
     ]
     return [printable(f"{label + ':':<13}{text}") for label, text in rows]

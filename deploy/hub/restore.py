@@ -178,7 +178,7 @@ def _catch_up(settings: Settings, backup: Backup) -> None:
 
 
 def _go_on(settings: Settings, backup: Backup, relayer: str) -> Gap | None:
-    """Join the audit log to its anchors; what is lost of it."""
+    """Join the audit log to its anchors, and return the gap if rows were lost."""
     now_unix_s = SystemClock().now_unix_s()
     with closing(open_database(settings)) as records:
         with records.read() as unit:

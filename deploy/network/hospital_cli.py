@@ -118,7 +118,7 @@ def init(
         f"{made.name} is in {home}, with its settings in {file.name}" + ("." if text else " as they were."),
         *([f"The user {owner_of(home)} may now read the two files in {records}, by an ACL."] * is_let),
         f"Read its policy, {made.policy_file}. A first one permits no task until you approve it.",
-        'With "tasks": "any" there, the network\'s server could run any task, and read records by one.',
+        'With "tasks": "any", the network\'s server could run any task, even one that extracts records.',
         "",
         "Next:",
         *([] if folder is None else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(file))}"]),
@@ -164,21 +164,23 @@ def start(config: ConfigOption = None) -> None:
 
 @app.command()
 def approve(
-    digest: Annotated[
-        str | None, typer.Argument(help="The task's spec digest; without it, the newest task that waits.")
-    ] = None,
+    digest: Annotated[str | None, typer.Argument()] = None,
     task: Annotated[Path | None, typer.Option(help="A task.json, instead of an offered task.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --task.")] = False,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show what a task does with your records and what it risks, and approve it if you agree."""
+    """Show what a task does with your records and what it risks, and approve it if you agree.
+
+    DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
+    """
     from deploy.network.machine import Failure, telling
     from tier_local.approval import approve_task
     from tier_local.commands import read_spec
     from tier_local.task_review import describe_task, find_risks
 
     with telling(as_json):
+        digest = None if digest is None else _parse_digest(digest)
         if yes and digest is None and task is None:
             raise Failure("--yes needs DIGEST or --task: otherwise the server would choose what you approve")
         # First: it is the caller's file, and root becomes the site's user.
@@ -209,15 +211,19 @@ def approve(
 
 @app.command()
 def revoke(
-    digest: Annotated[str, typer.Argument(help="The spec digest of an approved task.")],
+    digest: Annotated[str, typer.Argument()],
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take back the approval of a task. Work on it stops, also in the middle of a round."""
+    """Take back the approval of a task. Work on it stops, also in the middle of a round.
+
+    DIGEST is the SHA-256 of the task's spec, as `collegium hospital tasks` lists it.
+    """
     from deploy.network.machine import telling
     from tier_local.approval import revoke_task
 
     with telling(as_json):
+        digest = _parse_digest(digest)
         hospital, _ = _settings(config)
         _read_policy(hospital)
         revoke_task(hospital.policy_file, digest)
@@ -391,6 +397,16 @@ def _opened(config: Path | None, task: Path | None) -> "tuple[Hospital, Path, Ta
     return hospital, file, spec or next(iter(list_offers(hospital.state_folder)), None)
 
 
+def _parse_digest(text: str) -> str:
+    """Normalize a typed digest; `sha256sum` prints one without the 0x."""
+    from contracts.digests import is_digest
+    from deploy.network.machine import Failure
+
+    if not is_digest(digest := "0x" + text.lower().removeprefix("0x")):
+        raise Failure(f"{text!r} is not a spec digest: give all 64 hex digits")
+    return digest
+
+
 def _read_policy(hospital: "Hospital") -> "Policy":
     from deploy.network.machine import Failure
     from tier_local.errors import Refused
@@ -410,7 +426,7 @@ def _find_offer(hospital: "Hospital", digest: str | None, policy: "Policy") -> "
     for spec in list_offers(hospital.state_folder):
         if spec.digest == digest or (digest is None and not policy.approves(spec.digest)):
             return spec
-    what = "no task that waits for approval" if digest is None else f"no task with the digest {digest}"
+    what = "no task that is pending approval" if digest is None else f"no task with the digest {digest}"
     raise Failure(
         f"the network has offered {what}: see `collegium hospital tasks`, ask the network to run "
         "`collegium node approve`, or name a task.json with --task"

@@ -99,7 +99,7 @@ class EventFeed:
 
         Raises:
             TooManyRequests: The principal has reached its limit of streams.
-            Unavailable: All principals together have.
+            Unavailable: The limit on all streams together is reached.
         """
         # No await between the check and the count, or concurrent requests would all pass the check.
         self._require_room(principal)

@@ -136,9 +136,9 @@ def with_lineage(unit: Unit, rows: Sequence[Withdrawal]) -> list[WithdrawalAnswe
     descent_of = cache(partial(descent, models))
 
     def answer(row: Withdrawal) -> WithdrawalAnswer:
-        is_accepted = proposed.get((row.node, row.task), {})
-        published = sorted(number for number in is_accepted if number >= row.first_round)
-        first = next((number for number in published if is_accepted[number]), None)
+        accepted_by_round = proposed.get((row.node, row.task), {})
+        published = sorted(number for number in accepted_by_round if number >= row.first_round)
+        first = next((number for number in published if accepted_by_round[number]), None)
         before, following = (None, ()) if first is None else descent_of(row.task, first)
         return WithdrawalAnswer.of(
             row, models=following, last_model_before=before, published_rounds=tuple(published)

@@ -113,6 +113,14 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: Hospital) -
     assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT
 
 
+def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: Hospital) -> None:
+    send(hospital, SPEC)
+    assert run("approve", SPEC.digest[2:], "--yes").exit_code == 0
+    assert statuses() == {SPEC.digest: "approved"}
+    assert run("revoke", SPEC.digest[2:].upper()).exit_code == 0
+    assert statuses() == {SPEC.digest: "pending"}
+
+
 @pytest.mark.parametrize(
     ("typed", "is_approved"), [("yes\n", True), ("no\n", False), ("\n", False), ("", False)]
 )

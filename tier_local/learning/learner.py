@@ -240,7 +240,7 @@ class Learner:
     def _recompute_without_diverging(
         self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
     ) -> NDArray[np.float64]:
-        """Replace the gradients by the sum over the examples that do not diverge; NaN is the others' loss."""
+        """Recompute the gradients without the diverging examples; return each loss, NaN if it diverged."""
         parameters = list(self._adapter.parameters.values())
         totals = [torch.zeros_like(parameter) for parameter in parameters]
         losses_B = np.full(len(examples), np.nan)
