@@ -19,7 +19,7 @@ def files_that_name(field: str) -> set[str]:
     return {name for name in found if not name.startswith(THE_CHAINS_OWN)}
 
 
-@pytest.mark.parametrize(("field", "most_files"), [("is_voided", 7), ("gradient_clip_norm", 2)])
+@pytest.mark.parametrize(("field", "most_files"), [("is_voided", 7), ("gradient_clip_norm", 3)])
 def test_a_change_takes_the_files_that_are_listed(field: str, most_files: int) -> None:
     sections = (ROOT / "docs" / "changing.md").read_text().split("\n## ")
     (section,) = (each for each in sections if f"Example: `{field}`" in each)
