@@ -286,12 +286,14 @@ def test_rounds_and_their_models(story: Story, hub: Hub) -> None:
     story.evaluate(6, 150, test_set_digest=digest("other records"))
     hub.opens(compare(1, 6), "compare-different_test_sets")
     harmful = dict.fromkeys(HONEST, (-900_000,) * 3)
-    for number, scores, lead in ((7, HONEST, "round-no-better"), (8, harmful, "round-none")):
+    for number, scores, lead in ((7, HONEST, "round-no-better"), (8, harmful, "round-mostly-refused")):
         with story.at_once():
             story.train(number)
             story.commit(number)
             story.reveal(number, scores)
             story.tally(number, scores)
+            if scores is HONEST:
+                story.attest(number)
             story.close(number, Phase.REJECTED)
         round_opens(number, lead)
     story.request(9)
