@@ -22,6 +22,7 @@ from contracts.confinement import hide_other_processes
 from contracts.errors import ContractViolation
 
 _MAX_LINKS = 40
+_PROC = Path("/proc")
 _UNREACHABLE = (FileNotFoundError, NotADirectoryError, PermissionError)
 
 
@@ -292,6 +293,11 @@ def _trace(path: Path, *, may_be_new: bool) -> _Trace:
         while pending:
             name = pending.pop()
             entry = trace.resolved.parent if name == ".." else trace.resolved / name
+            # The kernel does not follow a process's links by their text, and its owner changes with execve.
+            if entry.parent == _PROC and name.isdecimal() and name != os.readlink(_PROC / "self"):
+                raise UnsafePath(
+                    f"root does not use {path}: {entry} is another process. Name the file itself"
+                )
             try:
                 descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)
             except _UNREACHABLE:

@@ -75,10 +75,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _require_safe_arguments(options: argparse.Namespace) -> None:
     """Keep root from paths that another user controls; ``serve`` becomes the owner of its kit instead."""
-    paths = [value for name, value in vars(options).items() if isinstance(value, Path) and name != "kit"]
-    paths += [Path(pair.partition("=")[2]) for pair in vars(options).get("candidate", ()) if "=" in pair]
-    for path in paths:
-        require_root_only(path, recursive=True)
+    for name, value in vars(options).items():
+        if isinstance(value, Path) and name != "kit":
+            require_root_only(value, recursive=True)
 
 
 def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
@@ -204,6 +203,10 @@ def named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict
             )
         if name in files or name in taken:
             raise BadInput(f"{option} {pair!r}: the name {name!r} is taken")
+        try:
+            require_root_only(Path(file))
+        except UnsafePath as error:
+            raise BadInput(f"{option}: {error}") from error
         files[name] = Path(file)
     return files
 

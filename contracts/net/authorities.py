@@ -7,6 +7,8 @@ from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 
+from contracts.owner import UnsafePath, require_root_only
+
 CA_VARIABLE = "COLLEGIUM_CA_FILE"
 
 # OpenSSL's X509_V_ERR_…
@@ -60,7 +62,10 @@ def _context(file: str) -> ssl.SSLContext:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         if file:
+            require_root_only(Path(file))
             context.load_verify_locations(file)
+    except UnsafePath as error:
+        raise UnusableAuthorities(f"{CA_VARIABLE}: {error}") from error
     except OSError as error:
         why = "it holds no certificate" if isinstance(error, ssl.SSLError) else error.strerror
         raise UnusableAuthorities(

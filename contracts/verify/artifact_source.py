@@ -19,6 +19,7 @@ import httpx
 from contracts.manifest import Buffer
 from contracts.net.client import UNCOMPRESSED, open_client, uncompressed_chunks
 from contracts.net.deadline import deadline
+from contracts.owner import UnsafePath, require_root_only
 from contracts.rpc.address import Address
 from contracts.verify.errors import ArtifactSourceFailed, TimedOut
 
@@ -126,10 +127,14 @@ def open_source(location: str, *, token: str | None = None) -> ArtifactSource:
     """The source at ``location``: an http(s) address, or a folder.
 
     Raises:
-        ArtifactSourceFailed: it is neither.
+        ArtifactSourceFailed: it is neither, or this process is root and another user controls the folder.
     """
     if location.startswith(("http://", "https://")):
         return HttpSource(location, token=token)
+    try:
+        require_root_only(Path(location), recursive=True)
+    except UnsafePath as error:
+        raise ArtifactSourceFailed(str(error)) from error
     return FolderSource(Path(location))
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from contracts.key_file import read_key
+from contracts.owner import UnsafePath, require_root_only
 from contracts.text_file import read_text
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
 
@@ -31,11 +32,15 @@ def file_errors(file: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
+    except UnsafePath as error:
+        raise bad_input(str(error), error.code) from error
 
 
 def read_file(file: Path, most_bytes: int = 1 << 20) -> bytes:
     """A small text file's bytes, as UTF-8. Raises CommandError."""
     with file_errors(file):
+        # The command line's own check does not see a path within a field, such as terms=FILE.
+        require_root_only(file)
         return read_text(file, most_bytes).encode()
 
 

@@ -23,12 +23,15 @@ from typer.testing import CliRunner
 
 from contracts import owner
 from contracts.digests import sha256_digest
+from contracts.net.authorities import CA_VARIABLE, UnusableAuthorities, authorities
 from contracts.owner import UnsafePath, as_owner_of, become_owner_of, find_owner, require_root_only
+from contracts.verify.artifact_source import open_source
+from contracts.verify.errors import ArtifactSourceFailed
 from deploy.hub import backup, database_copy, folders
 from deploy.network import machine, node_setup, units
 from deploy.system import SystemRefuses, paths_line
 from orchestrator.cli import app
-from orchestrator.commands import plugins
+from orchestrator.commands import inputs, plugins
 from orchestrator.commands.client import open_hub
 from orchestrator.commands.output import CommandError
 from orchestrator.commands.users import user_of
@@ -41,6 +44,7 @@ from tier_local import cli as inner_cli
 from tier_local.environment import federation_environment
 from tier_local.errors import BadInput, ExitCode
 from tier_local.hospital import Hospital
+from tier_local.learning import model_cache
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 
@@ -318,6 +322,34 @@ def test_root_refuses_a_users_path_on_the_command_line(top: Path) -> None:
         result = CliRunner().invoke(app, command)
         assert (result.exit_code, "root does not use" in result.stderr) == (2, True)
     assert inner_cli.main(["status", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
+
+
+def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    theirs = link(top / "users/link", top / "secret")
+    model = make(top / "roots/model")
+    write(model / "config.json", user=USER)
+    monkeypatch.setenv(CA_VARIABLE, str(theirs))
+    for use, error in (
+        (lambda: model_cache.named(str(top / "users"), top / "roots/cache"), BadInput),
+        (lambda: model_cache.named(str(model), top / "roots/cache"), BadInput),
+        (lambda: inner_cli.named_files([f"new={theirs}"], "--adapter", ()), BadInput),
+        (lambda: inputs.object_in(theirs), CommandError),
+        (lambda: open_source(str(top / "users")), ArtifactSourceFailed),
+        (authorities, UnusableAuthorities),
+    ):
+        with pytest.raises(error) as refused:
+            use()
+        assert isinstance(refused.value.__cause__, UnsafePath)
+
+
+def test_root_uses_no_path_through_another_process(top: Path) -> None:
+    # Its owner can make it root's, by running a setuid program, after root has checked the path.
+    with (
+        subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, cwd=top / "roots", user=USER.pw_uid) as process,
+        pytest.raises(UnsafePath),
+    ):
+        owner.require_delegated(Path(f"/proc/{process.pid}/cwd"), owner.Account.lookup(USER.pw_uid))
+    require_root_only(Path(f"/proc/self/root{top}/secret"))
 
 
 def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:

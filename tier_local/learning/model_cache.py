@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from contracts.files import write_whole
+from contracts.owner import UnsafePath, require_root_only
 from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource, Source, parse_source
 from tier_local.errors import BadInput, ModelMissing
 from tier_local.learning.model_files import digest_of
@@ -108,11 +109,15 @@ def named(text: str, cache: Path) -> Source:
     """The source that a person means: its text, or a model's folder, which is then taken into the cache.
 
     Raises:
-        BadInput: it is neither, or as ``add`` and ``source_in``.
+        BadInput: it is neither, root names another user's folder, or as ``add`` and ``source_in``.
     """
     path = Path(text)
     if not path.is_dir():
         return source_in(text, cache)
+    try:
+        require_root_only(path, may_be_new=False, recursive=True)
+    except UnsafePath as error:
+        raise BadInput(str(error)) from error
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", path.resolve().name).strip("-._") or "model"
     source = FolderSource(kind="folder", name=name[:_MOST_NAME_CHARACTERS])
     add(source, cache, path)
