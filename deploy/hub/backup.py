@@ -17,11 +17,12 @@ from contracts.owner import create_folders, require_root_only
 from deploy.hub import steps
 from deploy.hub.certificates import key_of
 from deploy.hub.database_copy import copy_name, save_database
-from deploy.hub.folders import PRIVATE, PUBLIC, put, require_no_restore
+from deploy.hub.folders import PRIVATE, PUBLIC, put
 from deploy.hub.settings_file import AUTHORITY
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.commands.output import bad_input
+from orchestrator.commands.server import require_no_restore
 from orchestrator.commands.users import User, acting_as, user_of
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
 from orchestrator.composition import open_artifacts

@@ -139,11 +139,10 @@ def start(
     _config: ConfigOption = None,
 ) -> None:
     """Run API, worker, SuperLink and proxy in the foreground; each is started again when it dies."""
-    from deploy.hub.folders import require_no_restore
     from deploy.hub.ports import is_taken
     from deploy.hub.proxy import find_nginx
     from deploy.hub.supervisor import supervise
-    from orchestrator.commands.server import require_strength
+    from orchestrator.commands.server import require_no_restore, require_strength
     from orchestrator.commands.users import acting_as, user_of
     from orchestrator.monitoring.logs import configure_logs
 

@@ -23,13 +23,13 @@ from deploy.hub import certificates, steps
 from deploy.hub.chain import chain_checks, relayer_of
 from deploy.hub.endings import disk_ending, tokens_ending
 from deploy.hub.errors import in_words
-from deploy.hub.folders import require_no_restore, required, sqlite_file, superlink_folder, written_folders
+from deploy.hub.folders import required, sqlite_file, superlink_folder, written_folders
 from deploy.hub.parts import Part, addresses, superlink_environment, write_flower_connection
 from deploy.hub.ports import is_taken
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.units import units
 from orchestrator.commands.output import CommandError
-from orchestrator.commands.server import require_schema
+from orchestrator.commands.server import require_no_restore, require_schema
 from orchestrator.commands.users import PROXY, SUPERLINK, acting_as, become, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database

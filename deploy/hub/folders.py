@@ -41,17 +41,6 @@ def proxy_folder(settings: Settings) -> Path:
     return settings.state_folder / "proxy"
 
 
-def restore_marker(settings: Settings) -> Path:
-    """It is there from the first change of a restore to its last."""
-    return settings.state_folder / "restoring"
-
-
-def require_no_restore(settings: Settings) -> None:
-    """Refuse to work on half a restore. Raises CommandError."""
-    if restore_marker(settings).exists():
-        raise bad_input("a restore has not ended: run `collegium hub restore` again", "restoring")
-
-
 def sqlite_file(settings: Settings) -> Path | None:
     """The database, if it is a file."""
     url = make_url(settings.database_url)

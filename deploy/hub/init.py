@@ -13,12 +13,12 @@ from contracts.orders import MAX_MEMBERS
 from contracts.settings_file import read_values, require_known
 from deploy.hub import certificates, steps
 from deploy.hub.chain import Founding
-from deploy.hub.folders import PRIVATE, make_folder, put, require_no_restore, required
+from deploy.hub.folders import PRIVATE, make_folder, put, required
 from deploy.hub.settings_file import CERTIFICATE, first_settings, settings_text
 from deploy.system import alone_in
 from orchestrator.commands.inputs import address_in
 from orchestrator.commands.output import bad_input
-from orchestrator.commands.server import trusting
+from orchestrator.commands.server import require_no_restore, trusting
 from orchestrator.hardening import weaknesses
 from orchestrator.settings import Settings, settings_of
 

@@ -13,9 +13,10 @@ from typing import NoReturn
 from contracts.confinement import UNCONFINED_VARIABLE
 from contracts.net.proxies import direct_to_loopback
 from deploy.hub.certificates import key_of
-from deploy.hub.folders import PRIVATE, put, require_no_restore, required, superlink_folder
+from deploy.hub.folders import PRIVATE, put, required, superlink_folder
 from deploy.hub.proxy import ProxySettings
 from orchestrator.commands import users
+from orchestrator.commands.server import require_no_restore
 from orchestrator.flower.command import CONNECTION
 from orchestrator.settings import Settings
 

@@ -19,7 +19,7 @@ from deploy.hub import chain, steps
 from deploy.hub.backup import Backup, artifacts_of, key_files
 from deploy.hub.database_copy import copy_name, load_database
 from deploy.hub.doctor import worker_runs
-from deploy.hub.folders import PUBLIC, make_folders, put, restore_marker, sqlite_file
+from deploy.hub.folders import PUBLIC, make_folders, put, sqlite_file
 from deploy.hub.init import alone
 from deploy.hub.ports import is_taken
 from orchestrator.access.attempts import attempt_here
@@ -27,7 +27,7 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.chain.factory import open_reader
 from orchestrator.commands.output import CommandError, ExitCode, bad_input
-from orchestrator.commands.server import trusting
+from orchestrator.commands.server import restore_marker, trusting
 from orchestrator.commands.users import acting_as, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable

@@ -5,10 +5,11 @@ from pathlib import Path
 
 from deploy.hub import chain, steps
 from deploy.hub.backup import save_data
-from deploy.hub.folders import make_folders, require_no_restore
+from deploy.hub.folders import make_folders
 from deploy.hub.init import alone
 from deploy.hub.restore import require_stopped
 from orchestrator.commands.output import bad_input
+from orchestrator.commands.server import require_no_restore
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 

@@ -102,16 +102,29 @@ def as_hub(settings: "Settings") -> Iterator[None]:
         yield
 
 
+def restore_marker(settings: "Settings") -> Path:
+    """It is there from the first change of a restore to its last."""
+    return settings.state_folder / "restoring"
+
+
+def require_no_restore(settings: "Settings") -> None:
+    """Refuse to work on half a restore. Raises CommandError."""
+    if restore_marker(settings).exists():
+        raise bad_input("a restore has not ended: run `collegium hub restore` again", "restoring")
+
+
 def become_hub() -> "Settings":
     """Load the settings for a command that runs until it is stopped; root becomes the hub's user for good.
 
     Raises:
-        CommandError: The settings are invalid, or their user does not exist.
+        CommandError: The settings are invalid, their user does not exist, or a restore has not ended.
     """
     from orchestrator.commands.users import become, user_of
     from orchestrator.common.settings_file import settings_file
 
     settings = settings_or_error()
+    # Half a restore can hold the backup's credentials, which may have been revoked since.
+    require_no_restore(settings)
     # As an absolute path: the settings are read again, and the current folder may change.
     _use_config(settings_file())
     become(user_of(settings))

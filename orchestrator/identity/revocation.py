@@ -2,7 +2,7 @@
 
 Every stored credential (token, session, sign-in link, passkey, invite, webhook) has a column ``issuers``: all
 credentials that it was derived from, directly or not, as labels such as ``token:5``. Revoking a credential
-deletes every row that lists it. Expiry deletes only the expired row.
+deletes every row that lists it or a token that is deleted with it. Expiry deletes only the expired row.
 """
 
 from collections.abc import Collection, Iterable
@@ -155,12 +155,20 @@ def revoke(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ()) -> None
 
 def revoke_derived(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
     """Delete every credential derived from ``record``, but not ``record`` itself. Arguments as ``revoke``."""
-    for table in all_tables().tables.values():
-        if "issuers" in table.c:
-            # A text search works on both databases; the quotes keep token:1 from matching token:12.
-            is_derived = cast(table.c.issuers, Text).contains(f'"{label(record)}"')
-            kept = [each.id for each in keep if each.__table__ is table]
-            unit.execute(delete(table).where(is_derived, table.c.id.not_in(kept)))
+    pending = [label(record)]
+    while pending:
+        # A text search works on both databases; the quotes keep token:1 from matching token:12.
+        pattern = f'"{pending.pop()}"'
+        for table in all_tables().tables.values():
+            if "issuers" in table.c:
+                kept = [each.id for each in (record, *keep) if each.__table__ is table]
+                rows = delete(table).where(
+                    cast(table.c.issuers, Text).contains(pattern), table.c.id.not_in(kept)
+                )
+                deleted = unit.scalars(rows.returning(table.c.id)).all()
+                if table is TokenRecord.__table__:
+                    # Rotation gives a token issuers that its earlier descendants do not list.
+                    pending += (f"{_KINDS[TokenRecord]}:{each}" for each in deleted)
     if isinstance(record, PersonRecord):
         unit.expire(record, ["passkeys"])
 

@@ -6,10 +6,12 @@ from pathlib import Path
 
 import pytest
 from fastapi.testclient import TestClient
+from typer.testing import CliRunner
 
 from contracts.messages import Rotation
 from contracts.orders import Admit, Dismiss
 from orchestrator.access.principal import Principal
+from orchestrator.cli import app
 from orchestrator.common.errors import NotAllowed, Unauthenticated
 from orchestrator.composition import WebhookOutlet
 from orchestrator.enrolment.service import EnrolmentService
@@ -161,6 +163,25 @@ def test_who_rotates_another_token_does_not_keep_access_through_it(hub: Hub) -> 
     made = hub.create_token(ada)
     hub.services[PeopleService].remove(ben, ada.person)
     assert (hub.count_valid(taken, made), hub.count_valid(ben)) == (0, 1)
+
+
+def test_a_token_that_is_revoked_with_its_rotator_takes_its_earlier_descendants_along(hub: Hub) -> None:
+    stolen, unrelated = hub.create_token(ADMIN), hub.create_token(ADMIN)
+    hidden, decoy = hub.derive_all(stolen), hub.create_token(stolen)
+    assert stolen.token is not None
+    rotated = hub.authenticate(hub.services[TokenService].rotate(decoy, stolen.token).secret)
+    # With the stolen token gone, the admin could no longer revoke what was created with it.
+    hub.revoke(decoy)
+    assert (hub.count_valid(rotated, *hidden), hub.count_rows()) == (0, [0, 0, 0])
+    assert hub.count_valid(unrelated) == 1
+
+
+@pytest.mark.parametrize("command", ["serve", "worker"])
+def test_no_part_of_the_hub_starts_on_half_a_restore(tmp_path: Path, command: str) -> None:
+    (tmp_path / "restoring").touch()
+    (config := tmp_path / "hub.toml").write_text(f'state_folder = "{tmp_path}"')
+    result = CliRunner().invoke(app, [command, "--config", str(config)])
+    assert (result.exit_code, "collegium hub restore" in result.stderr) == (2, True)
 
 
 def test_an_admin_who_removes_their_inviter_keeps_only_their_own_passkey(hub: Hub) -> None:
