@@ -83,6 +83,9 @@ class Guard(Protocol):
     def min_group_records(self) -> int:
         """Return the minimum number of records that a count or a sum may describe."""
 
+    def withholds_figures(self) -> bool:
+        """Return whether the policy lets nothing about the records leave without noise."""
+
     def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
         """Which records may be trained on, by how many tokens the model would learn to say of each."""
 
@@ -131,6 +134,9 @@ class OpenGuard:
 
     def min_group_records(self) -> int:
         return 1
+
+    def withholds_figures(self) -> bool:
+        return False
 
     def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
         return [True] * len(answer_tokens)
@@ -234,6 +240,9 @@ class PolicyGuard:
     def min_group_records(self) -> int:
         return self._permitting_policy(self._admitted()).min_group_records
 
+    def withholds_figures(self) -> bool:
+        return self._permitting_policy(self._admitted()).withholds_figures
+
     def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
         most = self._permitting_policy(self._admitted()).most_answer_tokens
         return [most is None or tokens <= most for tokens in answer_tokens]
@@ -293,7 +302,7 @@ class PolicyGuard:
         _require_records(policy, spec, self._errand.use == "train", self._records)
         if any(sums.has_group_below(policy.min_group_records) for sums in answer.sums.values()):
             raise Refused(Rule.LEAST_RECORDS, "min_group_records was raised during the vote")
-        if policy.privacy is not None and policy.privacy.figures == "withheld":
+        if policy.withholds_figures:
             answer = replace(answer, figures={})
         with locked(self._state_folder) as log:
             now_unix_s = self._time_after(log)
@@ -441,6 +450,9 @@ def guard_of(
 
 
 def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: int) -> None:
+    if not training and policy.least_records < policy.min_group_records:
+        # Without a complete group a vote reports no records. A refusal would stop the whole network's vote.
+        return
     # One threshold and one rule for "none" and "a few": a task chooses which records are usable.
     min_records = max(policy.least_records, policy.min_group_records)
     if records < min_records:

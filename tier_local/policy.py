@@ -191,6 +191,11 @@ class Policy(_Part):
         """Return whether the hospital approved the task with this spec digest, or opted in to any task."""
         return self.tasks == "any" or task_digest in self.tasks
 
+    @property
+    def withholds_figures(self) -> bool:
+        """Whether noised updates are the only results that may leave: no counts, losses or votes."""
+        return self.privacy is not None and self.privacy.figures == "withheld"
+
 
 @dataclass(frozen=True)
 class Wish:
@@ -260,7 +265,7 @@ def refusals(policy: Policy, wish: Wish, now_unix_s: float) -> Iterator[Refusal]
             Rule.STEPS_PER_ROUND,
             f"the task wants {wish.steps} steps in a round, the policy permits {most_steps}",
         )
-    if wish.use == "evaluate" and policy.privacy is not None and policy.privacy.figures == "withheld":
+    if wish.use == "evaluate" and policy.withholds_figures:
         yield Refusal(Rule.FIGURES, "an evaluation's answer is figures, and privacy.figures withholds them")
 
 

@@ -63,6 +63,8 @@ def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             f"no stratum has {least} held-out records here; the network can vote only if its hospitals "
             "together have so many in one",
         )
+    if len(examples["evaluate"]) < (min_records := guard.min_group_records()):
+        yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
     guard.limit_gpu()
     try:
         yield ok("small round", _compute(site, spec, examples["train"], examples["evaluate"]))

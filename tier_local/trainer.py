@@ -38,11 +38,12 @@ from tier_local.exchange import (
 )
 from tier_local.guard import Answer, Errand, Guard, guard_of
 from tier_local.learning import model_cache
-from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
+from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE, Record, count_lines, read_records
 from tier_local.learning.scoring import LOSS_DECIMALS, StratumSums
 from tier_local.learning.trainers import TrainingContext, failure_of, require_installed, train_with
 from tier_local.report import Progress, Stage
 from tier_local.resources import limit_to_free_memory, refusal_of, uses_gpu
+from tier_local.rules import Rule
 from tier_local.transfers import Wire, fetch_adapter, offer_adapter
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
+_RECORD_DEPENDENT_RULES = (Rule.LEAST_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
 _log = logging.getLogger(__name__)
 
 
@@ -88,55 +90,95 @@ class _Hospital:
             for name, offered in assignment.adapters.items()
         }
         self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
-        encoder = _load_encoder(self._spec, self._model_folder)
+        self._encoder = _load_encoder(self._spec, self._model_folder)
         guard.limit_gpu()
         limit_to_free_memory()
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
-        self._learner = self._load_learner(encoder) if is_builtin else None
-        # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
-        self._encoded = _encode(site, assignment, self._spec, encoder, guard, strict=site.policy_file is None)
-        guard.begin(len(self._encoded.examples))
+        self._learner = self._load_learner(self._encoder) if is_builtin else None
 
     def answer(self) -> Reply:
         """The answer to the server's task."""
-        parent, records = self._adapters[PARENT], self._encoded.records
-        if self._assignment.kind == "train":
-            answer = self._train(parent)
+        parent = self._adapters[PARENT]
+        if self._assignment.kind == "train" and self._guard.withholds_figures():
+            answer, records = self._train_or_keep_parent(parent)
         else:
-            selected = self._guard.select_for_vote(records)
-            answer, records = self._measure(selected), [records[index] for index in selected]
+            encoded = self._encode_records()
+            records = encoded.records
+            self._guard.begin(len(records))
+            if self._assignment.kind == "train":
+                answer = self._train(parent, encoded)
+            else:
+                selected = self._guard.select_for_vote(records)
+                answer, records = self._measure(encoded, selected), [records[index] for index in selected]
         self._guard.note_use(records, self._assignment.round_number)
         return self._reply(self._guard.let_out(parent, answer))
 
-    def _train(self, parent: Mapping[str, FloatArray]) -> Answer:
+    def _encode_records(self) -> "Encoded":
+        # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
+        strict = self._site.policy_file is None
+        return _encode(self._site, self._assignment, self._spec, self._encoder, self._guard, strict=strict)
+
+    def _train_or_keep_parent(self, parent: Tensors) -> tuple[Answer, list[Record]]:
+        """Train, and count every outcome that a record could cause as a zero update; also the records used.
+
+        An error or a refusal carries no noise, so it would answer the server's question outside of ε.
+        """
+        # By lines, so that the steps are counted whatever the records say.
+        self._guard.begin(count_lines(_records_file(self._site, self._assignment)))
+        try:
+            encoded = self._encode_records()
+            self._guard.count(len(encoded.records))
+            answer = self._train(parent, encoded)
+            assert answer.adapter is not None
+            self._spec.manifest.check(answer.adapter)
+        except Refused as error:
+            if error.rule not in _RECORD_DEPENDENT_RULES:
+                raise
+            cause = error.detail
+        except (InnerRoundError, ContractViolation) as error:
+            cause = str(error)
+        except Exception as error:  # Libraries raise what they like, and their words may quote a record.
+            cause = str(refusal_of(error) or failure_of("the work", error))
+        else:
+            return answer, encoded.records
+        self._guard.note(f"nothing was learnt, and the update is noise alone: {cause}")
+        return Answer(adapter=parent), []
+
+    def _train(self, parent: Mapping[str, FloatArray], encoded: "Encoded") -> Answer:
         from tier_local.learning.learner import batch_seed
 
         trainer = self._spec.training.trainer
         seed = batch_seed(self._spec.training.seed, self._site.site, self._assignment.parent_digest)
         progress = _ProgressFile(self._site.progress_file, Stage.TRAINING, "steps", self._guard)
-        examples, trained = self._encoded.examples, None
+        examples, trained = encoded.examples, None
         if self._learner is None:
-            adapter = self._trained_by_others(trainer, parent, seed, progress)
+            adapter = self._trained_by_others(trainer, parent, encoded, seed, progress)
         else:
             trained = self._learner.train(parent, examples, seed, self._assignment.round_number, progress)
             adapter = trained.tensors
             if trained.dropped_examples:
                 self._guard.note(f"{trained.dropped_examples} examples diverged and were left out of steps")
-        figures = _training_metrics(self._encoded, trained, self._guard.min_group_records())
+        batch_size = self._spec.training.batch_records
+        figures = _training_metrics(encoded, trained, batch_size, self._guard.min_group_records())
         figures["on_gpu"] = int(uses_gpu())
         words = ", ".join(f"{name} {figure:g}" for name, figure in figures.items())
         self._guard.note(f"trained by {trainer}, base model in {self._spec.base_model.precision}: {words}")
         return Answer(adapter=adapter, figures=figures)
 
     def _trained_by_others(
-        self, trainer: str, parent: Tensors, seed: str, progress: Callable[[int, int], None]
+        self,
+        trainer: str,
+        parent: Tensors,
+        encoded: "Encoded",
+        seed: str,
+        progress: Callable[[int, int], None],
     ) -> Tensors:
         context = TrainingContext(
             spec=self._spec,
             model_folder=self._model_folder,
             parent=parent,
-            examples=self._encoded.examples,
-            records=self._encoded.records,
+            examples=encoded.examples,
+            records=encoded.records,
             seed=seed,
             round_number=self._assignment.round_number,
             threads=self._site.threads,
@@ -163,14 +205,14 @@ class _Hospital:
         limit_to_free_memory()
         return learner
 
-    def _measure(self, selected: Mapping[int, bool]) -> Answer:
+    def _measure(self, encoded: "Encoded", selected: Mapping[int, bool]) -> Answer:
         assert self._learner is not None
         if not selected:
             # No refusal, so that the network can still vote with its other hospitals.
             empty = StratumSums.none(len(strata_of(self._spec.data)))
             return Answer(sums=dict.fromkeys(self._adapters, empty))
         progress = _ProgressFile(self._site.progress_file, Stage.MEASURING, "records", self._guard)
-        examples = [self._encoded.examples[index] for index in selected]
+        examples = [encoded.examples[index] for index in selected]
         sums = self._learner.measure(self._adapters, examples, progress, list(selected.values()))
         return Answer(sums={name: each.rounded() for name, each in sums.items()})
 
@@ -208,15 +250,18 @@ def _digest_of_parent(assignment: Assignment, spec: TaskSpec) -> str | None:
 
 
 def _training_metrics(
-    encoded: "Encoded", trained: "TrainedAdapter | None", min_records: int
+    encoded: "Encoded", trained: "TrainedAdapter | None", batch_size: int, min_records: int
 ) -> dict[str, float]:
     """Build the metrics of a training run, none of which describes fewer than ``min_records`` records."""
     counts = {"records": len(encoded.examples), "records_too_long": encoded.too_long}
     metrics: dict[str, float] = {name: count - count % min_records for name, count in counts.items()}
     if trained is not None and trained.records_per_loss >= min_records:
+        # Where a batch holds all records, the tokens would give away their exact number.
+        exact, rounded = min(batch_size, counts["records"]), min(batch_size, int(metrics["records"]))
+        tokens = trained.learnt_tokens * rounded // exact
         metrics |= {
             # Two significant digits: the exact total changes with the length of a single answer.
-            "learnt_tokens": round(trained.learnt_tokens, 2 - len(str(trained.learnt_tokens))),
+            "learnt_tokens": round(tokens, 2 - len(str(tokens))),
             "first": round(trained.first_loss_nats, LOSS_DECIMALS),
             "last": round(trained.last_loss_nats, LOSS_DECIMALS),
         }
@@ -248,8 +293,8 @@ def _encode(
     on_unusable = None if strict else reasons.append
     records = guard.consented(read_records(_records_file(site, assignment), spec.data, on_unusable))
     if strict and not records:
-        # All were withdrawn, which the encoder would report as "too long".
-        guard.count(0)
+        # The encoder would report that as "too long".
+        raise Refused(Rule.LEAST_RECORDS, "there are 0 records to use: all were withdrawn")
     encoded = encoder.encode(records, guard.keep_going, on_unusable)
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])

@@ -2,8 +2,9 @@
 
 import json
 import random
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -17,17 +18,18 @@ from contracts.task.base_model import FolderSource
 from deploy.local import random_llama
 from tests.integration.local_world import draft, write_records
 from tests.task_specs import changed
-from tests.unit.local_policies import policy_fields
+from tests.unit.local_policies import FLOOR, policy_fields
 from tests.unit.local_wire import WireDouble
 from tier_local import commands, consent, trainer
-from tier_local.egress import Departure, read_rows
+from tier_local.egress import Departure, Work, read_rows
 from tier_local.exchange import PARENT, Assignment, Meta, SiteFile, assignment_meta, refused_rule_in, reply_in
-from tier_local.learning import model_cache
+from tier_local.learning import model_cache, trainers
 from tier_local.learning.encoding import Encoder, load_tokenizer
 from tier_local.learning.language_model import load
 from tier_local.learning.learner import Learner
 from tier_local.learning.records import Message, Record, read_records
 from tier_local.learning.scoring import MAX_LOSS_NATS
+from tier_local.learning.trainers import TrainingContext
 from tier_local.rules import Rule
 from tier_local.transfers import offer_adapter
 
@@ -73,13 +75,15 @@ def _no_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trainer, "limit_to_free_memory", lambda: None)
 
 
-def make_site(folder: Path, task: Task, *more_lines: str) -> SiteFile:
+def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> SiteFile:
     """A hospital with 20 ordinary records and these lines."""
     for name in ("train.jsonl", "heldout.jsonl"):
         write_records(folder / "records" / name, 20, random.Random(1))
         with (folder / "records" / name).open("a") as file:
             file.writelines(f"{line}\n" for line in more_lines)
-    (folder / "policy.json").write_text(json.dumps(policy_fields(folder, min_group_records=5)))
+    (folder / "policy.json").write_text(
+        json.dumps(policy_fields(folder, **{"min_group_records": 5} | policy))
+    )
     (folder / "policy.json").chmod(0o600)
     return SiteFile(
         site="hospital-1",
@@ -155,15 +159,13 @@ def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_pa
     assert logged == ["dry_run", "dry_run", "adapter", "dry_run", "dry_run", "sums"]
 
 
-def test_a_task_for_one_rare_label_is_refused_whether_or_not_a_patient_has_it(
-    task: Task, tmp_path: Path
-) -> None:
+def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["c", "d"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
-    for kind in ("train", "evaluate"):
+    for kind, rule in (("train", Rule.LEAST_RECORDS), ("evaluate", None)):
         one, other = (ask(site, spec, task.genesis, kind) for site in sites)
         assert one == other
-        assert refused_rule_in(one) is Rule.LEAST_RECORDS
+        assert refused_rule_in(one) is rule
     assert "line 1: label" in (tmp_path / "with" / "state" / "site.log").read_text()
 
 
@@ -188,3 +190,59 @@ def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path
     spec = changed(task.spec, training={"steps": 1, "batch_records": 4, "learning_rate": 0.01, "seed": 1})
     reply = reply_in(ask(make_site(tmp_path, task, line("mnopx")), spec, task.genesis, "train"))
     assert (reply.records, reply.learnt_tokens, reply.first_loss_nats) == (20, 0, None)
+
+
+def test_the_tokens_learnt_do_not_give_the_exact_number_of_records(task: Task, tmp_path: Path) -> None:
+    spec = changed(task.spec, training={"steps": 1, "batch_records": 64, "learning_rate": 0.01, "seed": 1})
+    sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
+    assert [reply_in(ask(site, spec, task.genesis, "train")).learnt_tokens for site in sites] == [20, 20]
+
+
+def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: Task, tmp_path: Path) -> None:
+    site = make_site(tmp_path, task, min_group_records=21)
+    assert refused_rule_in(ask(site, task.spec, task.genesis, "evaluate", only_asks=True)) is None
+    sums = reply_in(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT]
+    assert (sums.records, sums.pooled_records, sums.loss_sums_nats) == ((0, 0), 0, (0.0, 0.0))
+
+
+def assert_indistinguishable(sites: Sequence[SiteFile], spec: TaskSpec, parent: Tensors) -> None:
+    """Check that both sites send an update and are charged alike, though only the first one trained."""
+    one, other = (ask(site, spec, parent, "train") for site in sites)
+    assert one == other
+    assert reply_in(one).adapter is not None
+    for site, has_trained in zip(sites, (True, False), strict=True):
+        assert site.state_folder is not None
+        work, departure = (row.entry for row in read_rows(site.state_folder))
+        assert isinstance(work, Work)
+        assert isinstance(departure, Departure)
+        assert departure.release is not None
+        assert departure.release.mu_squared == 1.0
+        assert ("noise alone" not in (site.state_folder / "site.log").read_text()) == has_trained
+
+
+def test_under_noise_no_threshold_tells_whether_a_record_fits_the_task(task: Task, tmp_path: Path) -> None:
+    sites = [
+        make_site(tmp_path / label, task, line("mnopx", label), least_records=21, privacy=FLOOR)
+        for label in ("a", "rare")
+    ]
+    assert_indistinguishable(sites, task.spec, task.genesis)
+
+
+@pytest.mark.parametrize("failure", [IndexError(), MemoryError(), None], ids=["error", "memory", "nan"])
+def test_under_noise_a_trainer_that_fails_on_a_record_gives_an_update_too(
+    task: Task, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: Exception | None
+) -> None:
+    def train(context: TrainingContext) -> Tensors:
+        if not any(TRIGGER in record.messages[0].content for record in context.records):
+            return context.parent
+        if failure is not None:
+            raise failure
+        return {name: np.full_like(tensor, np.nan) for name, tensor in context.parent.items()}
+
+    installed = SimpleNamespace(load=lambda: SimpleNamespace(train=train))
+    monkeypatch.setattr(trainers, "_entry_point", lambda _name: installed)
+    # Restored afterwards: a trainer's run sets it.
+    monkeypatch.setenv("HF_DATASETS_CACHE", str(tmp_path))
+    spec = changed(task.spec, training=task.spec.training.model_dump(mode="json") | {"trainer": "fragile"})
+    sites = [make_site(tmp_path / end, task, line(f"mnop{end}"), privacy=FLOOR) for end in ("x", TRIGGER)]
+    assert_indistinguishable(sites, spec, task.genesis)

@@ -168,26 +168,45 @@ class Learner:
         for name, found in self.measure_each(adapters, examples, progress).items():
             losses_B = found.losses_nats.copy()
             # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
-            for index in np.flatnonzero(~np.isfinite(losses_B)).tolist():
-                alone = self.measure_each({name: adapters[name]}, [examples[index]], lambda *_: None)
-                losses_B[index] = alone[name].losses_nats[0]
-                progress(len(examples), len(examples))
+            if suspects := np.flatnonzero(~np.isfinite(losses_B)).tolist():
+                again = self.measure_each(
+                    {name: adapters[name]},
+                    [examples[index] for index in suspects],
+                    lambda *_: progress(len(examples), len(examples)),
+                    separately=True,
+                )
+                losses_B[suspects] = again[name].losses_nats
             sums[name] = StratumSums.of(losses_B, strata_B, is_pooled_B, len(strata_of(self._spec.data)))
         return sums
 
     def measure_each(
-        self, adapters: Mapping[str, Tensors | None], examples: Sequence[Example], progress: Progress
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: Progress,
+        *,
+        separately: bool = False,
     ) -> dict[str, OfRecords]:
-        """Return each adapter's raw loss on every example, maybe not finite; None is the base model alone."""
+        """Return each adapter's raw loss on every example, maybe not finite; None is the base model alone.
+
+        With ``separately``, no two examples share a batch.
+        """
         rows = [row for example in examples for row in self._objective.to_measure(example)]
         rows_of_record = len(rows) // len(examples)
         found = {name: _Found(len(rows)) for name in adapters}
         done, loaded = 0, None
         with torch.inference_mode():
-            shared = self._shared_blocks(rows)
+            shared = self._shared_blocks(rows) if len(adapters) > 1 else None
             # Where they share nothing, each adapter is put in once and not for every batch.
             groups = [[name] for name in adapters] if shared is None else [list(adapters)]
-            batches = batches_by_length(rows, _MEASURED_TOKENS, rows_of_record)
+            part = rows_of_record if separately else len(rows)
+            batches = (
+                ([start + place for place in places], batch)
+                for start in range(0, len(rows), part)
+                for places, batch in batches_by_length(
+                    rows[start : start + part], _MEASURED_TOKENS, rows_of_record
+                )
+            )
             for group, (places, batch) in product(groups, batches):
                 tokens_BT = self._tokens(batch)
                 below = None if shared is None else shared.below(tokens_BT)
