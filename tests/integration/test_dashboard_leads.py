@@ -240,7 +240,7 @@ def test_a_round_says_why_points_were_lost(story: Story, hub: Hub) -> None:
     story.play_round(1)
     story.play_round(2, POISONED)
     pages = [hub.browser().get(f"/tasks/1/rounds/{number}").text for number in (1, 2)]
-    assert ["Points are lost by" in page for page in pages] == [False, True]
+    assert ["loses points" in page for page in pages] == [False, True]
 
 
 def test_rounds_and_their_models(story: Story, hub: Hub) -> None:
