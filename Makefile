@@ -120,15 +120,21 @@ test-faults-under-load: setup ## a round while 20 other processes for each core 
 test-network: setup ## the whole on hosts of their own (network namespaces, as root), cables cut while a task runs
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/network $(PYTEST_ARGS)
 
+# Installs those of the Debian packages $(1) that are missing.
+require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(1); }
+
+DEPLOY_PACKAGES := acl iproute2 nginx-light postgresql python3-venv
+
 .PHONY: test-deploy
 test-deploy: setup ## the commands of docs/deploy.md and deploy-network.md, on machines of their own (namespaces, as root; installs packages)
+	$(call require_packages,$(DEPLOY_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy --ignore=tests/deploy/containers $(PYTEST_ARGS)
 
 CONTAINER_PACKAGES := podman buildah runc catatonit netavark aardvark-dns iptables iproute2 mmdebstrap postgresql
 
 .PHONY: test-containers
 test-containers: setup s3-server $(TOOLS)/.ready ## the release's files, and the commands of docs/containers.md with podman (as root; installs packages)
-	dpkg -s $(CONTAINER_PACKAGES) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(CONTAINER_PACKAGES); }
+	$(call require_packages,$(CONTAINER_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy/containers $(PYTEST_ARGS)
 
 .PHONY: test-hostile
