@@ -64,9 +64,15 @@ def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> N
         assert rival.get(f"/v1/artifacts/{digest}").status_code == 403
         assert rival.head(f"/v1/artifacts/{digest}").status_code == 403
 
+    # The round goes on only with a majority of the proposals.
+    second = BY_ADDRESS[state["proposers"][1]]
+    rig.put(second.adapter(1))
+    rig.post(f"{ROUND}/proposals", second.proposal(DOMAIN, state))
+    rig.turn_until(lambda: len(rig.get(ROUND)["sealed"]) == 2)
+
     rig.worker.reconciler = rig.new_worker().reconciler
     rig.chain.mine(seconds=task_terms().training_s)
-    (opened,) = rig.round_in("committing")["proposals"]
+    (opened,) = (each for each in rig.round_in("committing")["proposals"] if each["node"] == first.address)
     assert [opened["adapter_digest"], opened["report_digest"]] == secrets
     assert rival.get(f"/v1/artifacts/{secrets[0]}").content == first.adapter(1)
 
