@@ -133,8 +133,8 @@ def test_rounds_without_a_quorum_are_ok(make_stage: Callable[..., Stage]) -> Non
     stage = make_stage()
     task = stage.create_task(rounds=2)
     most, at_odds = frozenset(stage.nodes[:2]), {node: sha256_digest(node.encode()) for node in stage.nodes}
-    unscored = Acts(silent_voters=frozenset(stage.nodes[:1]))
-    for acts in (Acts(hiding_voters=most), Acts(silent_attesters=most), Acts(attested=at_odds), unscored):
+    unproposed = Acts(silent_proposers=most)
+    for acts in (Acts(hiding_voters=most), Acts(silent_attesters=most), Acts(attested=at_odds), unproposed):
         stage.play(task, stage.open_round(task), acts)
     verdict = verify(stage, task)
     assert verdict.wrong is None
@@ -296,7 +296,7 @@ def test_every_lie_is_noticed_and_named(story: Story, honest: TaskFacts) -> None
     ("kind", "later_s", "fact"),
     [
         (OrderExecuted, DAY_S + 1, "whether the order Admit is current"),
-        (Drawn, PHASE_S + 1, "the next event"),
+        (Drawn, PHASE_S + 1, "the event PhaseChanged.deadline_unix_s"),
         (Attested, PHASE_S, "whether the round waits for the attestation"),
         (RoundVoided, APPEAL_S, "whether the round may be voided"),
         (Waived, APPEAL_S, "whether the fine may be waived"),
