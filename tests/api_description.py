@@ -1,10 +1,11 @@
 """The committed description of the API, which a test holds to the application's; run, this writes it."""
 
 import json
-from pathlib import Path
 from typing import Any
 
-FILE = Path(__file__).parents[1] / "docs" / "openapi.json"
+from tests.support.paths import REPOSITORY
+
+FILE = REPOSITORY / "docs" / "openapi.json"
 
 if __name__ == "__main__":
     from orchestrator.app import describe_app

@@ -25,19 +25,6 @@ settings.register_profile("collegium", deadline=None, suppress_health_check=[Hea
 settings.load_profile("collegium")
 
 KINDS = ("sqlite", "postgresql")
-ON_BOTH_KINDS = (
-    "audit",
-    "database",
-    "idempotency",
-    "lease",
-    "lost_database",
-    "outbox",
-    "paging",
-    "postgresql",
-    "retention",
-    "stored_bounds",
-)
-"""These ``test_orchestrator_…`` modules test the records; what lies above them runs on one kind."""
 
 # Tests run side by side on few cores, where threads of torch and BLAS spin while they wait for each other.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -83,7 +70,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _is_repetition(item: pytest.Item, cases: Collection[str]) -> bool:
-    module = item.path.stem.removeprefix("test_orchestrator_")
     kinds = getattr(item, "callspec", None)
     if kinds is not None and "opened" in kinds.params:
         # A fault takes minutes. Those of one kind of database only have no other case.
@@ -92,11 +78,11 @@ def _is_repetition(item: pytest.Item, cases: Collection[str]) -> bool:
         is_on_both = item.nodeid.replace(kind, other) in cases
         may_go = is_on_both and item.get_closest_marker("quick") is None
         return may_go and _is_other_kind(kind, item.nodeid.replace(kind, ""))
-    if module in ON_BOTH_KINDS or kinds is None:
+    if item.get_closest_marker("both_databases") or kinds is None:
         return False
     if "module_databases" in kinds.params:
         # What a module's tests share, they find in one place.
-        return _is_other_kind(kinds.params["module_databases"], module)
+        return _is_other_kind(kinds.params["module_databases"], item.path.stem)
     kind = kinds.params.get("databases")
     return kind is not None and _is_other_kind(kind, item.name.replace(kind, ""))
 

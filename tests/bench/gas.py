@@ -26,8 +26,9 @@ from contracts.messages import ZERO_ADDRESS
 from contracts.phase import Phase
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
+from tests.support.paths import REPOSITORY
 
-EVM = Path(__file__).parents[2] / "contracts" / "evm"
+EVM = REPOSITORY / "contracts" / "evm"
 SNAPSHOT = EVM / "gas.json"
 TARGETS = {
     "proposal": 130_000,

@@ -9,9 +9,9 @@ from playwright.sync_api import expect
 
 from tests.browser.chromium import NARROW, Tabs, running_chromium, showcase
 from tests.integration.dashboard_showcase import PAGES
+from tests.support.paths import REPOSITORY
 
-ROOT = Path(__file__).parents[2]
-FOLDER = ROOT / "docs" / "pictures"
+FOLDER = REPOSITORY / "docs" / "pictures"
 MADE_FROM = FOLDER / "made-from.sha256"
 VARIANTS = {
     "": {},
@@ -24,7 +24,7 @@ IN_ALL_VARIANTS = ("overview", "round")
 
 def sources_digest() -> str:
     """Of what decides how the pages look."""
-    dashboard = ROOT / "orchestrator" / "dashboard"
+    dashboard = REPOSITORY / "orchestrator" / "dashboard"
     files = sorted(
         file for part in ("templates", "texts", "static") for file in (dashboard / part).rglob("*.*")
     )

@@ -12,7 +12,9 @@ from typing import Any
 
 import httpx
 
-ANVIL = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
+from tests.support.paths import REPOSITORY
+
+ANVIL = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
 START_TIMEOUT_S = 30.0
 RICH_KEYS = (
     "0xac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80",

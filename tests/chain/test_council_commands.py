@@ -38,6 +38,7 @@ from tests.chain.world import (
     write_key,
 )
 from tests.integration.orchestrator_server import serving
+from tests.support.paths import REPOSITORY
 
 NODE = "0x" + "11" * 20
 ADMIT = Admit(node=NODE, signer=NODE, group=9)
@@ -215,7 +216,7 @@ def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> Non
 
 
 def test_the_document_can_be_pasted(world: World) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "council.md").read_text()
+    page = (REPOSITORY / "docs" / "council.md").read_text()
     digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "genesis_digest"})
     terms = Terms.parse(json.loads(page.split("```json")[1].split("```")[0]) | digests)
     terms.require_creatable(least_phase_s=600, now_unix_s=0)

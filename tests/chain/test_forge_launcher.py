@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 
-EVM = Path(__file__).parents[2] / "contracts" / "evm"
+from tests.support.paths import REPOSITORY
+
+EVM = REPOSITORY / "contracts" / "evm"
 
 
 @pytest.mark.parametrize(("source", "is_well"), [("contract A {}\n", True), ("contract  A{ }", False)])

@@ -3,17 +3,16 @@
 import os
 import re
 import subprocess
-from pathlib import Path
 
 from eth_utils.crypto import keccak
 
 from contracts.signatures import address_of
 from tests.chain.stage import FOUNDERS
 from tests.chain.story import Story
+from tests.support.paths import REPOSITORY
 
-ROOT = Path(__file__).parents[2]
-DOCUMENT = ROOT / "docs" / "validators.md"
-FOUNDRY = ROOT / "contracts" / "evm" / "node_modules" / ".bin"
+DOCUMENT = REPOSITORY / "docs" / "validators.md"
+FOUNDRY = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin"
 
 
 def test_every_command_of_the_document_works(story: Story) -> None:

@@ -20,8 +20,8 @@ from tests.chain.stage import COUNCIL_LINE
 from tests.chain.story import Story
 from tests.chain.test_verify import changed, flip_one_byte
 from tests.chain.test_verify_endpoint import endpoint
+from tests.support.paths import REPOSITORY
 
-ROOT = Path(__file__).parents[2]
 FORBIDDEN_MODULES = (
     "torch",
     "sqlalchemy",
@@ -199,7 +199,7 @@ def test_a_crash_does_not_accuse_anybody(
 def run(program: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
         [sys.executable, "-c", program, *arguments],
-        cwd=ROOT,
+        cwd=REPOSITORY,
         capture_output=True,
         text=True,
         timeout=60,

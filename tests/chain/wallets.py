@@ -6,7 +6,6 @@ import subprocess
 import time
 from enum import IntEnum
 from functools import cache
-from pathlib import Path
 
 from eth_abi.abi import encode
 from eth_keys import keys
@@ -14,8 +13,9 @@ from eth_keys.exceptions import BadSignature, ValidationError
 from eth_utils.address import to_checksum_address
 
 from tests.chain.anvil import Anvil
+from tests.support.paths import REPOSITORY
 
-_EVM = Path(__file__).parents[2] / "contracts" / "evm"
+_EVM = REPOSITORY / "contracts" / "evm"
 _SOURCE = "test/helpers/OwnedWallet.sol"
 _OPENZEPPELIN = "@openzeppelin/"
 _IMPORT = re.compile(r'^import (?:\{[^}]*\} from )?"([^"]+)";', re.MULTILINE)

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.integration.network_hosts import Host, NetworkHosts
+from tests.support.paths import REPOSITORY
 
-ROOT = Path(__file__).parents[2]
 SOURCES = "/usr/src/collegium"
 DOMAIN = "example.org"
 STEP_S = 900.0
@@ -114,11 +114,11 @@ def _machine(folder: Path, host: Host, known: Mapping[str, str]) -> Iterator[Mac
 def _check_out(folder: Path) -> None:
     listed = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
     for name in subprocess.run(
-        listed, cwd=ROOT, capture_output=True, text=True, check=True
+        listed, cwd=REPOSITORY, capture_output=True, text=True, check=True
     ).stdout.splitlines():
-        if (ROOT / name).is_file():
+        if (REPOSITORY / name).is_file():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / name, folder / name)
+            shutil.copy(REPOSITORY / name, folder / name)
 
 
 def _for_registries() -> dict[str, str]:

@@ -1,9 +1,10 @@
 """The commands of a page of the documents: each block that follows ``<!-- step: NAME -->``."""
 
 import re
-from pathlib import Path
 
-DOCS = Path(__file__).parents[2] / "docs"
+from tests.support.paths import REPOSITORY
+
+DOCS = REPOSITORY / "docs"
 _STEP = re.compile(r"^<!-- step: ([^\n]+) -->\n```bash\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 

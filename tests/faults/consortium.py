@@ -18,6 +18,7 @@ from tests.faults.scene import Scene
 from tests.integration.flower_rig import FlowerRig
 from tests.integration.orchestrator_rig import NETWORKS, Network
 from tests.node_settings import set_settings
+from tests.support.paths import REPOSITORY
 from tier_global.flower.bundle import installed_bundle
 
 NODES = NETWORKS[:2]
@@ -26,7 +27,7 @@ JOB_S = 1.0
 """How long a node trains or evaluates."""
 TICK_S = 0.2
 """A round here is made of processes that take seconds to start: whoever looks more often slows it down."""
-INNER_DOUBLE = Path(__file__).parents[1] / "integration" / "inner_double.py"
+INNER_DOUBLE = REPOSITORY / "tests/integration/inner_double.py"
 
 
 @dataclass

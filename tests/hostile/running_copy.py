@@ -17,6 +17,7 @@ from contracts.deployment import Deployment
 from deploy.local.layout import Layout
 from deploy.local.profile import NETWORK_NAMES
 from tests.integration.api_operations import Operation, operations
+from tests.support.paths import REPOSITORY
 from tier_global.commands.sign_in import sign_in
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
@@ -24,7 +25,7 @@ from tier_global.node.config import NodeConfig
 TIMEOUT_S = 60.0
 HOSTILE, VICTIM = NETWORK_NAMES[-1], NETWORK_NAMES[0]
 """The network that attacks, and the one whose things it is after."""
-_DESCRIPTION = Path(__file__).parents[2] / "docs" / "openapi.json"
+_DESCRIPTION = REPOSITORY / "docs" / "openapi.json"
 
 
 @dataclass(frozen=True)

@@ -13,10 +13,10 @@ from typing import Any
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.local import random_llama
+from tests.support.paths import REPOSITORY
 from tier_local.commands import genesis
 from tier_local.learning.model_cache import add
 
-REPOSITORY = Path(__file__).parent.parent.parent
 COMMAND = (sys.executable, "-m", "tier_local")
 LABELS = "ab"
 _LETTER_OF_LABEL = {"a": "x", "b": "y"}

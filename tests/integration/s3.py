@@ -18,9 +18,10 @@ from contracts.patience import patiently
 from deploy.local.ports import free_ports
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.space import Space
+from tests.support.paths import REPOSITORY
 
 KEY, SECRET = "collegium", "the secret of a test"
-PROGRAM = shutil.which("minio") or shutil.which(Path(__file__).parents[2] / "var" / "s3" / "bin" / "minio")
+PROGRAM = shutil.which("minio") or shutil.which(REPOSITORY / "var" / "s3" / "bin" / "minio")
 START_TIMEOUT_S = 120.0
 
 

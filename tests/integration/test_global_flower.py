@@ -26,6 +26,7 @@ from tests.integration.certificates import self_signed
 from tests.integration.flower_rig import SUPERLINK, FlowerRig, until
 from tests.integration.hub_double import TOKEN_TEXT, HubDouble
 from tests.node_settings import set_settings
+from tests.support.paths import REPOSITORY
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key, public_flower_key
 from tier_global.node.config import NodeConfig
@@ -185,7 +186,7 @@ def write_node(consortium: Consortium, node: str, name: str = "", **settings: ob
         "rpc_url": consortium.world.anvil.rpc_url,
         "deployment_file": str(consortium.folder / "deployment.json"),
         "state_folder": "state",
-        "inner_command": [sys.executable, str(Path(__file__).with_name("inner_double.py"))],
+        "inner_command": [sys.executable, str(REPOSITORY / "tests/integration/inner_double.py")],
         "declares_status": False,
         "allowed_bundles": [installed_bundle()],
         **settings,

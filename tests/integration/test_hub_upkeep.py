@@ -26,6 +26,7 @@ from tests.integration.databases import all_rows
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS
 from tests.integration.test_orchestrator_enrolment import ACCOUNT, FLOWER_KEY, invite, statement
+from tests.support.paths import REPOSITORY
 
 RELAYER = "0x" + "c0" * 20
 
@@ -161,7 +162,7 @@ def test_what_ends_is_said_weeks_before(
 
 
 def test_the_gas_of_a_round_is_not_underrated() -> None:
-    measured = json.loads((Path(__file__).parents[2] / "contracts" / "evm" / "gas.json").read_text())
+    measured = json.loads((REPOSITORY / "contracts" / "evm" / "gas.json").read_text())
     assert max(measured.values()) <= endings.ROUND_GAS
 
 

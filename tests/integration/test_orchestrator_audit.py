@@ -35,6 +35,8 @@ from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import DOMAIN, Rig, confirm_link
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS, NETWORKS
 
+pytestmark = pytest.mark.both_databases
+
 ENTRY = AuditEntry(
     time_unix_s=1, principal="a", role="admin", operation="o", outcome="done", correlation_id="c"
 )

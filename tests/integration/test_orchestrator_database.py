@@ -28,6 +28,8 @@ from orchestrator.projection.state import (
 from tests.integration.databases import Databases, SqliteDatabases
 from tests.integration.orchestrator_rig import task_terms
 
+pytestmark = pytest.mark.both_databases
+
 NODE = "0x" + "ab" * 20
 OTHER = "0x" + "cd" * 20
 DIGEST = "0x" + "ef" * 32

@@ -7,7 +7,6 @@ Asked on each database: what one of them takes as text, the other may not.
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,8 +14,9 @@ import pytest
 from orchestrator.web.problems import Problem
 from tests.integration.databases import Databases, all_rows
 from tests.integration.orchestrator_double_rig import Rig
+from tests.support.paths import REPOSITORY
 
-CORPUS = json.loads(Path(__file__).with_name("hostile_requests.json").read_text())
+CORPUS = json.loads((REPOSITORY / "tests/integration/hostile_requests.json").read_text())
 
 
 @pytest.fixture(scope="module")

@@ -17,6 +17,8 @@ from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import NETWORKS
 
+pytestmark = pytest.mark.both_databases
+
 DEADLINE_S = 60.0
 
 

@@ -14,6 +14,8 @@ from orchestrator.worker.loop import Worker
 from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import LEASE_S, Rig
 
+pytestmark = pytest.mark.both_databases
+
 
 @pytest.fixture
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:

@@ -22,6 +22,8 @@ from tests.integration.postgresql import PostgresqlServer, running_postgresql
 from tests.integration.postgresql_pool import DatabasePool
 from tests.integration.test_orchestrator_worker import Running, eventually, indexed
 
+pytestmark = pytest.mark.both_databases
+
 MOST_CONNECTIONS = 15
 """SQLAlchemy's own, of one process."""
 

@@ -35,6 +35,8 @@ from tests.integration.outbox_rig import (
     queue_two,
 )
 
+pytestmark = pytest.mark.both_databases
+
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:

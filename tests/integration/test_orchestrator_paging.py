@@ -38,6 +38,8 @@ from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import task_terms
 
+pytestmark = pytest.mark.both_databases
+
 COUNT = 7
 DIGEST = sha256_digest(b"x")
 AUDITED = {

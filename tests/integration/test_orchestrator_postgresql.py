@@ -27,6 +27,8 @@ from tests.integration.databases import PostgresqlDatabases
 from tests.integration.postgresql import SUPERUSER, PostgresqlServer
 from tests.integration.postgresql_pool import DatabasePool
 
+pytestmark = pytest.mark.both_databases
+
 DEADLINE_S = 1.0
 PGBOUNCER = Path("/usr/sbin/pgbouncer")
 

@@ -17,6 +17,8 @@ from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import Rig
 from tests.integration.orchestrator_rig import BY_ADDRESS, GENESIS, REPORT, adapter, task_spec
 
+pytestmark = pytest.mark.both_databases
+
 DAY_S = 24 * 3600
 KEPT_S = 30 * DAY_S
 

@@ -25,6 +25,8 @@ from tests.integration.databases import Databases
 from tests.integration.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.integration.orchestrator_rig import ADMIN, GENESIS, NETWORKS
 
+pytestmark = pytest.mark.both_databases
+
 NODE, OTHER = (network.address for network in NETWORKS[:2])
 FEW = 3
 

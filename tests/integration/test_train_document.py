@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from deploy.local import random_llama
+from tests.support.paths import REPOSITORY
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "train.md"
+DOCUMENT = REPOSITORY / "docs" / "train.md"
 
 
 def write_records(file: Path, columns: str, encoding: str) -> None:

@@ -6,7 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import REPOSITORY
+
 PACKAGES = ("contracts", "tier_local", "tier_global", "orchestrator", "deploy")
 NOT_NEEDED = ("torch", "web3", "sqlalchemy", "fastapi", "flwr", "nvflare")
 
@@ -15,9 +16,9 @@ def test_the_verifier_runs_after_a_plain_install(tmp_path: Path) -> None:
     source = tmp_path / "source"
     unwanted = shutil.ignore_patterns("node_modules", "__pycache__", "out", "cache")
     for package in PACKAGES:
-        shutil.copytree(ROOT / package, source / package, ignore=unwanted)
+        shutil.copytree(REPOSITORY / package, source / package, ignore=unwanted)
     for file in ("pyproject.toml", "README.md", "LICENSE"):
-        shutil.copy(ROOT / file, source / file)
+        shutil.copy(REPOSITORY / file, source / file)
     run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"])
     bin_folder = tmp_path / "venv" / "bin"
     # This environment's pip, because to install another takes seconds.

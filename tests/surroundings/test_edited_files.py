@@ -12,6 +12,7 @@ from contracts.settings_file import commented
 from orchestrator.commands.inputs import object_in
 from orchestrator.commands.output import CommandError
 from orchestrator.common.private_files import PrivateFileError, read_private
+from tests.support.paths import REPOSITORY
 from tests.unit.test_global_node_files import CONFIG
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
@@ -25,7 +26,7 @@ from tier_local.task_files import read_draft
 HOSPITAL = {"name": "nord", "network": "aurora", "authority": "00" * 32, "data_folder": 'Befunde "Süd"\\'}
 NETWORK = {"name": "Süd", "environment": "production", "admin_kit": "kit", "sites": [{"name": "nord"}]}
 NODE = commented(NodeConfig, CONFIG) + "[network]\n" + commented(Network, NETWORK)
-DRAFT = Path(__file__).parents[2] / "deploy" / "local" / "tiny_task.json"
+DRAFT = REPOSITORY / "deploy/local/tiny_task.json"
 FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
     "node.toml": (NODE, NodeConfig.load),
     "network.toml": (NODE, Network.read),

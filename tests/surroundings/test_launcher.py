@@ -10,6 +10,7 @@ import pytest
 
 from tests.chain.provider import KEY
 from tests.integration.s3 import S3Server
+from tests.support.paths import REPOSITORY
 
 DEAD_PROXY = "http://127.0.0.1:9"
 
@@ -25,7 +26,7 @@ def test_the_whole_path(tmp_path: Path, s3: S3Server) -> None:
             *(sys.executable, "-m", "tests.surroundings.launcher_behind_provider"),
             *("--profile", "tiny", "--folder", run, "--model-cache", tmp_path / "models"),
         ],
-        cwd=Path(__file__).parents[2],
+        cwd=REPOSITORY,
         env=environment | dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "all_proxy"), DEAD_PROXY),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

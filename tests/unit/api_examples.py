@@ -1,13 +1,13 @@
 """Whole answers of the hub for tests that care for a few of their fields."""
 
 import json
-from pathlib import Path
 from typing import Any
 
 from contracts.api.rounds import RoundAnswer
 from contracts.views import RoundView
+from tests.support.paths import REPOSITORY
 
-DESCRIPTION = json.loads((Path(__file__).parents[2] / "docs" / "openapi.json").read_text())
+DESCRIPTION = json.loads((REPOSITORY / "docs" / "openapi.json").read_text())
 
 
 def _example(path: str) -> dict[str, Any]:

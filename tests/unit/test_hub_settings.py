@@ -12,6 +12,7 @@ from deploy.hub.units import units
 from orchestrator.common.settings_file import USUAL_FILE
 from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings, SettingsError, load_settings, settings_of
+from tests.support.paths import REPOSITORY
 
 
 @pytest.fixture
@@ -68,7 +69,7 @@ def test_a_new_file_explains_every_setting_and_shows_what_holds(config: Path) ->
 
 
 def test_the_page_is_what_the_code_says() -> None:
-    assert (Path(__file__).parents[2] / "docs" / "settings.md").read_text() == settings_page(), "make tables"
+    assert (REPOSITORY / "docs" / "settings.md").read_text() == settings_page(), "make tables"
 
 
 def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from contracts import files
+from tests.support.paths import REPOSITORY
 from tests.unit.local_policies import PARENT_DIGEST
 from tier_local import egress
 from tier_local.budgets import has_left, mu_squared_of_year, steps_of_day, steps_of_task
@@ -32,7 +33,6 @@ from tier_local.errors import Refused
 from tier_local.rules import Rule
 
 TASK = "0x" + "11" * 32
-REPOSITORY = Path(__file__).parent.parent.parent
 
 
 def work(time_unix_s: int = 1000, steps: int = 5, task: str = TASK) -> Work:

@@ -14,6 +14,7 @@ import pytest
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidTaskSpec
 from contracts.task import TaskSpec
+from tests.support.paths import REPOSITORY
 from tests.unit.local_policies import (
     FLOOR,
     MANIFEST,
@@ -489,14 +490,14 @@ except (MemoryError, RuntimeError) as error:
 
 
 def test_torch_meets_the_memory_limit() -> None:
-    script = LIMITED.format(repository=str(Path(__file__).parent.parent.parent), most=1 << 31)
+    script = LIMITED.format(repository=str(REPOSITORY), most=1 << 31)
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert (done.stdout, done.returncode) == ("memory\n", 0), done.stderr
 
 
 def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
     script = (
-        f"import sys, os; sys.path.insert(0, {str(Path(__file__).parent.parent.parent)!r})\n"
+        f"import sys, os; sys.path.insert(0, {str(REPOSITORY)!r})\n"
         "from tier_local.policy import Resources\n"
         "from tier_local.resources import limit_memory, refusal_of\n"
         "import numpy\n"
@@ -511,7 +512,7 @@ def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
 
 def test_more_than_the_machine_has_is_refused_before_the_kernel_kills() -> None:
     script = (
-        f"import sys; sys.path.insert(0, {str(Path(__file__).parent.parent.parent)!r})\n"
+        f"import sys; sys.path.insert(0, {str(REPOSITORY)!r})\n"
         "from tier_local import resources\n"
         "import numpy\n"
         "free = min(resources._free_bytes())\n"

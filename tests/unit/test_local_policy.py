@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from contracts.digests import ZERO_DIGEST
+from tests.support.paths import REPOSITORY
 from tests.unit.local_policies import policy_fields
 from tier_local.errors import ExitCode, Refused
 from tier_local.policy import (
@@ -23,7 +24,7 @@ from tier_local.policy import (
 )
 from tier_local.rules import Rule
 
-DOCUMENT = Path(__file__).parent.parent.parent / "docs" / "policy.md"
+DOCUMENT = REPOSITORY / "docs" / "policy.md"
 OTHER_DIGEST = "0x" + "ee" * 32
 MONDAY_NOON = datetime(2026, 6, 1, 12, tzinfo=UTC).timestamp()
 

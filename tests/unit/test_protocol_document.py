@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, get_args
 
 import numpy as np
@@ -16,9 +15,10 @@ from contracts.manifest import Manifest, Tensors
 from contracts.parent import Parent, next_parent
 from contracts.phase import Phase
 from contracts.task import TaskSpec
+from tests.support.paths import REPOSITORY
 from tests.unit.protocol_examples import DEPLOYMENT, address, digest
 
-PAGE = (Path(__file__).parents[2] / "docs" / "protocol.md").read_text()
+PAGE = (REPOSITORY / "docs" / "protocol.md").read_text()
 RULES = [
     {"rule": "mean"},
     {"rule": "weighted_mean"},

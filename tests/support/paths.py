@@ -1,0 +1,5 @@
+"""Paths in the repository that tests read."""
+
+from pathlib import Path
+
+REPOSITORY = Path(__file__).parents[2]
