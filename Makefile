@@ -61,7 +61,7 @@ s3-server: ## install MinIO into var/s3 for the tests of S3, with micromamba; wi
 
 .PHONY: demo
 demo: setup ## run the main job on real parts; DATA=file, MODEL=folder-or-name, INNER=deployed, POISON=1, MONEY=1, BASELINES=1, KEEP=1, SEED=n, FOLDER=dir
-	$(BIN)/python -m deploy.local --folder $(FOLDER) --seed $(SEED) \
+	$(BIN)/python -m deploy.demo --folder $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
 	  $(if $(INNER),--inner $(INNER)) \
 	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
@@ -142,8 +142,8 @@ test-hostile: setup ## a running copy under attack by a stranger, a thief, a net
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/hostile $(PYTEST_ARGS)
 
 .PHONY: test-surroundings
-test-surroundings: setup s3-server tests/surroundings/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
-	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/test_outgoing_http.py tests/surroundings $(PYTEST_ARGS)
+test-surroundings: setup s3-server tests/compatibility/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
+	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/collegium/http/test_outgoing_http.py tests/compatibility $(PYTEST_ARGS)
 
 .PHONY: test-fast
 test-fast: setup ## unit and property tests only
@@ -169,7 +169,7 @@ check: setup ## format, lint, types, import directions
 check-deep: setup ## 10,000 fuzz runs, long invariant sequences, 2,000 x 200 calls of the differential test, models of four families, all of the hub and every fault on both databases; hours
 	cd $(EVM) && FOUNDRY_PROFILE=deep $(FORGE) test --offline
 	COLLEGIUM_DEEP=1 $(BIN)/pytest --timeout=14400 tests/chain/test_protocol_differential.py
-	COLLEGIUM_DEEP=1 $(BIN)/pytest tests/integration/test_orchestrator_*.py tests/integration/test_real_models.py
+	COLLEGIUM_DEEP=1 $(BIN)/pytest tests/integration/test_orchestrator_*.py tests/integration/tier_local/training/test_real_models.py
 	COLLEGIUM_DEEP=1 $(MAKE) test-faults
 
 .PHONY: coverage-contracts
@@ -195,7 +195,7 @@ format: setup ## format Python and Solidity, fix what ruff can fix
 
 .PHONY: openapi
 openapi: setup ## rewrite docs/openapi.json, the committed description of the REST API
-	$(BIN)/python -m tests.api_description
+	$(BIN)/python -m tests.support.api_description
 
 .PHONY: pictures
 pictures: setup ## a picture of every page of the dashboard, into docs/pictures; needs Chromium, and looks best with the font Inter
@@ -203,7 +203,7 @@ pictures: setup ## a picture of every page of the dashboard, into docs/pictures;
 
 .PHONY: tables
 tables: setup ## write the pages that are made from the code
-	$(BIN)/python -m tier_local.messages > docs/inner-messages.md
+	$(BIN)/python -m tier_local.nvflare_patches.messages > docs/inner-messages.md
 	$(BIN)/python -m deploy.hub.settings_file > docs/settings.md
 	$(BIN)/python -m deploy.network.reference > docs/settings-network.md
 
@@ -213,7 +213,7 @@ artifacts: setup ## compile the contracts and rewrite the committed ABI and byte
 
 .PHONY: explorer-input
 explorer-input: setup ## write what a block explorer needs to verify the sources; DEPLOYMENT=file, OUT=dir, COLLEGIUM_RPC_URL in the environment
-	$(BIN)/python -m contracts.explorer --deployment '$(DEPLOYMENT)' --out '$(OUT)'
+	$(BIN)/python -m collegium.chain.explorer --deployment '$(DEPLOYMENT)' --out '$(OUT)'
 
 $(TOOLS)/.ready: deploy/tools.txt
 	$(PYTHON) -m venv --clear $(TOOLS)

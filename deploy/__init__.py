@@ -1,5 +1,5 @@
 """How Collegium is run: the hub's machine, and the one-machine launcher."""
 
-from contracts.collecting import spare_imports_of_program
+from collegium.system.gc_tuning import spare_imports_of_program
 
 spare_imports_of_program()

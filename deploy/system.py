@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from collegium.system.privileges import Account
 from contracts.errors import ContractViolation
-from contracts.owner import Account
 
 SYSTEM_UNITS = Path("/etc/systemd/system")
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"

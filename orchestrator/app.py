@@ -11,10 +11,7 @@ from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
 from starlette.types import Lifespan, Receive, Scope, Send
 
-from contracts.deployment import Deployment
-from orchestrator.absences import routes as absences
-from orchestrator.access.throttle import Throttle
-from orchestrator.access.turns import THREADS
+from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts import routes as artifact_router
 from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.ports import ArtifactStore
@@ -22,6 +19,7 @@ from orchestrator.artifacts.uploads import Uploads
 from orchestrator.audit import routes as audit
 from orchestrator.audit.middleware import AuditMiddleware
 from orchestrator.audit.service import AuditService
+from orchestrator.chain.outbox import routes as intents
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.composition import (
@@ -32,21 +30,21 @@ from orchestrator.composition import (
     open_outlet,
     open_signers,
 )
-from orchestrator.council import routes as council
-from orchestrator.council import task_routes as task_orders
 from orchestrator.database import Records
-from orchestrator.drafts import routes as drafts
-from orchestrator.enrolment import routes as enrolment
 from orchestrator.events import routes as events
 from orchestrator.events.feed import EventFeed
+from orchestrator.events.webhooks import routes as webhooks
+from orchestrator.governance.council import routes as council
+from orchestrator.governance.council import task_routes as task_orders
+from orchestrator.governance.drafts import routes as drafts
+from orchestrator.governance.enrolment import routes as enrolment
+from orchestrator.governance.members import declaration_routes as declarations
+from orchestrator.governance.members import routes as nodes
+from orchestrator.governance.members import withdrawal_routes as withdrawals
 from orchestrator.identity import people_routes as people
 from orchestrator.identity import session_routes as sessions
 from orchestrator.identity import sign_in_routes as sign_in
 from orchestrator.identity import token_routes as tokens
-from orchestrator.members import declaration_routes as declarations
-from orchestrator.members import routes as nodes
-from orchestrator.members import withdrawal_routes as withdrawals
-from orchestrator.messages import routes as messages
 from orchestrator.models import evaluation_routes as evaluations
 from orchestrator.models import routes as models
 from orchestrator.monitoring import health, metrics
@@ -55,21 +53,23 @@ from orchestrator.monitoring.metrics import HubCollector, Metrics
 from orchestrator.monitoring.observation import ObservationMiddleware
 from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
-from orchestrator.outbox import routes as intents
-from orchestrator.overview import routes as overview
-from orchestrator.papers import routes as papers
-from orchestrator.remarks import routes as remarks
+from orchestrator.reports.compliance import routes as papers
+from orchestrator.reports.overview import routes as overview
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
+from orchestrator.rounds.absences import routes as absences
+from orchestrator.rounds.comments import routes as remarks
+from orchestrator.rounds.messages import routes as messages
 from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
 from orchestrator.web import description, problems
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.access.concurrency_limiter import THREADS
+from orchestrator.web.access.throttle import Throttle
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.deadlines import DeadlineMiddleware
 from orchestrator.web.headers import HeadersMiddleware
 from orchestrator.web.heads import HeadLimitMiddleware
 from orchestrator.web.response_cache import ResponseCache
-from orchestrator.webhooks import routes as webhooks
 
 _own_router = APIRouter(route_class=TokenFirst)
 _ROUTERS = (

@@ -2,9 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from contracts.deployment import Deployment
-from orchestrator.access.throttle import Throttle
-from orchestrator.access.turns import Places
+from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore
@@ -13,36 +11,38 @@ from orchestrator.artifacts.space import Space
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import AuditedRecords, AuditService
+from orchestrator.chain.outbox.gas_allowance import GasAllowance
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
-from orchestrator.council.service import OrderService
 from orchestrator.database import DatabaseRecords, Records, open_records
-from orchestrator.drafts.service import DraftService
-from orchestrator.enrolment.service import EnrolmentService
 from orchestrator.events.feed import EventFeed
-from orchestrator.idempotency.service import IdempotencyService
+from orchestrator.events.webhooks.deliveries import WebhookDeliveries
+from orchestrator.events.webhooks.http import HttpReceivers
+from orchestrator.events.webhooks.ports import WebhookReceivers
+from orchestrator.events.webhooks.service import WebhookKey, WebhookService
+from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.drafts.service import DraftService
+from orchestrator.governance.enrolment.service import EnrolmentService
+from orchestrator.governance.members.declarations import DeclarationService
+from orchestrator.governance.members.status import StatusService
+from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
-from orchestrator.members.declarations import DeclarationService
-from orchestrator.members.status import StatusService
-from orchestrator.members.withdrawals import WithdrawalService
-from orchestrator.messages.service import MessageService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions
-from orchestrator.outbox.gas_allowance import GasAllowance
-from orchestrator.papers.evidence import EvidenceService
-from orchestrator.remarks.service import RemarkService
+from orchestrator.reports.compliance.evidence import EvidenceService
+from orchestrator.rounds.comments.service import RemarkService
+from orchestrator.rounds.messages.service import MessageService
 from orchestrator.settings import Settings, SettingsError
+from orchestrator.web.access.concurrency_limiter import Places
+from orchestrator.web.access.throttle import Throttle
+from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.services import Services
-from orchestrator.webhooks.deliveries import WebhookDeliveries
-from orchestrator.webhooks.http import HttpReceivers
-from orchestrator.webhooks.ports import WebhookReceivers
-from orchestrator.webhooks.service import WebhookKey, WebhookService
 
 
 @dataclass(frozen=True)

@@ -3,8 +3,8 @@
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from orchestrator.access.throttle import Limits
 from orchestrator.identity.single_sign_on import RoleMap
+from orchestrator.web.access.throttle import Limits
 
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider

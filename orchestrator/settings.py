@@ -12,15 +12,15 @@ from urllib.parse import quote, unquote, urlsplit
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
-from contracts.deployment import Deployment
-from contracts.owner import UnsafePath, require_root_only
-from contracts.settings_file import read_values
-from orchestrator.access.throttle import Limits
+from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.settings_file import read_values
+from contracts.protocol.deployment import Deployment
 from orchestrator.chain.ports import OutboxRules
 from orchestrator.common.private_files import PrivateFileError, read_private
 from orchestrator.common.settings_file import settings_file
 from orchestrator.identity.single_sign_on import RoleMap
 from orchestrator.options import ARTIFACT_DAILY_BYTES, ARTIFACT_RETENTION_DAYS, NODE_GAS_DAILY, AppOptions
+from orchestrator.web.access.throttle import Limits
 
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider

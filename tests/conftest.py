@@ -14,11 +14,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 if TYPE_CHECKING:
-    from tests.integration.dashboard_story import Story
-    from tests.integration.databases import Databases
-    from tests.integration.postgresql import PostgresqlServer
-    from tests.integration.postgresql_pool import DatabasePool
-    from tests.integration.s3 import S3Server
+    from tests.support.dashboard_story import Story
+    from tests.support.databases import Databases
+    from tests.support.postgresql import PostgresqlServer
+    from tests.support.postgresql_pool import DatabasePool
+    from tests.support.s3 import S3Server
 
 # No test looks at a clock: on a busy machine any example can take its time.
 settings.register_profile("collegium", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -94,7 +94,7 @@ def _is_other_kind(kind: str, case: str) -> bool:
 @pytest.fixture(scope="session")
 def postgresql() -> Iterator["PostgresqlServer"]:
     """A PostgreSQL server for the session. Without one the test is skipped, or fails where nothing may be."""
-    from tests.integration.postgresql import PostgresqlMissing, running_postgresql
+    from tests.support.postgresql import PostgresqlMissing, running_postgresql
 
     try:
         running = running_postgresql()
@@ -110,7 +110,7 @@ def postgresql() -> Iterator["PostgresqlServer"]:
 @pytest.fixture(scope="session")
 def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator["S3Server"]:
     """An S3 server for the session. Without one the test is skipped, or fails where nothing may be."""
-    from tests.integration.s3 import PROGRAM, running_s3
+    from tests.support.s3 import PROGRAM, running_s3
 
     if PROGRAM is None and not os.environ.get("COLLEGIUM_NO_SKIPS"):
         pytest.skip("there is no S3 server: `make s3-server` installs one")
@@ -121,8 +121,8 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator["S3Server"]:
 @pytest.fixture(scope="session")
 def postgresql_pool(postgresql: "PostgresqlServer") -> "DatabasePool":
     """Migrated databases on that server."""
-    from tests.integration.databases import migrated_template
-    from tests.integration.postgresql_pool import DatabasePool
+    from tests.support.databases import migrated_template
+    from tests.support.postgresql_pool import DatabasePool
 
     return DatabasePool(postgresql, migrated_template(postgresql))
 
@@ -140,7 +140,7 @@ def module_databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
 
 
 def _databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
-    from tests.integration.databases import PostgresqlDatabases, SqliteDatabases
+    from tests.support.databases import PostgresqlDatabases, SqliteDatabases
 
     made: Databases = SqliteDatabases()
     if request.param == "postgresql":
@@ -152,7 +152,7 @@ def _databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
 @pytest.fixture(scope="session")
 def namespaces() -> None:
     """For tests that need network namespaces. Without them they are skipped, or fail where nothing may be."""
-    from tests.integration.network_hosts import why_impossible
+    from tests.support.network_hosts import why_impossible
 
     if (reason := why_impossible()) is not None:
         if os.environ.get("COLLEGIUM_NO_SKIPS"):
@@ -163,7 +163,7 @@ def namespaces() -> None:
 @pytest.fixture
 def story(tmp_path: Path) -> Iterator["Story"]:
     """What a dashboard shows, told step by step."""
-    from tests.integration.dashboard_story import Story
+    from tests.support.dashboard_story import Story
 
     story = Story(tmp_path)
     yield story

@@ -3,9 +3,9 @@
 import os
 from pathlib import Path
 
-from contracts import key_file
-from contracts.files import partial, write_whole
-from contracts.signatures import address_of, new_private_key
+from collegium.chain import key_file
+from collegium.system.files import partial, write_whole
+from contracts.protocol.signatures import address_of, new_private_key
 from tier_global.errors import UnsafeKeyFile
 
 

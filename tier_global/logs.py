@@ -4,7 +4,7 @@ import logging
 import sys
 from types import TracebackType
 
-from contracts.hostile_text import printable, shortened
+from contracts.sanitize import printable, shortened
 
 
 def show_logs() -> None:

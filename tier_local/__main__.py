@@ -3,7 +3,7 @@
 import argparse
 import sys
 
-from tier_local.processes import ParentGone, follow_parent
+from collegium.system.processes import ParentGone, follow_parent
 
 
 def _follow_parent() -> None:
@@ -21,6 +21,6 @@ def _follow_parent() -> None:
 if __name__ == "__main__":
     # Before the imports of the rest, which take a second: a parent that dies meanwhile leaves no orphan.
     _follow_parent()
-    from tier_local.cli import main
+    from tier_local.cli.jobs import main
 
     sys.exit(main())

@@ -8,15 +8,15 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from contracts.files import PARTIAL, partial
-from contracts.text_file import MOST_BYTES, read_text
+from collegium.system.files import PARTIAL, partial
+from collegium.system.text_file import MOST_BYTES, read_text
 from tier_local.errors import BadInput
 
 _PIECE_BYTES = 1 << 20
 
 
 def replace_quickly(path: Path, data: bytes) -> None:
-    """As ``contracts.files.write_whole``, but not waiting for the disk: for progress rewritten all the time.
+    """As ``collegium.system.files.write_whole``, but not waiting for the disk: for progress rewritten all the time.
 
     Where ``path`` is a link, the file that it names is replaced.
     """
@@ -42,7 +42,7 @@ def read_input(path: Path, what: str) -> bytes:
 
 
 def read_edited(path: Path, what: str, most_bytes: int = MOST_BYTES) -> str:
-    """The text of a file that people edit, as ``contracts.text_file`` reads it. Raises BadInput."""
+    """The text of a file that people edit, as ``collegium.system.text_file`` reads it. Raises BadInput."""
     try:
         return read_text(path, most_bytes)
     except OSError as error:

@@ -5,9 +5,9 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError, model_validator
 
+from collegium.system.settings_file import InvalidSettings, below, read_settings, require_safe_paths
 from contracts.digests import Digest
-from contracts.hostile_text import first_fault
-from contracts.settings_file import InvalidSettings, below, read_settings, require_safe_paths
+from contracts.sanitize import first_fault
 from tier_local.errors import BadInput
 from tier_local.files import read_edited
 

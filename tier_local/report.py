@@ -9,8 +9,8 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from collegium.system.files import write_whole
 from contracts.digests import Digest
-from contracts.files import write_whole
 from contracts.task.base_model import Precision
 from contracts.task.training import Schedule
 from tier_local.files import replace_quickly

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.errors import BrokenArithmetic, NotFinite
-from contracts.manifest import FloatArray, Tensors
 
 Wide = NDArray[np.float64]
 Kernel = Callable[[Sequence[FloatArray]], Wide]

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from contracts.adapter.manifest import FloatArray, Named, Tensors
 from contracts.aggregation import inner_products
 from contracts.aggregation.blocks import require_ieee_arithmetic
 from contracts.aggregation.coordinate_median import coordinate_median
@@ -25,7 +26,6 @@ from contracts.aggregation.spec import (
 from contracts.aggregation.trimmed_mean import trimmed_mean
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.errors import TensorMissing, TensorUnexpected, WrongDtype, WrongShape
-from contracts.manifest import FloatArray, Named, Tensors
 
 MAX_WEIGHT = 1 << 29
 """Weights stay below this: their products with a float32 are then exact in float64."""

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation.trimmed_mean import trimmed_mean
-from contracts.manifest import FloatArray, Tensors
 
 
 def coordinate_median(adapters_N: Sequence[Tensors]) -> dict[str, FloatArray]:

@@ -8,9 +8,9 @@ from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation.blocks import Wide
 from contracts.aggregation.exact_products import BITS, FLOAT64_BITS, product, round_to, unit_of
-from contracts.manifest import FloatArray, Tensors
 
 _A, _B = ".lora_A.weight", ".lora_B.weight"
 _MOST_CUBED_RANKS = 1 << 29

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from contracts.adapter.manifest import Tensors
 from contracts.aggregation.blocks import Wide, blocks
 from contracts.aggregation.exact_products import TERMS, blas_in_one_thread, product, round_to, unit_of
 from contracts.aggregation.factors import Stack, factor_names, rooms_for
-from contracts.manifest import Tensors
 
 
 def of_factors(adapters_N: Sequence[Tensors], parent: Tensors) -> Wide:

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation.blocks import Scratch, Wide, by_blocks
 from contracts.aggregation.spec import MILLION, Momentum, Nesterov
-from contracts.manifest import FloatArray, Tensors
 
 
 def new_momentum(

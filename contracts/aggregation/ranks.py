@@ -8,9 +8,9 @@ from collections.abc import Mapping
 
 import numpy as np
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation.factors import factor_names
 from contracts.aggregation.refit import refit
-from contracts.manifest import FloatArray, Tensors
 
 
 def at_rank_of(parent: Tensors, tensors: Tensors) -> Tensors:

@@ -16,10 +16,10 @@ from typing import cast
 
 import numpy as np
 
+from contracts.adapter.manifest import FloatArray, Named, Tensors
 from contracts.aggregation.blocks import Wide
 from contracts.aggregation.exact_products import blas_in_one_thread, product, round_to, unit_of
 from contracts.aggregation.factors import Stack, factor_names, rooms_for
-from contracts.manifest import FloatArray, Named, Tensors
 
 DAMPING = 2.0**-24
 """Of a row's square. What a row has outside the span of the others counts from 2^-12 of its length on."""

@@ -11,8 +11,8 @@ from functools import cache
 import numpy as np
 from numpy.typing import NDArray
 
+from contracts.adapter.manifest import FloatArray
 from contracts.errors import NotFinite
-from contracts.manifest import FloatArray
 
 SORTING_BLOCK = 1 << 13
 """Sixteen float32 rows of this length fit a core's cache."""

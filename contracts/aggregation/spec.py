@@ -13,7 +13,7 @@ from pydantic import Field, model_validator
 from contracts.part import Part
 
 MAX_CONTRIBUTIONS = 16
-"""The protocol's bound on the proposers of a round (``contracts.messages.MAX_PROPOSERS``)."""
+"""The protocol's bound on the proposers of a round (``contracts.protocol.messages.MAX_PROPOSERS``)."""
 MILLION = 1_000_000
 
 Weights = Literal["equal", "improvement"]

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation.blocks import Scratch, Wide, by_blocks
 from contracts.aggregation.sorting import SORTING_BLOCK, Sorter
-from contracts.manifest import FloatArray, Tensors
 
 
 def trimmed_mean(adapters_N: Sequence[Tensors], trim: int) -> dict[str, FloatArray]:

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation.blocks import Scratch, Wide, by_blocks
-from contracts.manifest import FloatArray, Tensors
 
 
 def weighted_mean(

@@ -4,9 +4,9 @@ from typing import Literal
 
 from pydantic import field_validator
 
-from contracts.absence import AbsenceReason
 from contracts.api.base import Answer
-from contracts.phase import Phase
+from contracts.protocol.absence import AbsenceReason
+from contracts.protocol.phase import Phase
 
 WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 

@@ -5,7 +5,7 @@ from typing import Literal, Self
 
 from contracts.api.base import Answer
 from contracts.api.models import AccuracyAnswer, ResultsAnswer
-from contracts.proportions import newcombe
+from contracts.api.proportions import newcombe
 
 Basis = Literal["same_test_set", "different_test_sets", "not_evaluated"]
 

@@ -4,7 +4,7 @@ from typing import Literal
 
 from contracts.api.base import AddressText, Answer
 from contracts.digests import Digest
-from contracts.orders import OrderFile
+from contracts.protocol.governance_actions import OrderFile
 
 OrderStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
 """Waiting: for signatures. Refused: by the chain; the signatures are still good until the order expires."""

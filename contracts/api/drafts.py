@@ -6,7 +6,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.api.base import AddressText, Answer, Integer
 from contracts.digests import Digest
-from contracts.terms import USUAL_TERMS, Terms
+from contracts.protocol.terms import USUAL_TERMS, Terms
 
 PlainRule = Literal["mean", "coordinate_median", "trimmed_mean"]
 """The rules that a form can name without parameters; the trimmed mean drops one value at each end."""

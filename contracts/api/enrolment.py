@@ -4,7 +4,7 @@ from typing import Literal
 
 from contracts.api.base import Answer, Name
 from contracts.digests import Digest
-from contracts.messages import Enrolment
+from contracts.protocol.messages import Enrolment
 
 EnrolmentStatus = Literal["pending", "approved", "refused", "ended"]
 

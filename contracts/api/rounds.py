@@ -7,7 +7,7 @@ from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema
 from contracts.api.base import AddressText, Answer
 from contracts.api.ledger import FaultAnswer, PointsAnswer
 from contracts.digests import Digest
-from contracts.phase import Phase
+from contracts.protocol.phase import Phase
 
 StandingName = Literal["unscored", "refused", "accepted", "broken", "undecided"]
 _PHASES = {phase.label: phase for phase in Phase}

@@ -4,7 +4,7 @@ from typing import Literal
 
 from contracts.api.base import AddressText, Amount, Answer
 from contracts.digests import Digest
-from contracts.terms import Terms
+from contracts.protocol.terms import Terms
 
 TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
 """Ending: cancelled, and its last round is still open."""

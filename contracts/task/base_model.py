@@ -76,7 +76,7 @@ class BaseModelSpec(Part):
     """The base model.
 
     ``digest`` covers all that decides what it computes: weights, configuration, tokenizer and chat template
-    (``tier_local.learning.model_files``). A network with another model finds out before it trains.
+    (``tier_local.training.model_files``). A network with another model finds out before it trains.
     """
 
     source: Source

@@ -12,13 +12,13 @@ from typing import Annotated, Literal, Self
 import rfc8785
 from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
 
+from contracts.adapter.manifest import MOMENTUM_PREFIX, Manifest
 from contracts.aggregation.factors import require_foldable
 from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterOptimiser
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpec
-from contracts.hostile_text import shown
-from contracts.manifest import MOMENTUM_PREFIX, Manifest
 from contracts.part import Part
+from contracts.sanitize import shown
 from contracts.task.adapter import Adapter, FullFineTuning, PrefixTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.data import ChoicesData, Data

@@ -32,7 +32,7 @@ class Training(Part):
     """AdamW (arXiv:1711.05101), from the parent's values and without a memory of earlier rounds.
 
     ``trainer`` is ``builtin`` or the name of training code that the hospitals have installed
-    (``tier_local.learning.trainers``). ``micro_batch_records`` of a batch are computed at a time, and
+    (``tier_local.training.trainers``). ``micro_batch_records`` of a batch are computed at a time, and
     ``checkpointing`` computes blocks a second time instead of keeping what they gave: both save memory and
     change no result but by rounding.
     """

@@ -11,9 +11,10 @@ from typing import Literal
 
 from pydantic import BaseModel, ValidationError
 
-from contracts.deployment import Deployment
-from contracts.files import PARTIAL
-from contracts.owner import create_folders, require_root_only
+from collegium.cli.output import bad_input
+from collegium.system.files import PARTIAL
+from collegium.system.privileges import create_folders, require_root_only
+from contracts.protocol.deployment import Deployment
 from deploy.hub import steps
 from deploy.hub.certificates import key_of
 from deploy.hub.database_copy import copy_name, save_database
@@ -21,9 +22,8 @@ from deploy.hub.folders import PRIVATE, PUBLIC, put
 from deploy.hub.settings_file import AUTHORITY
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.commands.output import bad_input
-from orchestrator.commands.server import require_no_restore
-from orchestrator.commands.users import User, acting_as, user_of
+from orchestrator.cli.server import require_no_restore
+from orchestrator.cli.users import User, acting_as, user_of
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings

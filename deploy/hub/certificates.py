@@ -21,10 +21,10 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from contracts.checks import RENEW_DAYS
-from contracts.owner import require_root_only
+from collegium.system.checks import RENEW_DAYS
+from collegium.system.privileges import require_root_only
 from deploy.hub.folders import PRIVATE, PUBLIC, put
-from orchestrator.commands.users import User, acting_as
+from orchestrator.cli.users import User, acting_as
 
 _CLOCK_SKEW = timedelta(days=1)
 _LONG = timedelta(days=3650)

@@ -5,22 +5,22 @@ from typing import Annotated
 
 from pydantic import BaseModel, Field
 
-from contracts.audit_check import AnchoredEpoch
-from contracts.checks import Check, failed, note, ok
-from contracts.deployment import Deployment
-from contracts.key_file import read_key
-from contracts.rpc.client import Rpc
-from contracts.rpc.evm_probe import probe_block_semantics
-from contracts.rpc.provider_check import check_provider
-from contracts.signatures import address_of
-from contracts.verify.anchors import read_anchors
-from contracts.verify.chain_source import ChainSource
-from contracts.verify.comparison import Comparison, Disagreement
-from contracts.verify.deployed import check_contracts
-from contracts.views import calldata
-from deploy.hub.endings import gas_ending, gas_price_wei, rounds_of_gas
+from collegium.chain.client import Rpc
+from collegium.chain.evm_probe import probe_block_semantics
+from collegium.chain.key_file import read_key
+from collegium.chain.provider_check import check_provider
+from collegium.cli.output import CommandError, bad_input
+from collegium.system.checks import Check, failed, note, ok
+from collegium.verify.anchors import read_anchors
+from collegium.verify.chain_source import ChainSource
+from collegium.verify.comparison import Comparison, Disagreement
+from collegium.verify.deployed import check_contracts
+from contracts.audit.integrity import AnchoredEpoch
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.signatures import address_of
+from contracts.protocol.views import calldata
+from deploy.hub.expiry_checks import gas_ending, gas_price_wei, rounds_of_gas
 from orchestrator.chain.deploy import deploy
-from orchestrator.commands.output import CommandError, bad_input
 from orchestrator.settings import Settings
 
 DEPLOYMENT_GAS = 30_000_000

@@ -8,13 +8,7 @@ from typing import Annotated
 
 import typer
 
-from contracts.checks import all_pass, words_of
-from deploy.hub.chain import Founding
-from deploy.hub.errors import in_words
-from deploy.hub.parts import COLLEGIUM, Part, addresses, become_part
-from deploy.hub.units import TARGET
-from orchestrator.commands.inputs import deployment_in
-from orchestrator.commands.output import (
+from collegium.cli.output import (
     Answer,
     CommandError,
     Commands,
@@ -24,7 +18,13 @@ from orchestrator.commands.output import (
     reporting,
     say,
 )
-from orchestrator.commands.server import ConfigOption, record_here, require_schema, settings_or_error
+from collegium.system.checks import all_pass, words_of
+from deploy.hub.chain import Founding
+from deploy.hub.errors import in_words
+from deploy.hub.parts import COLLEGIUM, Part, addresses, become_part
+from deploy.hub.units import TARGET
+from orchestrator.cli.inputs import deployment_in
+from orchestrator.cli.server import ConfigOption, record_here, require_schema, settings_or_error
 from orchestrator.common.settings_file import USUAL_FILE, settings_file
 from orchestrator.settings import Settings
 
@@ -114,7 +114,7 @@ def init(
 @app.command()
 def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
     """Try in small all that the hub will do, and say what to mend. Exit code 1: something failed."""
-    from contracts.checks import failed
+    from collegium.system.checks import failed
     from deploy.hub.doctor import examine
 
     try:
@@ -142,8 +142,8 @@ def start(
     from deploy.hub.ports import is_taken
     from deploy.hub.proxy import find_nginx
     from deploy.hub.supervisor import supervise
-    from orchestrator.commands.server import require_no_restore, require_strength
-    from orchestrator.commands.users import acting_as, user_of
+    from orchestrator.cli.server import require_no_restore, require_strength
+    from orchestrator.cli.users import acting_as, user_of
     from orchestrator.monitoring.logs import configure_logs
 
     if only in (Part.SUPERLINK, Part.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
@@ -176,7 +176,7 @@ def backup(
 ) -> Answer:
     """Save the hub, while it runs. Keep the keys elsewhere than the data."""
     from deploy.hub.backup import require_new, save_data, save_keys
-    from orchestrator.commands.users import acting_as, user_of
+    from orchestrator.cli.users import acting_as, user_of
 
     settings, config = _hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]

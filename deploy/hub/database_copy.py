@@ -11,10 +11,10 @@ from typing import BinaryIO
 
 from sqlalchemy import MetaData, make_url
 
-from contracts.files import written_whole
+from collegium.cli.output import CommandError
+from collegium.system.files import written_whole
 from deploy.hub.folders import sqlite_file
-from orchestrator.commands.output import CommandError
-from orchestrator.commands.users import acting_as, become, user_of
+from orchestrator.cli.users import acting_as, become, user_of
 from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings
 

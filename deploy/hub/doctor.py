@@ -17,28 +17,28 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from contracts.checks import Check, confinement_check, disk_check, failed, note, ok, validity_check
+from collegium.cli.output import CommandError
+from collegium.system.checks import Check, confinement_check, disk_check, failed, note, ok, validity_check
 from contracts.digests import sha256_digest
 from deploy.hub import certificates, steps
 from deploy.hub.chain import chain_checks, relayer_of
-from deploy.hub.endings import disk_ending, tokens_ending
 from deploy.hub.errors import in_words
+from deploy.hub.expiry_checks import disk_ending, tokens_ending
 from deploy.hub.folders import required, sqlite_file, superlink_folder, written_folders
 from deploy.hub.parts import Part, addresses, superlink_environment, write_flower_connection
 from deploy.hub.ports import is_taken
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.units import units
-from orchestrator.commands.output import CommandError
-from orchestrator.commands.server import require_no_restore, require_schema
-from orchestrator.commands.users import PROXY, SUPERLINK, acting_as, become, user_of
+from orchestrator.cli.server import require_no_restore, require_schema
+from orchestrator.cli.users import PROXY, SUPERLINK, acting_as, become, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files
-from orchestrator.flower.command import CONNECTION, run_flwr
-from orchestrator.flower.ports import FlowerError
+from orchestrator.database.lease.tables import ONLY_ROW, Lease
 from orchestrator.hardening import weaknesses
 from orchestrator.identity.tokens import TokenService
-from orchestrator.lease.tables import ONLY_ROW, Lease
+from orchestrator.rounds.flower.command import CONNECTION, run_flwr
+from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
 
 Checks = Iterator[Check]

@@ -4,13 +4,13 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from collegium.chain.key_file import ChainKeyError
+from collegium.cli.output import CommandError, ExitCode, bad_input
+from collegium.system.privileges import UnsafePath
 from contracts.errors import ContractViolation
-from contracts.key_file import ChainKeyError
-from contracts.owner import UnsafePath
 from deploy.system import SystemRefuses
 from orchestrator.chain.ports import CallRefused, ChainError
-from orchestrator.commands.output import CommandError, ExitCode, bad_input
-from orchestrator.commands.server import database_in_words
+from orchestrator.cli.server import database_in_words
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.settings import SettingsError
 

@@ -6,10 +6,10 @@ from typing import TypeVar
 
 from sqlalchemy import make_url
 
-from contracts.files import written_whole
-from contracts.owner import open_folder, require_root_only, resolve_folder
-from orchestrator.commands.output import bad_input
-from orchestrator.commands.users import SUPERLINK, User, acting_as, user_of
+from collegium.cli.output import bad_input
+from collegium.system.files import written_whole
+from collegium.system.privileges import open_folder, require_root_only, resolve_folder
+from orchestrator.cli.users import SUPERLINK, User, acting_as, user_of
 from orchestrator.settings import Settings
 
 PUBLIC, PRIVATE = 0o644, 0o600

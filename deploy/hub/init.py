@@ -8,17 +8,17 @@ from pathlib import Path
 
 import typer
 
-from contracts.deployment import Deployment
-from contracts.orders import MAX_MEMBERS
-from contracts.settings_file import read_values, require_known
+from collegium.cli.output import bad_input
+from collegium.system.settings_file import read_values, require_known
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
 from deploy.hub.chain import Founding
 from deploy.hub.folders import PRIVATE, make_folder, put, required
 from deploy.hub.settings_file import CERTIFICATE, first_settings, settings_text
 from deploy.system import alone_in
-from orchestrator.commands.inputs import address_in
-from orchestrator.commands.output import bad_input
-from orchestrator.commands.server import require_no_restore, trusting
+from orchestrator.cli.inputs import address_in
+from orchestrator.cli.server import require_no_restore, trusting
 from orchestrator.hardening import weaknesses
 from orchestrator.settings import Settings, settings_of
 

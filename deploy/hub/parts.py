@@ -10,14 +10,14 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NoReturn
 
-from contracts.confinement import UNCONFINED_VARIABLE
-from contracts.net.proxies import direct_to_loopback
+from collegium.http.proxies import direct_to_loopback
+from collegium.system.sandbox import UNCONFINED_VARIABLE
 from deploy.hub.certificates import key_of
 from deploy.hub.folders import PRIVATE, put, required, superlink_folder
 from deploy.hub.proxy import ProxySettings
-from orchestrator.commands import users
-from orchestrator.commands.server import require_no_restore
-from orchestrator.flower.command import CONNECTION
+from orchestrator.cli import users
+from orchestrator.cli.server import require_no_restore
+from orchestrator.rounds.flower.command import CONNECTION
 from orchestrator.settings import Settings
 
 COLLEGIUM = Path(sys.executable).with_name("collegium")

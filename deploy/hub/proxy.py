@@ -7,10 +7,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from string import Template
 
-from contracts.owner import require_root_only
+from collegium.cli.output import CommandError, bad_input
+from collegium.system.privileges import require_root_only
 from deploy.hub.folders import PUBLIC, proxy_folder, put, registered_nodes_folder, required
-from orchestrator.commands.output import CommandError, bad_input
-from orchestrator.commands.users import PROXY, user_of
+from orchestrator.cli.users import PROXY, user_of
 from orchestrator.settings import Settings
 
 TEMPLATE = Path(__file__).parents[1] / "proxy" / "nginx.conf.template"

@@ -11,10 +11,11 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import delete, select
 
-from contracts.audit import AuditRow
-from contracts.audit_check import RESTORE, Gap
-from contracts.rpc.client import Endpoints
-from contracts.settings_file import read_values
+from collegium.chain.client import Endpoints
+from collegium.cli.output import CommandError, ExitCode, bad_input
+from collegium.system.settings_file import read_values
+from contracts.audit.integrity import RESTORE, Gap
+from contracts.audit.log import AuditRow
 from deploy.hub import chain, steps
 from deploy.hub.backup import Backup, artifacts_of, key_files
 from deploy.hub.database_copy import copy_name, load_database
@@ -22,17 +23,18 @@ from deploy.hub.doctor import worker_runs
 from deploy.hub.folders import PUBLIC, make_folders, put, sqlite_file
 from deploy.hub.init import alone
 from deploy.hub.ports import is_taken
-from orchestrator.access.attempts import attempt_here
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.chain.factory import open_reader
-from orchestrator.commands.output import CommandError, ExitCode, bad_input
-from orchestrator.commands.server import restore_marker, trusting
-from orchestrator.commands.users import acting_as, user_of
+from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
+from orchestrator.cli.server import restore_marker, trusting
+from orchestrator.cli.users import acting_as, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
 from orchestrator.composition import open_artifacts, open_database
-from orchestrator.enrolment.tables import InviteRecord
+from orchestrator.database.lease.tables import Lease
+from orchestrator.events.webhooks.tables import Subscription
+from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import (
     ChallengeKeyRow,
     PasskeyRecord,
@@ -40,12 +42,10 @@ from orchestrator.identity.tables import (
     SessionRecord,
     TokenRecord,
 )
-from orchestrator.lease.tables import Lease
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revisions
-from orchestrator.outbox.tables import IntentRow, TransactionRow
 from orchestrator.settings import Settings, settings_of
-from orchestrator.webhooks.tables import Subscription
+from orchestrator.web.access.attempts import attempt_here
 from orchestrator.worker.indexer import Indexer
 
 

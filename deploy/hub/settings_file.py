@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from contracts.settings_file import commented, reference
+from collegium.system.settings_file import commented, reference
 from orchestrator.common.settings_file import USUAL_FILE
 from orchestrator.settings import Settings
 

@@ -9,8 +9,9 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import select
 
-from contracts.deployment import Deployment
-from contracts.signatures import new_private_key
+from collegium.cli.output import bad_input
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.signatures import new_private_key
 from deploy.hub import certificates, chain
 from deploy.hub.chain import Founding
 from deploy.hub.folders import PRIVATE, PUBLIC, make_folders, put, required
@@ -19,11 +20,9 @@ from deploy.hub.proxy import ProxySettings
 from deploy.hub.settings_file import AUTHORITY, CERTIFICATE
 from deploy.hub.units import units
 from deploy.system import make_user
-from orchestrator.access.attempts import attempt_here, attempting
 from orchestrator.audit.service import AuditedRecords
-from orchestrator.commands.output import bad_input
-from orchestrator.commands.server import record_here, require_schema
-from orchestrator.commands.users import HUB, PROXY, SUPERLINK, User, acting_as, user_of
+from orchestrator.cli.server import record_here, require_schema
+from orchestrator.cli.users import HUB, PROXY, SUPERLINK, User, acting_as, user_of
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
 from orchestrator.database.engine import open_engine
@@ -33,6 +32,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revision_of
 from orchestrator.settings import Settings
+from orchestrator.web.access.attempts import attempt_here, attempting
 
 Made = Iterator[str]
 """A line for each thing that was made, as soon as it is there."""

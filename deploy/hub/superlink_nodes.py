@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 from pydantic import BaseModel
 
-from orchestrator.flower.command import CONNECTION
+from orchestrator.rounds.flower.command import CONNECTION
 
 
 class Registration(BaseModel):

@@ -3,13 +3,13 @@
 from datetime import UTC, datetime
 from pathlib import Path
 
+from collegium.cli.output import bad_input
 from deploy.hub import chain, steps
 from deploy.hub.backup import save_data
 from deploy.hub.folders import make_folders
 from deploy.hub.init import alone
 from deploy.hub.restore import require_stopped
-from orchestrator.commands.output import bad_input
-from orchestrator.commands.server import require_no_restore
+from orchestrator.cli.server import require_no_restore
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 

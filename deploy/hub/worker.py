@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import typer
 
-from contracts.rpc.client import Endpoints, Rpc
+from collegium.chain.client import Endpoints, Rpc
+from collegium.cli.output import reporting
 from deploy.hub.errors import in_words
-from deploy.hub.upkeep import Upkeep
-from orchestrator.commands.output import reporting
-from orchestrator.commands.server import ConfigOption, become_hub, require_schema, require_strength
+from deploy.hub.maintenance import Upkeep
+from orchestrator.cli.server import ConfigOption, become_hub, require_schema, require_strength
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 from orchestrator.worker.loop import Worker, build_worker, run

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tier_local.cli.output import JsonOption, finish
 from tier_local.errors import ExitCode
-from tier_local.output import JsonOption, finish
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
-    from tier_local.consent import Finding
-    from tier_local.hospital import Hospital
-    from tier_local.policy import Policy
+    from tier_local.policy.consent import Finding
+    from tier_local.policy.schema import Policy
+    from tier_local.provisioning.hospital import Hospital
 
 app = typer.Typer(
     help="A hospital's site: make it, try it, run it.", add_completion=False, no_args_is_help=True
@@ -63,15 +63,15 @@ def init(
     as_json: JsonOption = False,
 ) -> None:
     """Make hospital.toml, a first policy, a key and its request; what is there stays."""
-    from contracts.owner import find_owner, resolve_folder
-    from contracts.settings_file import CONFIG_VARIABLE, usual_folder
+    from collegium.system.privileges import find_owner, resolve_folder
+    from collegium.system.settings_file import CONFIG_VARIABLE, usual_folder
     from deploy.network import units
     from deploy.network.machine import asked, by_owner_of, let_read, make_folder, owner_of, telling
     from deploy.system import SYSTEM_UNITS
-    from tier_local import hospital as hospitals
-    from tier_local.learning.model_cache import take
-    from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE
-    from tier_local.provision import read_request
+    from tier_local.provisioning import hospital as hospitals
+    from tier_local.provisioning.provision import read_request
+    from tier_local.training.model_cache import take
+    from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
     is_of_system = folder is None and os.geteuid() == 0
     with telling(as_json):
@@ -136,9 +136,9 @@ def init(
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Try what a round will need: policy, records, certificates, server, disk; of a task, one step."""
-    from contracts.checks import all_pass, words_of
+    from collegium.system.checks import all_pass, words_of
     from deploy.network.machine import telling
-    from tier_local.hospital_checks import hospital_checks
+    from tier_local.runners.hospital_checks import hospital_checks
 
     with telling(as_json):
         found = hospital_checks(*_opened(config, task))
@@ -151,8 +151,8 @@ def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOp
 def start(config: ConfigOption = None) -> None:
     """Take the network's answer if one has come, and run the site until it is stopped."""
     from deploy.network.machine import telling
-    from tier_local.hospital import ready_kit
-    from tier_local.participant import LOG_FILE, serve
+    from tier_local.provisioning.hospital import ready_kit
+    from tier_local.runners.participant import LOG_FILE, serve
 
     with telling(as_json=False):
         hospital, file = _settings(config)
@@ -175,9 +175,9 @@ def approve(
     DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
     """
     from deploy.network.machine import Failure, telling
-    from tier_local.approval import approve_task
-    from tier_local.commands import read_spec
-    from tier_local.task_review import describe_task, find_risks
+    from tier_local.policy.approval import approve_task
+    from tier_local.policy.task_review import describe_task, find_risks
+    from tier_local.runners.commands import read_spec
 
     with telling(as_json):
         digest = None if digest is None else _parse_digest(digest)
@@ -220,7 +220,7 @@ def revoke(
     DIGEST is the SHA-256 of the task's spec, as `collegium hospital tasks` lists it.
     """
     from deploy.network.machine import telling
-    from tier_local.approval import revoke_task
+    from tier_local.policy.approval import revoke_task
 
     with telling(as_json):
         digest = _parse_digest(digest)
@@ -235,8 +235,8 @@ def revoke(
 def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the tasks that the network offered, newest first, and those that you approved."""
     from deploy.network.machine import telling
-    from tier_local.approval import list_offers
-    from tier_local.policy_words import ANY_TASK_WARNING
+    from tier_local.policy.approval import list_offers
+    from tier_local.policy.description import ANY_TASK_WARNING
 
     with telling(as_json):
         hospital, _ = _settings(config)
@@ -269,7 +269,7 @@ def fetch_model(
 ) -> None:
     """Get a task's base model from where the task says, and see that it is the very same."""
     from deploy.network.machine import Failure, telling
-    from tier_local.hospital import fetch_base_model
+    from tier_local.provisioning.hospital import fetch_base_model
 
     with telling(as_json):
         hospital, _, spec = _opened(config, task)
@@ -290,8 +290,8 @@ def fetch_model(
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Make a new key and its request. The site works with the old one until the answer has come."""
     from deploy.network.machine import telling
-    from tier_local.hospital import new_request
-    from tier_local.provision import read_request
+    from tier_local.provisioning.hospital import new_request
+    from tier_local.provisioning.provision import read_request
 
     with telling(as_json):
         hospital, file = _settings(config)
@@ -316,9 +316,9 @@ def withdraw(
 ) -> None:
     """Never train or vote on some records again, and say which rounds they went into. It cannot be undone."""
     from deploy.network.machine import Failure, telling
-    from tier_local import consent
     from tier_local.errors import Refused
-    from tier_local.learning.records import HELDOUT_FILE, TRAINING_FILE, messages_by_line
+    from tier_local.policy import consent
+    from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, messages_by_line
 
     with telling(as_json):
         if not (records or line or heldout_line):
@@ -361,7 +361,7 @@ def withdraw(
 
 
 def _rounds_in_words(found: "Sequence[Finding]", unused: int, commands: Sequence[str]) -> Iterator[str]:
-    from tier_local.exchange import WORK_OF
+    from tier_local.job.exchange import WORK_OF
 
     for each in found:
         at, day = each.occasion, time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
@@ -378,9 +378,9 @@ def _rounds_in_words(found: "Sequence[Finding]", unused: int, commands: Sequence
 
 
 def _settings(config: Path | None) -> "tuple[Hospital, Path]":
-    from contracts.owner import become_owner_of
-    from contracts.settings_file import find_settings
-    from tier_local.hospital import Hospital
+    from collegium.system.privileges import become_owner_of
+    from collegium.system.settings_file import find_settings
+    from tier_local.provisioning.hospital import Hospital
 
     file = find_settings("hospital", config)
     become_owner_of(file)
@@ -388,8 +388,8 @@ def _settings(config: Path | None) -> "tuple[Hospital, Path]":
 
 
 def _opened(config: Path | None, task: Path | None) -> "tuple[Hospital, Path, TaskSpec | None]":
-    from tier_local.approval import list_offers
-    from tier_local.commands import read_spec
+    from tier_local.policy.approval import list_offers
+    from tier_local.runners.commands import read_spec
 
     # First: it is the caller's file, and root becomes the site's user.
     spec = None if task is None else read_spec(task)
@@ -410,7 +410,7 @@ def _parse_digest(text: str) -> str:
 def _read_policy(hospital: "Hospital") -> "Policy":
     from deploy.network.machine import Failure
     from tier_local.errors import Refused
-    from tier_local.policy import read_policy
+    from tier_local.policy.schema import read_policy
 
     try:
         return read_policy(hospital.policy_file)
@@ -421,7 +421,7 @@ def _read_policy(hospital: "Hospital") -> "Policy":
 def _find_offer(hospital: "Hospital", digest: str | None, policy: "Policy") -> "TaskSpec":
     """Return the offered spec with this digest; without a digest, the newest one that is not approved."""
     from deploy.network.machine import Failure
-    from tier_local.approval import list_offers
+    from tier_local.policy.approval import list_offers
 
     for spec in list_offers(hospital.state_folder):
         if spec.digest == digest or (digest is None and not policy.approves(spec.digest)):
@@ -434,7 +434,7 @@ def _find_offer(hospital: "Hospital", digest: str | None, policy: "Policy") -> "
 
 
 def _restart_hint(hospital: "Hospital") -> str:
-    from tier_local.reach import has_own_folder
+    from tier_local.runners.sandbox_profiles import has_own_folder
 
     if has_own_folder(hospital.site_file(), hospital.policy_file):
         return ""

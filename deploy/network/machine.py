@@ -15,12 +15,12 @@ from typing import Any, TypeVar
 import typer
 from pydantic import ConfigDict, TypeAdapter
 
-from contracts.api.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.system.privileges import become_owner_of, create_folders, find_owner, open_folder
 from contracts.errors import ContractViolation
-from contracts.owner import become_owner_of, create_folders, find_owner, open_folder
 from deploy.system import SYSTEM_PATH, administer, alone_in, make_user
+from tier_local.cli.output import fail
 from tier_local.errors import ExitCode, InnerRoundError
-from tier_local.output import fail
 
 _T = TypeVar("_T")
 _OTHERS_PASS = 0o711

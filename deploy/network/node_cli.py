@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
-from tier_global.commands import cli
-from tier_global.commands.member_commands import OwnerKeyOption
-from tier_global.commands.output import ConfigOption
-from tier_local.output import JsonOption, finish
+from tier_global.cli import cli
+from tier_global.cli.member_commands import OwnerKeyOption
+from tier_global.cli.output import ConfigOption
+from tier_local.cli.output import JsonOption, finish
 
 app = typer.Typer(help=cli.app.info.help, add_completion=False, no_args_is_help=True)
 
@@ -37,10 +37,10 @@ def init(
     as_json: JsonOption = False,
 ) -> None:
     """Make keys, federation, node.toml and units, and enrol. It asks what is missing; what is there stays."""
-    from contracts.invite import InvalidInvite, Invite
-    from contracts.net.authorities import CA_VARIABLE
-    from contracts.owner import resolve_folder
-    from contracts.settings_file import CONFIG_VARIABLE, usual_folder
+    from collegium.http.ca_bundle import CA_VARIABLE
+    from collegium.system.privileges import resolve_folder
+    from collegium.system.settings_file import CONFIG_VARIABLE, usual_folder
+    from contracts.protocol.invite import InvalidInvite, Invite
     from deploy.network import node_setup, units
     from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, telling
     from deploy.system import SYSTEM_UNITS
@@ -119,8 +119,8 @@ def init(
 
 def _read_own(file: str | Path) -> str:
     """Read a file that a prompt or the environment named, which the command line's check has not seen."""
-    from contracts.owner import require_root_only
-    from contracts.text_file import read_text
+    from collegium.system.privileges import require_root_only
+    from collegium.system.text_file import read_text
 
     require_root_only(Path(file))
     return read_text(Path(file))
@@ -135,11 +135,11 @@ def certify(
     as_json: JsonOption = False,
 ) -> None:
     """Vouch for a hospital's key. The answer is written beside the request; neither holds a secret."""
-    from contracts.files import write_whole
-    from contracts.settings_file import find_settings
+    from collegium.system.files import write_whole
+    from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
     from deploy.network.machine import by_owner_of, telling
-    from tier_local.provision import ANSWER_SUFFIX
+    from tier_local.provisioning.provision import ANSWER_SUFFIX
 
     with telling(as_json):
         file, asked = find_settings("node", config), request.read_bytes()
@@ -158,7 +158,7 @@ def certify(
 @app.command()
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Give the network's server and the node new keys and certificates, for 360 days."""
-    from contracts.settings_file import find_settings
+    from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
     from deploy.network.machine import telling
 

@@ -13,29 +13,29 @@ from typing import Any
 
 from pydantic import ValidationError
 
+from collegium.http.ca_bundle import CA_VARIABLE
+from collegium.system.files import write_whole
+from collegium.system.privileges import find_owner, require_delegated, require_root_only
+from collegium.system.settings_file import commented
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from contracts.files import write_whole
-from contracts.hostile_text import first_fault
-from contracts.invite import Invite
-from contracts.messages import ZERO_ADDRESS
-from contracts.net.authorities import CA_VARIABLE
-from contracts.owner import find_owner, require_delegated, require_root_only
-from contracts.settings_file import commented
+from contracts.protocol.invite import Invite
+from contracts.protocol.messages import ZERO_ADDRESS
+from contracts.sanitize import first_fault
 from deploy.network.machine import Failure, by_owner_of
-from tier_global.chain_view import JsonRpcChainView
-from tier_global.commands.doctor import council_of
-from tier_global.commands.enrolment import enrol
-from tier_global.commands.settings import open_settings, settings_as_owner
+from tier_global.cli.doctor import council_of
+from tier_global.cli.enrolment import enrol
+from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import ChainUnavailable, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
 from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.assembly import read_deployment
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
-from tier_local import provision
+from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_local.errors import BadInput, ExitCode
-from tier_local.kit import Kit, Role
 from tier_local.network import Network
+from tier_local.provisioning import provision
+from tier_local.provisioning.kit import Kit, Role
 
 ENROLMENT_FILE = "enrolment.json"
 FEDERATION = Path("federation")

@@ -2,10 +2,10 @@
 
 import sys
 
-from contracts.settings_file import reference
+from collegium.system.settings_file import reference
 from tier_global.node.config import NodeConfig
-from tier_local.hospital import Hospital
 from tier_local.network import Network
+from tier_local.provisioning.hospital import Hospital
 
 
 def page() -> str:

@@ -5,11 +5,11 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from contracts.files import write_whole
-from contracts.owner import create_folders, find_owner, require_delegated
+from collegium.system.files import write_whole
+from collegium.system.privileges import create_folders, find_owner, require_delegated
 from deploy.network.machine import owner_of
 from deploy.system import WITHOUT_GPU, paths_line, service_unit
-from tier_local.hospital import Hospital
+from tier_local.provisioning.hospital import Hospital
 
 _COLLEGIUM = Path(sys.executable).with_name("collegium")
 

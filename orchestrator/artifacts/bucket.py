@@ -25,8 +25,8 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from contracts.net.authorities import UnusableAuthorities, authorities_file
-from contracts.net.proxies import direct_to_loopback
+from collegium.http.ca_bundle import UnusableAuthorities, authorities_file
+from collegium.http.proxies import direct_to_loopback
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,

@@ -2,9 +2,9 @@
 
 from contextlib import closing
 
-from contracts.manifest import Manifest
+from contracts.adapter.manifest import Manifest
+from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from contracts.terms import Terms
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.common.errors import NotFound, Unacceptable
 

@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import Generator
 
 from contracts.api.identity import Role
-from orchestrator.access.principal import Principal
 from orchestrator.common.errors import TooManyRequests
+from orchestrator.web.access.principal import Principal
 
 MOST_OF_ONE: dict[Role, int] = {"admin": 512, "conductor": 512, "operator": 32, "auditor": 32}
 _LATER_S = 5

@@ -9,18 +9,18 @@ from dataclasses import dataclass
 from sqlalchemy import delete, select
 
 from contracts.api.rounds import GrantAnswer
-from contracts.messages import MAX_REPORT_BYTES
-from orchestrator.access.principal import GRANT, Principal
+from contracts.protocol.messages import MAX_REPORT_BYTES
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import logged_digest
+from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.common.errors import Conflict, NotAllowed, TooLarge
 from orchestrator.database import Records
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenOrder, TokenService
-from orchestrator.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.web.access.principal import GRANT, Principal
 
 OPERATIONS = ("get_artifact", "get_artifact_size", "put_artifact")
 LASTS_S = 7 * 86_400

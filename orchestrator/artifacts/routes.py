@@ -12,7 +12,7 @@ from orchestrator.artifacts.ports import UploadProgress
 from orchestrator.artifacts.ranges import asked_span, content_length, sent_piece
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.uploads import Uploads
-from orchestrator.web.access import Caller, StreamedFirst
+from orchestrator.web.authorization import Caller, StreamedFirst
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.preconditions import entity_tag, is_known
 from orchestrator.web.problems import problem_response

@@ -3,17 +3,17 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from orchestrator.access import permissions
-from orchestrator.access.principal import Principal
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore, UploadPiece, UploadProgress
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import logged_digest
 from orchestrator.audit.usage import UsageRepository, require_changes_within, require_within
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotAllowed
 from orchestrator.database import Records
-from orchestrator.projection.queries import ProjectionRepository
+from orchestrator.web.access import permissions
+from orchestrator.web.access.principal import Principal
 
 UPLOAD = "put_artifact"
 """The operation that the audit log has for an artifact's arrival."""

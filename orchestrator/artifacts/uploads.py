@@ -13,8 +13,8 @@ import anyio.to_thread
 from fastapi import Request
 from starlette.requests import ClientDisconnect
 
-from orchestrator.access.principal import Principal
 from orchestrator.common.errors import TooManyRequests, TooSlow, Unavailable
+from orchestrator.web.access.principal import Principal
 
 PIECE_BYTES = 1 << 16
 CHUNK_BYTES = 1 << 20

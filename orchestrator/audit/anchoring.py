@@ -9,17 +9,17 @@ them only in order.
 
 from dataclasses import dataclass
 
-from contracts.audit import epoch_root
-from orchestrator.access.attempts import NO_ROLE
+from contracts.audit.log import epoch_root
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.refusals import write_counts
 from orchestrator.audit.tables import AuditEpoch
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.rules import Intent, may_ask_again
+from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import AnchorEpoch
 from orchestrator.common.clock import Clock
 from orchestrator.database import Records, Unit
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.outbox.rules import Intent, may_ask_again
-from orchestrator.outbox.service import enqueue
+from orchestrator.web.access.attempts import NO_ROLE
 
 _EARLY_PARTS = 4
 _STRANGERS_WAIT_S = 24 * 3600

@@ -4,7 +4,7 @@ from collections.abc import Generator
 
 from sqlalchemy import func, select
 
-from contracts.audit import AuditRow
+from contracts.audit.log import AuditRow
 from orchestrator.audit.tables import AuditRowRow
 from orchestrator.database import Records, Unit
 

@@ -15,13 +15,13 @@ from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from contracts.audit.hash_chain import MOST_EXACT
 from contracts.digests import is_digest, sha256_digest
-from contracts.hash_chain import MOST_EXACT
-from orchestrator.access.addresses import network_of
-from orchestrator.access.attempts import Attempt, Deed, attempting
 from orchestrator.audit.service import AuditService, logged_digest
 from orchestrator.common.correlation import correlation_id
-from orchestrator.web.access import operation_of
+from orchestrator.web.access.addresses import network_of
+from orchestrator.web.access.attempts import Attempt, Deed, attempting
+from orchestrator.web.authorization import operation_of
 from orchestrator.web.limits import BODY_LIMIT_BYTES
 from orchestrator.web.waiting import has_waited_in_vain
 

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from sqlalchemy import ColumnElement, or_, select
 from sqlalchemy.orm import Session
 
-from contracts.audit import AuditEntry, AuditRow
-from orchestrator.access.permissions import ALLOWED, OPEN_OPERATIONS
+from contracts.audit.log import AuditEntry, AuditRow
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.database import Repository
+from orchestrator.web.access.permissions import ALLOWED, OPEN_OPERATIONS
 
 _BATCH_ROWS = 1000
 

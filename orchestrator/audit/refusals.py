@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 
 from sqlalchemy import select
 
-from contracts.audit import AuditEntry
+from contracts.audit.log import AuditEntry
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import RefusalCount
 from orchestrator.common.clock import Clock

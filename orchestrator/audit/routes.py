@@ -8,12 +8,12 @@ from fastapi import APIRouter, Query
 
 from contracts.api.audit import AuditStateAnswer
 from contracts.api.base import ListPage
-from contracts.audit import AuditOutcome, AuditRow
-from contracts.messages import Address
+from contracts.audit.log import AuditOutcome, AuditRow
+from contracts.protocol.messages import Address
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import page_of_log
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.bodies import WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp

@@ -10,16 +10,16 @@ from typing import Literal
 from sqlalchemy import delete, select
 
 from contracts.api.audit import AuditStateAnswer
-from contracts.audit import AuditRow, epoch_root
-from contracts.audit_check import recorded_gaps
-from contracts.hash_chain import next_number, next_previous_hash
-from contracts.terms import DAY_S
+from contracts.audit.hash_chain import next_number, next_previous_hash
+from contracts.audit.integrity import recorded_gaps
+from contracts.audit.log import AuditRow, epoch_root
+from contracts.protocol.terms import DAY_S
 from orchestrator.audit.anchoring import anchor_key
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditCheck, AuditEpoch
+from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import Records, Unit
-from orchestrator.outbox.queries import OutboxRepository
 
 _Fault = tuple[Literal["missing", "changed"], int]
 SLICE_ROWS = 2_000

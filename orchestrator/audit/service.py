@@ -5,11 +5,9 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
-from contracts.audit import AuditRow
+from contracts.audit.hash_chain import MOST_EXACT
+from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest
-from contracts.hash_chain import MOST_EXACT
-from orchestrator.access.attempts import Attempt, current_attempt
-from orchestrator.access.permissions import NEVER_REFUSED
 from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.usage import MOST_CHANGES, UsageRepository, require_changes_within
@@ -17,6 +15,8 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
+from orchestrator.web.access.attempts import Attempt, current_attempt
+from orchestrator.web.access.permissions import NEVER_REFUSED
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ _ShortText = String(200)
 
 
 class AuditRowRow(Base):
-    """A row of the audit log, as ``contracts.audit.AuditRow`` has it."""
+    """A row of the audit log, as ``contracts.audit.log.AuditRow`` has it."""
 
     __tablename__ = "audit_log"
     is_state = False

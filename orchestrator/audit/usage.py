@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from sqlalchemy.orm import Session
 
-from contracts.terms import DAY_S
+from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
 from orchestrator.common.errors import TooManyRequests
 from orchestrator.database import Repository

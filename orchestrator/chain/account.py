@@ -4,9 +4,9 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from contracts.accounts import Account, repriced
-from contracts.rpc.client import Rpc
-from contracts.rpc.fees import gas_prices
+from collegium.chain.accounts import Account, repriced
+from collegium.chain.client import Rpc
+from collegium.chain.fees import gas_prices
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import (
     CallRefused,

@@ -4,9 +4,9 @@ from dataclasses import dataclass
 
 from eth_abi.exceptions import EncodingError
 
-from contracts.abi import ContractName
-from contracts.deployment import Deployment
-from contracts.views import calldata
+from contracts.protocol.abi import ContractName
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.views import calldata
 from orchestrator.chain.ports import CALLS, Call, CallRefused, ExecuteOrder, RelayProposal
 
 

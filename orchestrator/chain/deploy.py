@@ -9,15 +9,15 @@ from collections.abc import Sequence
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
-from contracts import abi
-from contracts.accounts import created_address
-from contracts.codec import abi_type, encoded
-from contracts.deployment import Deployment
-from contracts.rpc.client import Rpc
-from contracts.rpc.evm_probe import require_evm_version
-from contracts.rpc.values import data_bytes
-from contracts.settlement import ascending
-from contracts.views import InvalidView, SeedStatus, SeedView, calldata, decoded
+from collegium.chain.accounts import created_address
+from collegium.chain.client import Rpc
+from collegium.chain.evm_probe import require_evm_version
+from collegium.chain.values import data_bytes
+from contracts.protocol import abi
+from contracts.protocol.codec import abi_type, encoded
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.settlement import ascending
+from contracts.protocol.views import InvalidView, SeedStatus, SeedView, calldata, decoded
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import CallRefused

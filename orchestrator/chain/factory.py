@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from contracts.deployment import Deployment
-from contracts.key_file import read_key
-from contracts.rpc.client import TIMEOUT_S, Endpoints, Rpc
+from collegium.chain.client import TIMEOUT_S, Endpoints, Rpc
+from collegium.chain.key_file import read_key
+from contracts.protocol.deployment import Deployment
 from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.ports import ChainReader, OutboxRules, TransactionLane
 from orchestrator.chain.reader import RpcChainReader

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Any
 
-from contracts.deployment import Deployment
-from contracts.events import EventDecoder, RelaySkipped
-from contracts.rpc.client import Rpc
-from contracts.rpc.logs import topics_and_data
-from contracts.rpc.reverts import error_name
-from contracts.rpc.values import reading_answer
+from collegium.chain.client import Rpc
+from collegium.chain.logs import topics_and_data
+from collegium.chain.reverts import error_name
+from collegium.chain.values import reading_answer
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.events import EventDecoder, RelaySkipped
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData, call_data, function_data
 from orchestrator.chain.ports import (

@@ -1,6 +1,6 @@
 """The chain as the control plane sees it: blocks with events, calls, and the two ports to read and to send.
 
-The events themselves are everybody's (``contracts.events``). An adapter translates JSON-RPC to these types;
+The events themselves are everybody's (``contracts.protocol.events``). An adapter translates JSON-RPC to these types;
 the projection and the outbox know nothing else of a chain.
 """
 
@@ -10,10 +10,13 @@ from typing import Protocol
 
 from pydantic import ConfigDict
 
-from contracts.abi import ContractName
+from collegium.chain.errors import CallRefused as CallRefused
+from collegium.chain.errors import ChainError as ChainError
 from contracts.digests import Digest
-from contracts.events import Event
-from contracts.messages import (
+from contracts.protocol.abi import ContractName
+from contracts.protocol.events import Event
+from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.messages import (
     Approval,
     Attestation,
     Commit,
@@ -24,9 +27,6 @@ from contracts.messages import (
     Rotation,
     Signature,
 )
-from contracts.orders import OrderFile
-from contracts.rpc.errors import CallRefused as CallRefused
-from contracts.rpc.errors import ChainError as ChainError
 
 
 @dataclass(frozen=True)

@@ -5,12 +5,12 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
-from contracts.deployment import Deployment
-from contracts.events import EventDecoder, RelaySkipped, emitters
-from contracts.rpc.client import Rpc
-from contracts.rpc.logs import logs_of_blocks, topics_and_data
-from contracts.rpc.values import reading_answer
-from contracts.views import Views
+from collegium.chain.client import Rpc
+from collegium.chain.logs import logs_of_blocks, topics_and_data
+from collegium.chain.values import reading_answer
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.events import EventDecoder, RelaySkipped, emitters
+from contracts.protocol.views import Views
 from orchestrator.chain.ports import Block, ChainError, IndexedEvent
 
 _BATCH_BLOCKS = 100

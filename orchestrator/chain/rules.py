@@ -9,7 +9,7 @@ from typing import Protocol
 
 from contracts.digests import digest_text
 from contracts.errors import InvalidMessage
-from contracts.messages import Domain
+from contracts.protocol.messages import Domain
 from orchestrator.common.errors import BadSignature
 
 

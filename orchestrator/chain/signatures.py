@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from threading import BoundedSemaphore
 from typing import TypeVar
 
-from orchestrator.access.attempts import asker
-from orchestrator.access.throttle import Throttle
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignature
 from orchestrator.common.errors import BadSignature, Unavailable
+from orchestrator.web.access.attempts import asker
+from orchestrator.web.access.throttle import Throttle
 
 MOST_AT_A_TIME = 4
 """Questions that wait for the chain, and as many of strangers; a slow endpoint must not hold all threads."""

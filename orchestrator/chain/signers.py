@@ -8,12 +8,12 @@ from dataclasses import astuple
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from contracts.deployment import Deployment
-from contracts.views import calldata
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.views import calldata
 from orchestrator.chain.rules import SignatureClaim
 
 if TYPE_CHECKING:
-    from contracts.rpc.client import Rpc
+    from collegium.chain.client import Rpc
 
 _TIMEOUT_S = 5.0
 """Somebody waits for the answer."""
@@ -35,6 +35,6 @@ class RpcContractSigners:
 
     @cached_property
     def _rpc(self) -> "Rpc":
-        from contracts.rpc.client import Endpoints, Rpc
+        from collegium.chain.client import Endpoints, Rpc
 
         return Rpc(Endpoints(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)

@@ -8,8 +8,8 @@ from io import StringIO
 from pathlib import Path
 from typing import TextIO
 
-from contracts.files import written_whole
-from contracts.text_file import text_of
+from collegium.system.files import written_whole
+from collegium.system.text_file import text_of
 
 _MOST_BYTES = 1 << 16
 

@@ -20,10 +20,6 @@ from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
 from contracts.errors import ContractViolation
-from orchestrator.access.attempts import note_refusal
-from orchestrator.access.principal import Principal
-from orchestrator.access.throttle import Throttle
-from orchestrator.access.turns import Places, StrangersWork
 from orchestrator.common.errors import (
     NotAllowed,
     NotFound,
@@ -35,7 +31,11 @@ from orchestrator.common.errors import (
 )
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SessionService
-from orchestrator.web.access import address_of
+from orchestrator.web.access.attempts import note_refusal
+from orchestrator.web.access.concurrency_limiter import Places, StrangersWork
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.access.throttle import Throttle
+from orchestrator.web.authorization import address_of
 from orchestrator.web.limits import read_body
 from orchestrator.web.services import Services, services_of
 from orchestrator.web.waiting import in_turn

@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import Response
 
-from orchestrator.access.attempts import identify
-from orchestrator.access.principal import Principal
 from orchestrator.common.errors import NotAllowed, NotFound, Unauthenticated, Unavailable
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
@@ -17,6 +15,8 @@ from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import Attempt
 from orchestrator.options import AppOptions
+from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesOfApp
 
 if TYPE_CHECKING:

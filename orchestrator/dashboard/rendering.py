@@ -7,8 +7,8 @@ from fastapi.responses import HTMLResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 
-from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
-from contracts.settlement import payout
+from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
+from contracts.protocol.settlement import payout
 from orchestrator.dashboard.assets import asset_url
 from orchestrator.dashboard.words import Language, Words, language_of, words_in
 

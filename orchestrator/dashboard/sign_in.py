@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import JSONResponse, RedirectResponse, Response
 
-from orchestrator.access import permissions
-from orchestrator.access.attempts import identify, note_refusal
-from orchestrator.access.principal import Principal
+from orchestrator.chain.projection.names import NameRepository
 from orchestrator.common.errors import NotAllowed, OrchestratorError, Unauthenticated
 from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE, HtmlRoute, Problem, way_back
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.options import AppOptions
-from orchestrator.projection.names import NameRepository
+from orchestrator.web.access import permissions
+from orchestrator.web.access.attempts import identify, note_refusal
+from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesOfApp, services_of
 
 if TYPE_CHECKING:

@@ -15,9 +15,6 @@ from pydantic import BaseModel, ValidationError
 from starlette.datastructures import QueryParams
 
 from contracts.errors import ContractViolation
-from orchestrator.access import permissions
-from orchestrator.access.attempts import identify, note_refusal
-from orchestrator.access.principal import Principal
 from orchestrator.common.errors import (
     Conflict,
     NotFound,
@@ -28,8 +25,11 @@ from orchestrator.common.errors import (
 )
 from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
-from orchestrator.overview.consortium import Consortium
-from orchestrator.web.access import operation_of
+from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.web.access import permissions
+from orchestrator.web.access.attempts import identify, note_refusal
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.authorization import operation_of
 from orchestrator.web.services import Services, ServicesOfApp
 
 Model = TypeVar("Model", bound=BaseModel)

@@ -13,7 +13,7 @@ from typing import Literal
 from fluent.runtime import FluentBundle, FluentResource, resolver
 from markupsafe import Markup, escape
 
-from contracts.settlement import UNITS_PER_POINT
+from contracts.protocol.settlement import UNITS_PER_POINT
 
 Language = Literal["en", "de"]
 LANGUAGES: tuple[Language, ...] = ("en", "de")

@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from contracts.api.identity import Role
-from orchestrator.access.pace import Pace
-from orchestrator.access.principal import Principal
-from orchestrator.access.turns import Turns
 from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
 from orchestrator.database import Records
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent, is_visible
+from orchestrator.web.access.concurrency_limiter import Turns
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.access.rate_limiter import Pace
 from orchestrator.web.waiting import in_turn
 
 _POLL_S = 0.2

@@ -5,10 +5,10 @@ from collections.abc import Collection, Iterable
 from sqlalchemy import delete, func, or_, select
 
 from contracts.api.events import EventAnswer
-from orchestrator.access.principal import Principal
 from orchestrator.database import Repository
 from orchestrator.events.rules import PUBLIC_PREFIXES, UNRESTRICTED_ROLES, Announcement, StreamEvent
 from orchestrator.events.tables import StreamRow
+from orchestrator.web.access.principal import Principal
 
 
 class StreamRepository(Repository):

@@ -9,11 +9,11 @@ from fastapi.concurrency import run_in_threadpool
 
 from contracts.api.base import ListPage
 from contracts.api.events import EventAnswer
-from orchestrator.access.principal import Principal
 from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.services import Services, ServicesOfApp
 

@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from contracts import events
-from contracts.settlement import Fault, Standing
-from orchestrator.access.principal import Principal
+from contracts.protocol import events
+from contracts.protocol.settlement import Fault, Standing
+from orchestrator.web.access.principal import Principal
 
 Fact = str | int | bool | None
 

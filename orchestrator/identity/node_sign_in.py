@@ -4,12 +4,11 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from contracts.api.identity import TokenSecretAnswer
-from contracts.deployment import Deployment
 from contracts.digests import digest_text
 from contracts.errors import InvalidMessage
-from contracts.sign_in import SignIn
-from orchestrator.access.attempts import identify
-from orchestrator.access.principal import Principal
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.sign_in import SignIn
+from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.chain.rules import SignatureClaim, UnprovenSignature
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
@@ -19,7 +18,8 @@ from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.sessions import find_session, keep_session
 from orchestrator.identity.tokens import TokenService
-from orchestrator.projection.lookups import node_of_unit
+from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300
 TOKEN_S = 3600

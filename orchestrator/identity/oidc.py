@@ -18,8 +18,8 @@ from joserfc.errors import JoseError
 from joserfc.jwk import KeySet
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from contracts.clocks import ALLOWED_S
-from contracts.net.client import open_client
+from collegium.http.client import open_client
+from collegium.system.clock_skew import ALLOWED_S
 from orchestrator.common.errors import Unauthenticated, Unavailable
 from orchestrator.identity.single_sign_on import Attempt, Person
 

@@ -25,8 +25,6 @@ from webauthn.helpers import (
 )
 from webauthn.helpers.exceptions import WebAuthnException
 
-from orchestrator.access.attempts import identify
-from orchestrator.access.principal import Principal
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, Unacceptable, Unauthenticated
 from orchestrator.database import Records, Unit
@@ -34,6 +32,8 @@ from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, find_session, keep_session
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord
+from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300
 MOST_PASSKEYS = 10

@@ -8,10 +8,8 @@ from pydantic import Field
 from sqlalchemy import delete, select
 
 from contracts.api.identity import PersonAnswer, TicketAnswer
-from contracts.messages import Address
-from orchestrator.access import permissions
-from orchestrator.access.attempts import identify
-from orchestrator.access.principal import Principal
+from contracts.protocol.messages import Address
+from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable
 from orchestrator.common.pages import Key, Page
@@ -20,7 +18,9 @@ from orchestrator.identity import revocation
 from orchestrator.identity.sessions import SESSION_S, add_link
 from orchestrator.identity.single_sign_on import Person, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord
-from orchestrator.projection.lookups import node_of_unit
+from orchestrator.web.access import permissions
+from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body
 
 MOST_PEOPLE = 1_000

@@ -8,8 +8,8 @@ from fastapi import APIRouter, Depends, Path
 from contracts.api.base import ListPage
 from contracts.api.identity import PersonAnswer, TicketAnswer
 from orchestrator.identity.people import PeopleService, PersonOrder
-from orchestrator.web.access import Caller, TokenFirst
-from orchestrator.web.idempotency import holds_a_secret
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 

@@ -9,13 +9,13 @@ from collections.abc import Collection, Iterable
 
 from sqlalchemy import Text, cast, delete, select
 
-from orchestrator.access.principal import Principal
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import NodeState
 from orchestrator.common.errors import NotAllowed, Unauthenticated
 from orchestrator.database import Unit
 from orchestrator.database.base import all_tables
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord, TokenRecord
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.projection.state import NodeState
+from orchestrator.web.access.principal import Principal
 
 Issuer = TokenRecord | SessionRecord | PasskeyRecord | PersonRecord
 _KINDS: dict[type[Issuer], str] = {

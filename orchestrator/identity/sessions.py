@@ -12,14 +12,14 @@ from hashlib import sha256
 from sqlalchemy import delete, select
 
 from contracts.api.identity import SessionAnswer, TicketAnswer
-from orchestrator.access.attempts import identify
-from orchestrator.access.principal import Principal
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unauthenticated
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, remove_expired
+from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.principal import Principal
 
 SESSION_S = 12 * 3600
 TICKET_S = 15 * 60

@@ -7,9 +7,9 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from contracts.api.identity import ChallengeAnswer, TokenSecretAnswer
-from contracts.messages import Address, Signature
+from contracts.protocol.messages import Address, Signature
 from orchestrator.identity.node_sign_in import NodeSignInService
-from orchestrator.web.access import OpenRoute
+from orchestrator.web.authorization import OpenRoute
 from orchestrator.web.bodies import Body
 from orchestrator.web.services import ServicesOfApp
 

@@ -9,7 +9,7 @@ from typing import Self, cast
 from pydantic import TypeAdapter
 
 from contracts.api.identity import Role
-from contracts.messages import Address
+from contracts.protocol.messages import Address
 from orchestrator.common.errors import NotAllowed
 
 

@@ -6,8 +6,8 @@ from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint, 
 from sqlalchemy.orm import Mapped, Session, mapped_column, relationship
 
 from contracts.api.identity import Role
-from orchestrator.access.principal import Principal
 from orchestrator.database.base import Address, Base, Record, RowNumber
+from orchestrator.web.access.principal import Principal
 
 SessionKind = Literal["session", "ticket", "challenge"]
 

@@ -16,13 +16,10 @@ from typing import Annotated
 from pydantic import ConfigDict, Field
 from sqlalchemy import delete, select
 
+from collegium.system.files import written_whole
 from contracts.api.base import Integer, Name
 from contracts.api.identity import Role, TokenAnswer, TokenSecretAnswer
-from contracts.files import written_whole
-from contracts.messages import Address
-from orchestrator.access import permissions
-from orchestrator.access.attempts import attempt_here, attempting
-from orchestrator.access.principal import GRANT, Principal
+from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable
@@ -30,6 +27,9 @@ from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
+from orchestrator.web.access import permissions
+from orchestrator.web.access.attempts import attempt_here, attempting
+from orchestrator.web.access.principal import GRANT, Principal
 from orchestrator.web.bodies import Body
 
 DEFAULT_LIFETIME_S = 90 * 86_400

@@ -4,7 +4,7 @@ from alembic import command
 from alembic.config import Config
 from sqlalchemy.orm import Session
 
-from contracts.audit import AuditEntry
+from contracts.audit.log import AuditEntry
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.database.base import all_tables
 from orchestrator.database.engine import open_engine, writing

@@ -13,7 +13,7 @@ from orchestrator.common.pages import Page
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.bodies import Body, Float, WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict
 from orchestrator.database import Records
@@ -9,7 +10,6 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.projection.lookups import round_of_unit, task_of_unit
 
 MOST_OF_A_ROUND = 100
 

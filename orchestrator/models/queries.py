@@ -8,12 +8,12 @@ from sqlalchemy.orm import undefer
 
 from contracts.api.models import EvaluationAnswer, ResultsAnswer
 from contracts.api.tasks import TaskAnswer
+from orchestrator.chain.projection.document_kinds import Label
+from orchestrator.chain.projection.tables import LABELS
 from orchestrator.common.pages import Key
 from orchestrator.database import Repository
 from orchestrator.database.base import by_bytes
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.projection.document_kinds import Label
-from orchestrator.projection.tables import LABELS
 
 MOST_RESULTS = 20
 

@@ -11,7 +11,7 @@ from contracts.api.models import ModelAnswer, ModelCardAnswer
 from contracts.digests import Digest
 from orchestrator.models.cards import as_markdown
 from orchestrator.models.service import ModelService, compare_models, newest_models
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 

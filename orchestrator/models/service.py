@@ -16,19 +16,19 @@ from contracts.api.models import (
     NetworkAnswer,
     ResultsAnswer,
 )
-from contracts.settlement import Standing
+from contracts.protocol.settlement import Standing
 from contracts.task.adapter import Lora
 from contracts.task.data import strata_of
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import ProposalState, RoundState
 from orchestrator.common.errors import NotFound
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.models.queries import EvaluationRepository
-from orchestrator.projection.lookups import task_of_unit
-from orchestrator.projection.names import NameRepository
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.projection.state import ProposalState, RoundState
 from orchestrator.rounds.reports import read_report
 
 

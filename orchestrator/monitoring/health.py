@@ -6,13 +6,13 @@ from typing import Any
 from fastapi import APIRouter, Response
 
 from contracts.api.health import HealthAnswer, ReadyAnswer
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.rpc_health.tables import last_verdicts
+from orchestrator.chain.rpc_health.verdicts import sentences
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.notices.tables import notices
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.web.access import OpenRoute
+from orchestrator.database.alerts.tables import notices
+from orchestrator.web.authorization import OpenRoute
 from orchestrator.web.services import ServicesOfApp
-from orchestrator.witnesses.tables import last_verdicts
-from orchestrator.witnesses.verdicts import sentences
 
 router = APIRouter(tags=["health"])
 open_router = APIRouter(tags=["health"], route_class=OpenRoute)

@@ -13,7 +13,7 @@ from typing import TextIO
 import structlog
 from structlog.typing import EventDict, Processor, ProcessorReturnValue, WrappedLogger
 
-from contracts.hostile_text import shortened
+from contracts.sanitize import shortened
 
 BLOT = "[redacted]"
 _SECRETS = re.compile(

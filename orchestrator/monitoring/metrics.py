@@ -14,21 +14,21 @@ from prometheus_client.registry import Collector
 
 from contracts.api.events import DeliveryStatus
 from contracts.api.ledger import IntentStatus
-from contracts.phase import Phase
-from orchestrator.access.turns import THREADS
+from contracts.protocol.phase import Phase
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.rpc_health.tables import Verdict, last_verdicts
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Records, Unit
+from orchestrator.database.alerts.tables import SUBJECTS, notices
 from orchestrator.events.feed import EventFeed
-from orchestrator.notices.tables import SUBJECTS, notices
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.tasks.answers import task_status
-from orchestrator.web.access import Caller, TokenFirst
-from orchestrator.webhooks.tables import Delivery
-from orchestrator.witnesses.tables import Verdict, last_verdicts
+from orchestrator.events.webhooks.tables import Delivery
+from orchestrator.tasks.responses import task_status
+from orchestrator.web.access.concurrency_limiter import THREADS
+from orchestrator.web.authorization import Caller, TokenFirst
 
 _LATENCY_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 _USAGE_AGE_S = 60

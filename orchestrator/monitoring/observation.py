@@ -11,7 +11,7 @@ from time import monotonic
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from orchestrator.monitoring.metrics import Metrics
-from orchestrator.web.access import operation_of
+from orchestrator.web.authorization import operation_of
 
 _READS = ("GET", "HEAD", "OPTIONS")
 _METHODS = (*_READS, "POST", "PUT", "PATCH", "DELETE")

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 from fastapi import FastAPI
 
-from contracts.net.authorities import UnusableAuthorities, authorities_file
-from contracts.net.proxies import direct_to_loopback
+from collegium.http.ca_bundle import UnusableAuthorities, authorities_file
+from collegium.http.proxies import direct_to_loopback
 from orchestrator.common.tracing import set_tracer
 from orchestrator.settings import Settings, SettingsError
 

@@ -4,8 +4,8 @@ from pydantic import ValidationError
 
 from contracts.api.models import NetworkReportAnswer, ReportAnswer
 from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.errors import NotFound, TooLarge
-from orchestrator.projection.state import RoundState
 
 _MOST_REPORT_BYTES = 1 << 16
 

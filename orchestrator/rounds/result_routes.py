@@ -6,11 +6,11 @@ from fastapi import APIRouter
 
 from contracts.api.base import ListPage
 from contracts.api.ledger import FaultAnswer, PointsAnswer
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import ResultState
 from orchestrator.common.pages import Key, Page
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.projection.state import ResultState
-from orchestrator.rounds.answers import fault_view
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.rounds.responses import fault_view
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
 from orchestrator.web.services import ServicesOfApp

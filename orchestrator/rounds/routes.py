@@ -7,17 +7,17 @@ from fastapi import APIRouter, Depends, Response
 from contracts.api.base import ListPage
 from contracts.api.models import ReportAnswer
 from contracts.api.rounds import GrantAnswer, RoundAnswer
-from contracts.messages import Address
+from contracts.protocol.messages import Address
 from orchestrator.artifacts.service import ArtifactService
+from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
-from orchestrator.projection.lookups import round_of_unit, task_of_unit
-from orchestrator.projection.names import NameRepository
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.rounds.answers import rounds_of_unit
 from orchestrator.rounds.reports import reports_of
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.rounds.responses import rounds_of_unit
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.bodies import Body
-from orchestrator.web.idempotency import holds_a_secret
+from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.media_types import json_answer
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundInPath, TaskInPath

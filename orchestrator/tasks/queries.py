@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from sqlalchemy import func, select
 
 from contracts.api.drafts import OfferAnswer
+from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
 from orchestrator.database.base import DigestText
-from orchestrator.projection.tables import NameRow
 from orchestrator.tasks.tables import SpecNote
 
 _OF_A_TASK = func.length(NameRow.subject) == DigestText.length

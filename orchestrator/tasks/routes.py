@@ -7,17 +7,17 @@ from fastapi import APIRouter, Response
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentAnswer
 from contracts.api.tasks import ApprovalAnswer, TaskAnswer
-from orchestrator.access import permissions
+from orchestrator.chain.outbox.rules import intent_view
 from orchestrator.chain.ports import RelayApproval, RelayRevocation
+from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
 from orchestrator.common.versions import version_of_task
-from orchestrator.messages.service import MessageService
-from orchestrator.outbox.rules import intent_view
-from orchestrator.projection.lookups import task_of_unit
-from orchestrator.projection.names import NameRepository
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.tasks.answers import task_view, task_views
-from orchestrator.web.access import Caller, TokenFirst
+from orchestrator.rounds.messages.service import MessageService
+from orchestrator.tasks.responses import task_view, task_views
+from orchestrator.web.access import permissions
+from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.preconditions import entity_tag

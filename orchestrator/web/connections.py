@@ -23,8 +23,8 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from contracts.api.identity import Role
-from orchestrator.access.addresses import network_of
-from orchestrator.access.principal import Principal
+from orchestrator.web.access.addresses import network_of
+from orchestrator.web.access.principal import Principal
 from orchestrator.web.headers import USUAL_HEADERS
 from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, URL_LIMIT_BYTES
 from orchestrator.web.problems import problem_response

@@ -12,7 +12,7 @@ from fastapi.openapi.utils import get_openapi
 from starlette.routing import BaseRoute
 
 from contracts.api.events import EventAnswer
-from orchestrator.web.idempotency import KEY_HEADER, KEY_PATTERN
+from orchestrator.web.idempotency.handler import KEY_HEADER, KEY_PATTERN
 from orchestrator.web.problems import PROBLEM_MEDIA_TYPE, Problem, problem_of
 from orchestrator.web.schema_examples import Examples
 

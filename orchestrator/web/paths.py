@@ -4,7 +4,7 @@ from typing import Annotated
 
 from fastapi import Path, Query
 
-from contracts.messages import Address
+from contracts.protocol.messages import Address
 
 TaskInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the task's number on chain")]
 RoundInPath = Annotated[int, Path(ge=1, lt=1 << 32, description="the round's number, from 1")]

@@ -13,10 +13,10 @@ from starlette.requests import ClientDisconnect
 from starlette.routing import Match, Route
 
 from contracts.errors import ContractViolation
-from contracts.hostile_text import shown
-from orchestrator.access.attempts import note_refusal
+from contracts.sanitize import shown
 from orchestrator.common.correlation import correlation_id
 from orchestrator.common.errors import OrchestratorError, TooManyRequests
+from orchestrator.web.access.attempts import note_refusal
 from orchestrator.web.headers import USUAL_HEADERS
 
 PROBLEM_MEDIA_TYPE = "application/problem+json"

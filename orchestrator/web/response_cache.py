@@ -12,12 +12,12 @@ from dataclasses import dataclass
 
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from orchestrator.access.principal import Principal
-from orchestrator.access.throttle import Throttle
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import TooManyRequests
 from orchestrator.database import Records
-from orchestrator.web.access import operation_of
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.access.throttle import Throttle
+from orchestrator.web.authorization import operation_of
 from orchestrator.web.connections import recognise
 
 OPERATIONS = frozenset(

@@ -4,9 +4,9 @@ from typing import Annotated, Protocol, TypeVar, cast
 
 from fastapi import Depends, Request
 
-from orchestrator.access.principal import Principal
 from orchestrator.common.clock import Clock
 from orchestrator.database import Records
+from orchestrator.web.access.principal import Principal
 
 Service = TypeVar("Service")
 

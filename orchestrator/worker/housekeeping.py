@@ -7,13 +7,13 @@ from sqlalchemy import delete, func, select
 
 from orchestrator.audit.tables import UsageRow
 from orchestrator.common.clock import DAY_S, Clock
-from orchestrator.council.tables import OrderRow
 from orchestrator.database import Records
-from orchestrator.enrolment.tables import InviteRecord
 from orchestrator.events.queries import StreamRepository
-from orchestrator.flower.tables import FlowerRunRecord
+from orchestrator.events.webhooks.tables import Delivery, Subscription
+from orchestrator.governance.council.tables import OrderRow
+from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
-from orchestrator.webhooks.tables import Delivery, Subscription
+from orchestrator.rounds.flower.tables import FlowerRunRecord
 
 EVENTS_KEPT_S = 90 * DAY_S
 """Followers go on from a number within that time."""

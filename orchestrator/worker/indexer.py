@@ -5,16 +5,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 
-from contracts.events import NodeDismissed, SignerRotated
+from contracts.protocol.events import NodeDismissed, SignerRotated
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.rules import reorganised
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, announcements_of
 from orchestrator.identity.revocation import revoke_node, revoke_replaced_signers
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.outbox.rules import reorganised
-from orchestrator.projection.queries import ProjectionRepository
 
 _BATCH_BLOCKS = 500
 _EVENTS_AT_ONCE = 500

@@ -13,33 +13,33 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from queue import SimpleQueue
 
-from contracts.rpc.client import Endpoints
+from collegium.chain.client import Endpoints
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit import self_check
 from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import ChainError
+from orchestrator.chain.rpc_health.endpoint import open_witnesses
+from orchestrator.chain.rpc_health.service import Witnesses
 from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
-from orchestrator.council.service import release_orders
 from orchestrator.database import Records
-from orchestrator.drafts.service import note_new_specs
-from orchestrator.flower.command import APP_FOLDER, CONNECTION
-from orchestrator.flower.conductors import Conductors
-from orchestrator.flower.runs import FlowerCommandRuns
-from orchestrator.lease.service import LeasedRecords, LeaseLost, WorkerLease
+from orchestrator.database.lease.service import LeasedRecords, LeaseLost, WorkerLease
+from orchestrator.events.webhooks.deliveries import WebhookDeliveries
+from orchestrator.governance.council.service import release_orders
+from orchestrator.governance.drafts.service import note_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
-from orchestrator.outbox.service import OutboxProcessor
-from orchestrator.reconciler.service import Reconciler
+from orchestrator.rounds.flower.command import APP_FOLDER, CONNECTION
+from orchestrator.rounds.flower.coordinators import Conductors
+from orchestrator.rounds.flower.runs import FlowerCommandRuns
 from orchestrator.settings import Settings
-from orchestrator.webhooks.deliveries import WebhookDeliveries
-from orchestrator.witnesses.endpoint import open_witnesses
-from orchestrator.witnesses.service import Witnesses
 from orchestrator.worker.housekeeping import forget_what_is_old
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
+from orchestrator.worker.reconciler.service import Reconciler
 from orchestrator.worker.retention import RetentionService, open_retention
 from orchestrator.worker.wake_up import WakeUp
 

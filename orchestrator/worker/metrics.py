@@ -13,9 +13,9 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from orchestrator.chain.ports import ChainError, ChainReader
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import Records
-from orchestrator.projection.queries import ProjectionRepository
 
 
 class WorkerMetrics:

@@ -7,11 +7,11 @@ the replica: who is killed on the way goes on from there.
 from dataclasses import dataclass, replace
 
 from orchestrator.chain.ports import Block, ChainError
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.rows import first_difference
 from orchestrator.common.errors import Conflict
 from orchestrator.database import Records
-from orchestrator.lease.service import LeasedRecords, WorkerLease
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.projection.rows import first_difference
+from orchestrator.database.lease.service import LeasedRecords, WorkerLease
 from orchestrator.worker.indexer import Indexer
 
 _MOST_LOOKS = 20

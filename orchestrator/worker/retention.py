@@ -8,20 +8,20 @@ is removed leaves a row in the audit log.
 import logging
 from dataclasses import dataclass
 
-from orchestrator.access.attempts import Attempt, Deed
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import logged_digest
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
 from orchestrator.composition import open_artifacts
-from orchestrator.council.queries import OrderRepository
 from orchestrator.database import Records, Unit
+from orchestrator.governance.council.queries import OrderRepository
 from orchestrator.models.queries import EvaluationRepository
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.settings import Settings
 from orchestrator.tasks.queries import SpecRepository
+from orchestrator.web.access.attempts import Attempt, Deed
 
 logger = logging.getLogger(__name__)
 

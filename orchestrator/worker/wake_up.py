@@ -9,9 +9,9 @@ import threading
 import time
 from dataclasses import dataclass
 
+from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import Records
-from orchestrator.outbox.queries import OutboxRepository
 
 STILL_S = 0.03
 """How long nobody must have written: what many nodes send at the same time comes closer together."""

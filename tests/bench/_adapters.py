@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from contracts.manifest import FloatArray
+from contracts.adapter.manifest import FloatArray
 
 ADAPTERS = 16
 PAIRS = 64

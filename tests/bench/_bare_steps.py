@@ -10,19 +10,19 @@ import sys
 import time
 from pathlib import Path
 
-from contracts.collecting import spare_imports
-from contracts.parent import adapter_of
+from collegium.system.gc_tuning import spare_imports
 from contracts.task import TaskSpec
-from tier_local.learning import model_cache as cache
-from tier_local.learning.records import TRAINING_FILE, read_records
+from contracts.task.parent import adapter_of
+from tier_local.training import model_cache as cache
+from tier_local.training.records import TRAINING_FILE, read_records
 
 
 def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data_folders: str) -> None:
     """Train, and say how long it took."""
     began_s = time.perf_counter()
 
-    from tier_local.learning.encoding import Encoder, load_tokenizer
-    from tier_local.learning.learner import Learner, batch_seed
+    from tier_local.training.encoding import Encoder, load_tokenizer
+    from tier_local.training.learner import Learner, batch_seed
 
     imports_s = time.perf_counter() - began_s
     spec = TaskSpec.parse(Path(spec_file).read_bytes())

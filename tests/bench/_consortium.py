@@ -12,14 +12,14 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from contracts.adapter.manifest import Tensors
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean, Space
-from contracts.manifest import Tensors
 from contracts.task import TaskSpec
 
 if TYPE_CHECKING:
-    from tier_local.learning.encoding import Example
-    from tier_local.learning.learner import Learner, OfRecords
+    from tier_local.training.encoding import Example
+    from tier_local.training.learner import Learner, OfRecords
 
 
 def processes() -> ProcessPoolExecutor:
@@ -75,7 +75,7 @@ def _measure(
 
 @lru_cache(maxsize=1)
 def _learner(model: Path, spec: TaskSpec) -> "Learner":
-    from tier_local.learning.encoding import Encoder, load_tokenizer
-    from tier_local.learning.learner import Learner
+    from tier_local.training.encoding import Encoder, load_tokenizer
+    from tier_local.training.learner import Learner
 
     return Learner(model, spec, Encoder(load_tokenizer(model), spec.data), threads=1)

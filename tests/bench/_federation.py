@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from contracts.adapter.manifest import Tensors
 from contracts.aggregation.spec import Space
-from contracts.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
-from deploy.local.own_data import DEMO_MODEL, SomeRows
+from deploy.demo.own_data import DEMO_MODEL, SomeRows
 from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row
-from tests.task_specs import task_spec
-from tier_local.evaluating.intervals import mean
-from tier_local.learning import model_cache
+from tests.support.task_specs import task_spec
+from tier_local.evaluation.intervals import mean
+from tier_local.training import model_cache
 
 if TYPE_CHECKING:
-    from tier_local.learning.encoding import Encoder, Example
+    from tier_local.training.encoding import Encoder, Example
 
 HOSPITALS, HOSPITALS_PER_NETWORK = 9, 3
 ROUNDS, STEPS, BATCH_RECORDS = 3, 8, 4
@@ -79,9 +79,9 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
     """The held-out records' losses (B, nats per answer token) after each way to learn."""
     import torch
 
-    from tier_local.learning.adapters import genesis
-    from tier_local.learning.encoding import Encoder, load_tokenizer
-    from tier_local.learning.language_model import load
+    from tier_local.training.adapters import genesis
+    from tier_local.training.encoding import Encoder, load_tokenizer
+    from tier_local.training.language_model import load
 
     torch.manual_seed(1)
     model = model_cache.folder_of(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
@@ -134,10 +134,10 @@ def _records(
     file: Path, spec: TaskSpec, encoder: "Encoder", tokenizer: Any
 ) -> tuple[Sequence["Example"], Sequence["Example"]]:
     """A hospital's examples to learn from, and those held out, with near copies on one side."""
-    from tier_local.learning.records import RecordReader
-    from tier_local.preparing.check import Checker, text_of
-    from tier_local.preparing.layouts import Layout
-    from tier_local.preparing.split import split
+    from tier_local.data.check import Checker, text_of
+    from tier_local.data.layouts import Layout
+    from tier_local.data.split import split
+    from tier_local.training.records import RecordReader
 
     some = SomeRows.of(file, RECORDS)
     checked = Checker(spec.data, tokenizer).check({some: Layout.of(some, {})}, lambda _done: None)

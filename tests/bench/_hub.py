@@ -12,12 +12,12 @@ from pathlib import Path
 
 import httpx
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
-from tests.integration.orchestrator_double_rig import DEPLOYMENT
+from tests.support.orchestrator_double_rig import DEPLOYMENT
 
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0

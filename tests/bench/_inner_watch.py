@@ -9,9 +9,9 @@ from types import TracebackType
 from typing import Any, Self
 
 from tests.bench._hub import resident_bytes
-from tests.integration.federation import Federation
-from tier_local.controller import WORK_FOLDER
-from tier_local.exchange import OUTCOME_FILE
+from tests.support.federation import Federation
+from tier_local.job.controller import WORK_FOLDER
+from tier_local.job.exchange import OUTCOME_FILE
 
 _LOOK_SECONDS = 0.01
 

@@ -17,18 +17,18 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from contracts.manifest import Tensors
+from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
-from deploy.local.own_data import DEMO_MODEL
+from deploy.demo.own_data import DEMO_MODEL
 from tests.bench._rows import Row
-from tests.task_specs import changed, task_spec
-from tier_local.learning import model_cache
-from tier_local.learning.records import Message, Record
+from tests.support.task_specs import changed, task_spec
+from tier_local.training import model_cache
+from tier_local.training.records import Message, Record
 
 if TYPE_CHECKING:
-    from tier_local.learning.encoding import Encoder, Example
-    from tier_local.learning.learner import Learner
+    from tier_local.training.encoding import Encoder, Example
+    from tier_local.training.learner import Learner
 
 STEPS, BATCH_RECORDS = 4, 8
 TURNS = 2
@@ -108,9 +108,9 @@ def _ours(model: Path, file: Path) -> float:
 def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Example"]]:
     import torch
 
-    from tier_local.learning.adapters import genesis
-    from tier_local.learning.encoding import Encoder, load_tokenizer
-    from tier_local.learning.language_model import load
+    from tier_local.training.adapters import genesis
+    from tier_local.training.encoding import Encoder, load_tokenizer
+    from tier_local.training.language_model import load
 
     encoder = Encoder(load_tokenizer(model), SPEC.data)
     parent = genesis(SPEC.adapter, load(model, "float32", torch.device("cpu")), seed=1)
@@ -118,7 +118,7 @@ def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Exampl
 
 
 def _learner(model: Path, spec: TaskSpec, encoder: "Encoder") -> "Learner":
-    from tier_local.learning.learner import Learner
+    from tier_local.training.learner import Learner
 
     return Learner(model, spec, encoder, THREADS)
 
@@ -128,9 +128,9 @@ def _trainers(model: Path, file: Path) -> float:
     import torch
     from transformers import DataCollatorForSeq2Seq, Trainer, TrainingArguments
 
-    from tier_local.learning.adapters import attach
-    from tier_local.learning.encoding import Encoder, load_tokenizer
-    from tier_local.learning.language_model import load
+    from tier_local.training.adapters import attach
+    from tier_local.training.encoding import Encoder, load_tokenizer
+    from tier_local.training.language_model import load
 
     torch.set_num_threads(THREADS)
     tokenizer = load_tokenizer(model)
@@ -183,8 +183,8 @@ def _memory(model: Path, file: Path) -> tuple[float, float]:
     """
     import torch
 
-    from tier_local.learning.encoding import load_tokenizer
-    from tier_local.learning.language_model import load
+    from tier_local.training.encoding import load_tokenizer
+    from tier_local.training.language_model import load
 
     with tempfile.TemporaryDirectory() as stored:
         for part in (load(model, "float32", torch.device("cpu")), load_tokenizer(model)):

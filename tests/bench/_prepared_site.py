@@ -1,7 +1,7 @@
 """A site that answers with a prepared adapter: no model, no records, but all the rest as it is.
 
 ``Launcher`` stands in the kits of a benchmark's sites; it starts this module in place of
-``tier_local.job_process``, which it runs with another trainer.
+``tier_local.nvflare_patches.job_process``, which it runs with another trainer.
 """
 
 import sys
@@ -12,10 +12,11 @@ import numpy as np
 from nvflare.apis.fl_context import FLContext
 
 from contracts.task import TaskSpec
-from tier_local import job_process, trainer
-from tier_local.exchange import PARENT, Meta, Reply, SiteFile, assignment_in, reply_meta
-from tier_local.launchers import SiteJobLauncher
-from tier_local.transfers import Wire, fetch_adapter, offer_adapter
+from tier_local.job import trainer
+from tier_local.job.exchange import PARENT, Meta, Reply, SiteFile, assignment_in, reply_meta
+from tier_local.job.transfers import Wire, fetch_adapter, offer_adapter
+from tier_local.nvflare_patches import job_process
+from tier_local.nvflare_patches.launchers import SiteJobLauncher
 
 _MODULE = "tests.bench._prepared_site"
 
@@ -25,7 +26,9 @@ class Launcher(SiteJobLauncher):
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """The command line."""
-        return str(super().get_command(job_meta, fl_ctx)).replace("tier_local.job_process", _MODULE)
+        return str(super().get_command(job_meta, fl_ctx)).replace(
+            "tier_local.nvflare_patches.job_process", _MODULE
+        )
 
 
 def _answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:

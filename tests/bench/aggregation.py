@@ -13,10 +13,10 @@ import numpy as np
 from flwr.app import Array, ArrayRecord, Message, Metadata, MetricRecord, RecordDict
 from flwr.serverapp.strategy import FedAvg, FedMedian, FedTrimmedAvg, Krum
 
+from contracts.adapter.manifest import FloatArray
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation import spec as rules
 from contracts.aggregation.spec import AggregationRule
-from contracts.manifest import FloatArray
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
 from tests.bench._timing import Least, least_times

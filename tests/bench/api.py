@@ -10,12 +10,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from tests.bench import _empty_app
 from tests.bench._http_load import Load, ask_for_a_while
 from tests.bench._hub import process, served_hub, wait_until_it_answers
 from tests.bench._rows import Row
-from tests.integration.orchestrator_double_rig import Rig
+from tests.support.orchestrator_double_rig import Rig
 
 CLIENTS = 64
 SLICES = 5

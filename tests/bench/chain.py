@@ -29,13 +29,13 @@ from typing import Any
 import httpx
 from eth_account import Account
 
-from contracts import events
-from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
-from contracts.orders import OrderFile
+from contracts.protocol import events
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from contracts.terms import Terms
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_reader
 from orchestrator.common.clock import SystemClock
@@ -46,7 +46,7 @@ from tests.bench._hub import process, wait_until_it_answers
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
-from tests.integration.orchestrator_rig import GENESIS, REPORT, Network, adapter, task_spec, terms_of
+from tests.support.orchestrator_rig import GENESIS, REPORT, Network, adapter, task_spec, terms_of
 
 NODES, TASKS, ROUNDS, PROPOSERS, VOTERS = 200, 2, 20, 16, 64
 CLIENTS = 64

@@ -10,21 +10,21 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean
 
-from contracts.manifest import Tensors, adapter_digest
-from contracts.parent import adapter_of
+from contracts.adapter.manifest import Tensors, adapter_digest
 from contracts.task.base_model import parse_source
-from deploy.local import icd10
-from deploy.local.hospitals import HOSPITALS
-from deploy.local.own_data import DEMO_MODEL
-from deploy.local.profile import DEMO, NETWORK_NAMES
+from contracts.task.parent import adapter_of
+from deploy.demo import icd10
+from deploy.demo.hospitals import HOSPITALS
+from deploy.demo.own_data import DEMO_MODEL
+from deploy.demo.profile import DEMO, NETWORK_NAMES
 from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row
 from tests.bench.training import MODEL_CACHE
-from tier_local.commands import genesis
-from tier_local.learning import model_cache
-from tier_local.learning.encoding import Encoder, Example, load_tokenizer
-from tier_local.learning.learner import batch_seed
-from tier_local.learning.records import TRAINING_FILE, read_records
+from tier_local.runners.commands import genesis
+from tier_local.training import model_cache
+from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.training.learner import batch_seed
+from tier_local.training.records import TRAINING_FILE, read_records
 
 SEEDS = range(1, 6)
 

@@ -21,9 +21,9 @@ from eth_utils.crypto import keccak
 from web3.types import Nonce
 from web3.utils.address import get_create_address
 
-from contracts.accounts import Account
-from contracts.messages import ZERO_ADDRESS
-from contracts.phase import Phase
+from collegium.chain.accounts import Account
+from contracts.protocol.messages import ZERO_ADDRESS
+from contracts.protocol.phase import Phase
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
 from tests.support.paths import REPOSITORY

@@ -14,11 +14,11 @@ from typing import cast
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts import settlement
-from contracts.phase import Phase
-from contracts.terms import USUAL_TERMS
+from contracts.protocol import settlement
+from contracts.protocol.phase import Phase
+from contracts.protocol.terms import USUAL_TERMS
 from tests.bench._rows import Row
-from tests.unit.protocol_examples import address
+from tests.support.protocol_examples import address
 from tier_global.rounds.scoring import improvement_micronats
 
 NODES = tuple(address(number) for number in range(1, 5))

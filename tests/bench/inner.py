@@ -18,25 +18,19 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
-from contracts.manifest import FloatArray, Manifest
 from contracts.task.base_model import parse_source
-from deploy.local import icd10
-from deploy.local.own_data import DEMO_MODEL
+from deploy.demo import icd10
+from deploy.demo.own_data import DEMO_MODEL
 from tests.bench import _adapters
 from tests.bench._inner_watch import MemoryWatch, RoundWatch
 from tests.bench._rows import Row
-from tests.integration.federation import Federation, provision
-from tests.integration.local_world import (
-    REPOSITORY,
-    LocalWorld,
-    make_world,
-    start,
-    write_records,
-)
-from tests.integration.local_world import run as run_command
-from tier_local.learning import model_cache
-from tier_local.participant import running_process
+from tests.support.federation import Federation, provision
+from tests.support.local_world import REPOSITORY, LocalWorld, make_world, start, write_records
+from tests.support.local_world import run as run_command
+from tier_local.runners.participant import running_process
+from tier_local.training import model_cache
 
 MOST_OVERHEAD_S = 15.0
 MOST_MODEL_LOAD_S = 2.0

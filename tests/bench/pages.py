@@ -12,20 +12,20 @@ from pathlib import Path
 from fastapi.testclient import TestClient
 from sqlalchemy import insert
 
-from contracts import events
-from contracts.audit import AuditEntry, AuditRow
-from contracts.settlement import Fault
-from contracts.signatures import address_of
+from contracts.audit.log import AuditEntry, AuditRow
+from contracts.protocol import events
+from contracts.protocol.settlement import Fault
+from contracts.protocol.signatures import address_of
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditRowRow
-from orchestrator.projection.names import NameRepository
-from orchestrator.projection.queries import ProjectionRepository
-from orchestrator.projection.state import ResultState
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import ResultState
 from orchestrator.web.services import Services
 from tests.bench._rows import Row
-from tests.integration.dashboard_showcase import PAGES, Shown, declare, tell
-from tests.integration.dashboard_story import BIRS, NAMES, TASK, Story, app_over, browser_of, digest
-from tests.integration.databases import statements
+from tests.support.dashboard_showcase import PAGES, Shown, declare, tell
+from tests.support.dashboard_story import BIRS, NAMES, TASK, Story, app_over, browser_of, digest
+from tests.support.databases import statements
 
 NETWORKS, ROUNDS, AUDIT_ROWS = 40, 200, 100_000
 PROPOSERS, VOTERS = 4, 8

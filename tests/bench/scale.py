@@ -23,11 +23,11 @@ from pathlib import Path
 import numpy as np
 import psutil
 
-from contracts.adapter_file import write_tensors
-from contracts.api.client import artifacts
-from contracts.api.client.session import Session
+from collegium.client import artifacts
+from collegium.client.session import Session
+from contracts.adapter.adapter_file import write_tensors
+from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import file_digest
-from contracts.manifest import Manifest, TensorSpec
 from contracts.task import TaskSpec
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
@@ -35,10 +35,10 @@ from orchestrator.identity.tokens import TokenService
 from tests.bench._hub import peak_resident_bytes, resident_bytes
 from tests.bench._rows import Row
 from tests.bench.chain import Consortium, order, set_up
-from tests.integration.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
-from tests.integration.orchestrator_rig import Network
-from tests.node_settings import set_settings
-from tests.task_specs import task_spec
+from tests.support.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
+from tests.support.node_settings import set_settings
+from tests.support.orchestrator_rig import Network
+from tests.support.task_specs import task_spec
 from tier_global.flower.bundle import installed_bundle
 
 PROPOSERS, VOTERS = 4, 8

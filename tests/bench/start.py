@@ -10,15 +10,15 @@ import tempfile
 import time
 from pathlib import Path
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from tests.bench._hub import process, wait_until_it_answers
 from tests.bench._rows import Row
-from tests.integration.orchestrator_double_rig import DEPLOYMENT, Rig
+from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
 STARTS = 5
 MOST_S = 2.0
 WITHOUT = "import sys; sys.modules.update(torch=None, flwr=None); "
-SERVE = WITHOUT + "sys.argv = ['collegium', 'serve']; from orchestrator.cli import main; main()"
+SERVE = WITHOUT + "sys.argv = ['collegium', 'serve']; from orchestrator.cli.main import main; main()"
 IMPORT = WITHOUT + "import orchestrator.app"
 COMPILED = {"PYTHONDONTWRITEBYTECODE": ""}
 """As Python is where nobody says otherwise: what is compiled once is kept."""

@@ -9,18 +9,18 @@ import hashlib
 import tempfile
 from pathlib import Path
 
+from collegium.verify.adapters import Accepted, ArtifactChecks
+from collegium.verify.artifact_source import FolderSource
+from collegium.verify.comparison import Comparison
+from contracts.adapter.manifest import Manifest
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
-from contracts.manifest import Manifest
-from contracts.parent import next_parent, read_parent
 from contracts.task import TaskSpec
-from contracts.verify.adapters import Accepted, ArtifactChecks
-from contracts.verify.artifact_source import FolderSource
-from contracts.verify.comparison import Comparison
+from contracts.task.parent import next_parent, read_parent
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
 from tests.bench._timing import least_times
-from tests.task_specs import task_spec
+from tests.support.task_specs import task_spec
 
 REPETITIONS = 5
 TARGET = 3.0

@@ -12,11 +12,11 @@ from typing import Any
 from fastapi import FastAPI
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from orchestrator.dashboard.assets import MODULES_FOLDER
-from tests.integration import dashboard_showcase
-from tests.integration.dashboard_story import BIRS, Story, app_over, session_of
-from tests.integration.orchestrator_server import serving
+from tests.support import dashboard_showcase
+from tests.support.dashboard_story import BIRS, Story, app_over, session_of
+from tests.support.orchestrator_server import serving
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 WIDE, NARROW = {"width": 1440, "height": 900}, {"width": 390, "height": 844}

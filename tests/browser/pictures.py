@@ -8,7 +8,7 @@ from pathlib import Path
 from playwright.sync_api import expect
 
 from tests.browser.chromium import NARROW, Tabs, running_chromium, showcase
-from tests.integration.dashboard_showcase import PAGES
+from tests.support.dashboard_showcase import PAGES
 from tests.support.paths import REPOSITORY
 
 FOLDER = REPOSITORY / "docs" / "pictures"

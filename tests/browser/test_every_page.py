@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import Page
 
 from tests.browser.chromium import NARROW, Showcase, Tabs, showcase, violations
-from tests.integration.dashboard_showcase import MODEL, PAGES
+from tests.support.dashboard_showcase import MODEL, PAGES
 
 _UNREACHED = """() => [...document.querySelectorAll("a, button, input, select, textarea, summary")]
     .filter(each => each.checkVisibility())

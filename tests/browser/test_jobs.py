@@ -16,16 +16,16 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 from typer.testing import CliRunner
 
+from collegium.verify.cli import app as verify
 from contracts.digests import ZERO_DIGEST, file_digest, sha256_digest
-from contracts.invite import Invite
-from contracts.messages import Enrolment
-from contracts.signatures import address_of
+from contracts.protocol.invite import Invite
+from contracts.protocol.messages import Enrolment
+from contracts.protocol.signatures import address_of
 from contracts.task import TaskSpec
-from contracts.verify.cli import app as verify
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import Book
-from orchestrator.cli import app as collegium
+from orchestrator.cli.main import app as collegium
 from orchestrator.identity.people import PeopleService
 from tests.browser.chromium import Tabs, served, violations
 from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says

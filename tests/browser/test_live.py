@@ -7,10 +7,10 @@ from fastapi import FastAPI
 from playwright.sync_api import Page, expect
 from sqlalchemy import delete
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from orchestrator.identity.tables import SessionRecord
 from tests.browser.chromium import Tabs, served
-from tests.integration.dashboard_story import AARE, BIRS, CASSARATE, Story, app_over, session_of
+from tests.support.dashboard_story import AARE, BIRS, CASSARATE, Story, app_over, session_of
 
 
 @dataclass

@@ -16,11 +16,11 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from contracts.digests import file_digest
-from deploy.local.council import MEMBERS, THRESHOLD
-from deploy.local.hospitals import approve_at_all_hospitals
-from deploy.local.layout import Layout
-from deploy.local.profile import NETWORK_NAMES
-from deploy.local.system import orchestrator_environment
+from deploy.demo.council import MEMBERS, THRESHOLD
+from deploy.demo.hospitals import approve_at_all_hospitals
+from deploy.demo.layout import Layout
+from deploy.demo.profile import NETWORK_NAMES
+from deploy.demo.system import orchestrator_environment
 from tests.browser.chromium import Tabs, violations
 from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.hostile.running_copy import RunningCopy, launched, read_until, wait_for_hub

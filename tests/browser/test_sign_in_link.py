@@ -4,12 +4,12 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from orchestrator.options import AppOptions
 from tests.browser.chromium import Tabs, served, violations
 from tests.browser.hands import press, says
-from tests.integration.orchestrator_double_rig import NO_LIMITS, Rig
-from tests.integration.orchestrator_rig import NETWORKS
+from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
+from tests.support.orchestrator_rig import NETWORKS
 
 
 def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(

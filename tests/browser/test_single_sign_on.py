@@ -4,11 +4,11 @@ from pathlib import Path
 
 from playwright.sync_api import Page
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from tests.browser.chromium import Tabs, served
 from tests.browser.hands import follow, press, says
-from tests.integration.dashboard_story import Story, app_over
 from tests.oidc.provider import ROLES, provider_at, running_provider
+from tests.support.dashboard_story import Story, app_over
 
 
 def sign_in(page: Page, name: str) -> None:

@@ -8,11 +8,11 @@ from typing import get_args
 import pyrevm
 from eth_utils.crypto import keccak
 
-from contracts import abi
-from contracts.codec import abi_type, encoded, signature_of
-from contracts.deployment import Deployment
-from contracts.events import Event, EventDecoder
-from contracts.views import calldata
+from contracts.protocol import abi
+from contracts.protocol.codec import abi_type, encoded, signature_of
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.events import Event, EventDecoder
+from contracts.protocol.views import calldata
 
 FUNDERS = ("0x" + "71" * 20, "0x" + "72" * 20)
 MINTED = 10**27 // 2

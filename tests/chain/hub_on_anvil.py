@@ -9,23 +9,23 @@ import httpx
 from fastapi.testclient import TestClient
 
 from contracts.api.council import OrderAnswer
-from contracts.orders import OrderFile
+from contracts.protocol.governance_actions import OrderFile
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.anchoring import AuditAnchoring
+from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import OutboxRules
 from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.composition import WebhookOutlet
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
-from orchestrator.outbox.service import OutboxProcessor
-from orchestrator.reconciler.service import Reconciler
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
+from orchestrator.worker.reconciler.service import Reconciler
 from tests.chain.world import World, wait_until
-from tests.integration.databases import new_database, open_quick_records
-from tests.integration.orchestrator_double_rig import NO_LIMITS, ClockDouble
+from tests.support.databases import new_database, open_quick_records
+from tests.support.orchestrator_double_rig import NO_LIMITS, ClockDouble
 
 
 class Hub:

@@ -7,8 +7,8 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from contracts.events import Event
-from contracts.verify.facts import TaskFacts, concerns
+from collegium.verify.facts import TaskFacts, concerns
+from contracts.protocol.events import Event
 
 
 def others(name: str, value: Any) -> Iterator[tuple[str, Any]]:

@@ -1,4 +1,4 @@
-"""The contracts once more, in Python, with ``contracts.settlement`` for the arithmetic.
+"""The contracts once more, in Python, with ``contracts.protocol.settlement`` for the arithmetic.
 
 A method has the name of the contract's function. It refuses with the contract's error before it changes
 anything, and notes the events. Of the chain it reads the clock, block hashes and addresses, nothing else.
@@ -8,15 +8,15 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 
-from contracts import events, messages, settlement, views
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidMessage
-from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE, ZERO_ADDRESS
-from contracts.orders import LONGEST_VALIDITY_S, Order
-from contracts.phase import Phase
-from contracts.settlement import Fault, ProposalTally, Result, Standing, ascending
-from contracts.signatures import recover_signer
-from contracts.terms import IDLE_S, InvalidTerms, Terms
+from contracts.protocol import events, messages, settlement, views
+from contracts.protocol.governance_actions import LONGEST_VALIDITY_S, Order
+from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE, ZERO_ADDRESS
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault, ProposalTally, Result, Standing, ascending
+from contracts.protocol.signatures import recover_signer
+from contracts.protocol.terms import IDLE_S, InvalidTerms, Terms
 from tests.chain.evm import FUNDERS, HELPER, LEAST_PHASE_S, MINTED, YES_WALLET, EvmChain, Refused
 
 RoundMessage = messages.Proposal | messages.Opening | messages.Commit | messages.Reveal | messages.Attestation

@@ -17,13 +17,14 @@ from eth_utils.crypto import keccak
 from web3.types import Nonce
 from web3.utils.address import get_create_address
 
-from contracts import abi
+from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.aggregation import Contribution
-from contracts.codec import abi_type
-from contracts.deployment import Deployment
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from contracts.manifest import FloatArray, Manifest, TensorSpec
-from contracts.messages import (
+from contracts.protocol import abi
+from contracts.protocol.codec import abi_type
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import Action, Admit, CreateTask, Order, OrderFile
+from contracts.protocol.messages import (
     BROKEN_SCORE,
     ZERO_ADDRESS,
     Approval,
@@ -36,16 +37,15 @@ from contracts.messages import (
     Revocation,
     Rotation,
 )
-from contracts.orders import Action, Admit, CreateTask, Order, OrderFile
-from contracts.parent import next_parent, read_parent
-from contracts.phase import Phase
-from contracts.settlement import Standing, aggregation_weights
-from contracts.signatures import address_of, sign
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Standing, aggregation_weights
+from contracts.protocol.signatures import address_of, sign
+from contracts.protocol.terms import DAY_S, Terms
+from contracts.protocol.views import RoundView, Views, calldata
 from contracts.task import TaskSpec
-from contracts.terms import DAY_S, Terms
-from contracts.views import RoundView, Views, calldata
+from contracts.task.parent import next_parent, read_parent
 from tests.chain.anvil import Anvil
-from tests.task_specs import task_spec
+from tests.support.task_specs import task_spec
 
 TOKEN = 10**18
 RELAYER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"

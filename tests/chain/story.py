@@ -6,12 +6,22 @@ from pathlib import Path
 from eth_utils.crypto import keccak
 
 from contracts.digests import sha256_digest
-from contracts.messages import OwnerChange, PayeeChange
-from contracts.orders import Admit, Cancel, Dismiss, NameHelper, Pause, SetMember, Unpause, VoidRound, Waive
-from contracts.phase import Phase
-from contracts.settlement import Fault, Standing
-from contracts.signatures import address_of
-from contracts.terms import IDLE_S
+from contracts.protocol.governance_actions import (
+    Admit,
+    Cancel,
+    Dismiss,
+    NameHelper,
+    Pause,
+    SetMember,
+    Unpause,
+    VoidRound,
+    Waive,
+)
+from contracts.protocol.messages import OwnerChange, PayeeChange
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault, Standing
+from contracts.protocol.signatures import address_of
+from contracts.protocol.terms import IDLE_S
 from tests.chain.anvil import Anvil
 from tests.chain.stage import APPEAL_S, GIVER, PHASE_S, TOKEN, Acts, Stage
 

@@ -9,24 +9,24 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from contracts.accounts import Account
+from collegium.chain.accounts import Account
+from collegium.chain.errors import ChainError
+from collegium.verify.anchors import read_anchors
 from contracts.api.ledger import IntentStatus
-from contracts.audit import AuditEntry, epoch_root
-from contracts.rpc.errors import ChainError
-from contracts.verify.anchors import read_anchors
-from orchestrator.access.attempts import ANONYMOUS, NO_ROLE
+from contracts.audit.log import AuditEntry, epoch_root
 from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.audit.queries import AuditRepository
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import AnchorEpoch, CallRefused, OutboxRules
-from orchestrator.cli import app
-from orchestrator.commands import audit as commands
+from orchestrator.cli import audit as commands
+from orchestrator.cli.main import app
 from orchestrator.database import DatabaseRecords
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.outbox.service import OutboxProcessor
+from orchestrator.web.access.attempts import ANONYMOUS, NO_ROLE
 from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.chain.world import World, wait_until
-from tests.integration.databases import new_database, open_quick_records
-from tests.integration.orchestrator_double_rig import ClockDouble
+from tests.support.databases import new_database, open_quick_records
+from tests.support.orchestrator_double_rig import ClockDouble
 
 RELAYER = str(Account.from_key(RICH_KEYS[1]).address)
 ENTRY = AuditEntry(

@@ -11,17 +11,17 @@ from typing import Any
 
 import pytest
 
-from contracts.deployment import Deployment
-from contracts.explorer import PROJECT
-from contracts.phase import Phase
-from contracts.rpc.client import Rpc
-from contracts.rpc.errors import CallRefused, ChainError
-from contracts.rpc.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
-from contracts.signatures import address_of
-from contracts.verify import Verdict, verify_task
-from contracts.verify.artifact_source import FolderSource
-from contracts.verify.verdict import Suspect
-from contracts.views import calldata
+from collegium.chain.client import Rpc
+from collegium.chain.errors import CallRefused, ChainError
+from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
+from collegium.chain.explorer import PROJECT
+from collegium.verify import Verdict, verify_task
+from collegium.verify.artifact_source import FolderSource
+from collegium.verify.verdict import Suspect
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.phase import Phase
+from contracts.protocol.signatures import address_of
+from contracts.protocol.views import calldata
 from deploy.hub import doctor
 from orchestrator.chain.deploy import deploy
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil

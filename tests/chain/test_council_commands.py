@@ -10,19 +10,12 @@ import pytest
 from eth_account import Account
 from typer.testing import CliRunner, Result
 
-from contracts.api.client.api import Client
+from collegium.client.api import Client
 from contracts.api.council import OrderAnswer
-from contracts.orders import (
-    Admit,
-    Cancel,
-    CreateTask,
-    SetMember,
-    VoidRound,
-    Waive,
-)
-from contracts.signatures import address_of
-from contracts.terms import DAY_S, Terms
-from orchestrator.cli import app
+from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
+from contracts.protocol.signatures import address_of
+from contracts.protocol.terms import DAY_S, Terms
+from orchestrator.cli.main import app
 from orchestrator.worker.retention import is_named
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
@@ -37,7 +30,7 @@ from tests.chain.world import (
     make_spec,
     write_key,
 )
-from tests.integration.orchestrator_server import serving
+from tests.support.orchestrator_server import serving
 from tests.support.paths import REPOSITORY
 
 NODE = "0x" + "11" * 20
@@ -152,7 +145,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
     with serving(hub) as url:
         monkeypatch.setenv("COLLEGIUM_URL", url)
         monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")
-        monkeypatch.setattr("orchestrator.commands.waiting.sleep", lambda _: hub.turn())
+        monkeypatch.setattr("orchestrator.cli.waiting.sleep", lambda _: hub.turn())
         assert set(done("council members")["members"]) == set(MEMBERS)
         digest = done(create)["order"]
         with hub.records.read() as unit:

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from contracts.deployment import Deployment
-from contracts.phase import Phase
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.phase import Phase
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.ports import Advance, ChainError, RequestRound
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil

@@ -7,7 +7,7 @@ from typing import get_args
 
 import pytest
 
-from contracts import abi
+from contracts.protocol import abi
 
 PROJECT = Path(abi.__file__).parent / "evm"
 ARTIFACTS = PROJECT / "artifacts"

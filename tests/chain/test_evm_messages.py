@@ -9,10 +9,10 @@ from typing import Any, get_args
 
 import pytest
 
-from contracts import abi, messages, views
-from contracts.codec import field_types
-from contracts.events import EVENTS
-from contracts.terms import Terms
+from contracts.protocol import abi, messages, views
+from contracts.protocol.codec import field_types
+from contracts.protocol.events import EVENTS
+from contracts.protocol.terms import Terms
 
 
 def entries(contract: abi.ContractName, kind: str) -> dict[str, Any]:

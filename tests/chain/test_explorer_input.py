@@ -8,9 +8,9 @@ import pytest
 import typer
 from eth_abi.abi import decode
 
-from contracts import explorer
-from contracts.rpc.client import Rpc
-from contracts.signatures import address_of
+from collegium.chain import explorer
+from collegium.chain.client import Rpc
+from contracts.protocol.signatures import address_of
 from tests.chain.stage import FOUNDERS, GIVER
 from tests.chain.story import Story
 

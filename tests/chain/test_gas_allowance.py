@@ -6,21 +6,21 @@ from pathlib import Path
 from eth_account import Account
 
 from contracts.api.ledger import IntentStatus
-from contracts.messages import Rotation
-from orchestrator.access.throttle import Throttle
+from contracts.protocol.messages import Rotation
 from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.chain.outbox.gas_allowance import GasAllowance
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import OutboxRules, RelayRotation
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import TooManyRequests
-from orchestrator.messages.service import MessageService
-from orchestrator.outbox.gas_allowance import GasAllowance
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.outbox.service import OutboxProcessor
+from orchestrator.rounds.messages.service import MessageService
+from orchestrator.web.access.throttle import Throttle
 from orchestrator.worker.indexer import Indexer
 from tests.chain.world import NO_EXPIRY_UNIX_S, ScriptedNode, World, wait_until
-from tests.integration.databases import new_database, open_quick_records
-from tests.integration.orchestrator_double_rig import NO_LIMITS
+from tests.support.databases import new_database, open_quick_records
+from tests.support.orchestrator_double_rig import NO_LIMITS
 
 ALLOWANCE = 100_000
 MOST_OF_ONE = 60_000

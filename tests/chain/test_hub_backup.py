@@ -9,24 +9,24 @@ from pathlib import Path
 import pytest
 
 from contracts.digests import sha256_digest
-from contracts.orders import Admit, Dismiss
+from contracts.protocol.governance_actions import Admit, Dismiss
 from deploy.hub import restore
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.commands.server import record_here
+from orchestrator.cli.server import record_here
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import NotAllowed
 from orchestrator.composition import open_artifacts, open_database
+from orchestrator.events.webhooks.tables import Subscription
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.loop import Worker, build_worker
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.test_hub_init import Killed
 from tests.chain.world import World, wait_until
-from tests.integration.databases import Databases
-from tests.integration.orchestrator_rig import NETWORKS
+from tests.support.databases import Databases
+from tests.support.orchestrator_rig import NETWORKS
 
 ARTIFACT = b"an adapter"
 DIGEST = sha256_digest(ARTIFACT)

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from contracts.digests import ZERO_DIGEST
-from contracts.messages import Commit
-from contracts.orders import Admit, CreateTask
+from contracts.protocol.governance_actions import Admit, CreateTask
+from contracts.protocol.messages import Commit
 from orchestrator.chain.account import choose_gas_limit
 from orchestrator.chain.factory import open_lane
 from orchestrator.chain.ports import (

@@ -6,12 +6,13 @@ from typing import Any
 
 import pytest
 
-from contracts.events import Committed
-from contracts.messages import Commit
-from contracts.orders import CreateTask
-from contracts.rpc.client import Rpc
-from contracts.rpc.endpoint import Endpoint, Request
+from collegium.chain.client import Rpc
+from collegium.chain.endpoint import Endpoint, Request
+from contracts.protocol.events import Committed
+from contracts.protocol.governance_actions import CreateTask
+from contracts.protocol.messages import Commit
 from orchestrator.chain.factory import open_lane
+from orchestrator.chain.outbox.rules import replacement_fees
 from orchestrator.chain.ports import (
     Advance,
     ChainError,
@@ -22,7 +23,6 @@ from orchestrator.chain.ports import (
     RequestRound,
     TransactionLane,
 )
-from orchestrator.outbox.rules import replacement_fees
 from tests.chain.anvil import Anvil
 from tests.chain.world import DEFAULT_TERMS, Script, World
 

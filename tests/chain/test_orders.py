@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.api.council import OrderAnswer
-from contracts.messages import GroupConsent
-from contracts.orders import (
+from contracts.protocol.governance_actions import (
     Admit,
     Cancel,
     CreateTask,
@@ -18,10 +17,11 @@ from contracts.orders import (
     Unpause,
     VoidRound,
 )
-from contracts.signatures import address_of
-from contracts.terms import DAY_S
-from orchestrator.council import service as orders
-from orchestrator.council.queries import OrderRepository
+from contracts.protocol.messages import GroupConsent
+from contracts.protocol.signatures import address_of
+from contracts.protocol.terms import DAY_S
+from orchestrator.governance.council import service as orders
+from orchestrator.governance.council.queries import OrderRepository
 from orchestrator.worker.housekeeping import forget_what_is_old
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on

@@ -11,13 +11,13 @@ import pytest
 from typer.testing import CliRunner
 
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.cli import app
+from orchestrator.cli.main import app
 from orchestrator.database import DatabaseRecords
-from orchestrator.lease.tables import ONLY_ROW, Lease
+from orchestrator.database.lease.tables import ONLY_ROW, Lease
 from orchestrator.worker.indexer import Indexer
 from tests.chain.world import World
-from tests.integration.databases import new_database, open_quick_records
-from tests.integration.orchestrator_double_rig import ClockDouble
+from tests.support.databases import new_database, open_quick_records
+from tests.support.orchestrator_double_rig import ClockDouble
 
 runner = CliRunner()
 

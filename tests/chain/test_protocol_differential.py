@@ -11,19 +11,19 @@ from pathlib import Path
 from random import Random
 from typing import Any, get_args
 
-from contracts import abi, messages, orders, views
 from contracts.digests import ZERO_DIGEST, digest_text
-from contracts.events import Event
-from contracts.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, ZERO_ADDRESS
-from contracts.messages import SCORE_LIMIT_MICRONATS as LIMIT
-from contracts.phase import Phase
-from contracts.settlement import Fault, Standing, ascending
-from contracts.signatures import address_of, sign
-from contracts.terms import DAY_S, Terms
+from contracts.protocol import abi, governance_actions, messages, views
+from contracts.protocol.events import Event
+from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, ZERO_ADDRESS
+from contracts.protocol.messages import SCORE_LIMIT_MICRONATS as LIMIT
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault, Standing, ascending
+from contracts.protocol.signatures import address_of, sign
+from contracts.protocol.terms import DAY_S, Terms
 from tests.chain.evm import FUNDERS, HELPER, LEAST_PHASE_S, YES_WALLET
 from tests.chain.reference import Task
 from tests.chain.twins import Twins
-from tests.unit.protocol_examples import digest, terms_with
+from tests.support.protocol_examples import digest, terms_with
 
 SEQUENCES, STEPS = (2_000 if os.environ.get("COLLEGIUM_DEEP") == "1" else 20), 200
 KEYS = {address_of(digest(number)): digest(number) for number in range(1, 100)}
@@ -62,7 +62,9 @@ class Players:
         """Openings and reveals, by seal and commitment."""
         for group, node in enumerate(self.nodes[1:], 1):
             is_sister = networks is None and group > 3 and self.chance(0.3)
-            self.order(orders.Admit(node=node, signer=self.any_key(), group=1 if is_sister else group))
+            self.order(
+                governance_actions.Admit(node=node, signer=self.any_key(), group=1 if is_sister else group)
+            )
 
     def pick(self, *values: Any) -> Any:
         return self.random.choice(values)
@@ -95,9 +97,9 @@ class Players:
 
     # The council
 
-    def order(self, action: orders.Action) -> bool:
+    def order(self, action: governance_actions.Action) -> bool:
         if (
-            isinstance(action, orders.Admit)
+            isinstance(action, governance_actions.Admit)
             and action.group in self.reference.owners
             and self.mostly(True, False)
         ):
@@ -105,7 +107,7 @@ class Players:
                 "consent", messages.GroupConsent, action.group, member=action.node, signer=action.signer
             )
         lasts_s = self.mostly(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
-        order = orders.Order.draft(
+        order = governance_actions.Order.draft(
             action, self.at, expiry_unix_s=self.chain.now_unix_s + lasts_s, salt=self.any_digest()
         )
         enough = ascending(self.random.sample(self.reference.members, self.reference.threshold))
@@ -120,27 +122,37 @@ class Players:
     def govern(self, task: Task) -> None:
         node, number = self.pick(*self.nodes), self.mostly(task.number, 99)
         dismissed = [each for each in self.reference.nodes.values() if not each.admitted]
-        back = [orders.Admit(node=each.node, signer=each.signer, group=each.group) for each in dismissed]
+        back = [
+            governance_actions.Admit(node=each.node, signer=each.signer, group=each.group)
+            for each in dismissed
+        ]
         self.order(
             self.pick(
                 *back * 4,
-                orders.Admit(node=node, signer=self.any_key(), group=self.pick(1, 2, (1 << 64) - 1)),
-                orders.Dismiss(node=node),
-                orders.CreateTask(terms=terms_with(training_s=1)),
-                orders.NameHelper(helper=self.pick(HELPER, FUNDERS[1])),
-                orders.SetMember(
+                governance_actions.Admit(
+                    node=node, signer=self.any_key(), group=self.pick(1, 2, (1 << 64) - 1)
+                ),
+                governance_actions.Dismiss(node=node),
+                governance_actions.CreateTask(terms=terms_with(training_s=1)),
+                governance_actions.NameHelper(helper=self.pick(HELPER, FUNDERS[1])),
+                governance_actions.SetMember(
                     member=self.pick(*self.people), is_member=self.chance(0.5), threshold=self.pick(1, 2, 3)
                 ),
-                self.pick(orders.Pause, orders.Pause, orders.Unpause, orders.Cancel)(task=number),
+                self.pick(
+                    governance_actions.Pause,
+                    governance_actions.Pause,
+                    governance_actions.Unpause,
+                    governance_actions.Cancel,
+                )(task=number),
             )
         )
 
     def appeal(self, task: Task) -> None:
         if task.terms.has_money and self.chance(0.5):
             round_number, node = self.pick(*task.fines, (1, self.nodes[1]))
-            self.order(orders.Waive(task=task.number, round=round_number, node=node))
+            self.order(governance_actions.Waive(task=task.number, round=round_number, node=node))
         else:
-            self.order(orders.VoidRound(task=task.number, round=max(1, task.closed)))
+            self.order(governance_actions.VoidRound(task=task.number, round=max(1, task.closed)))
 
     def any_terms(self) -> Terms:
         appeal_s = self.pick(LEAST_PHASE_S, 900)
@@ -161,7 +173,7 @@ class Players:
         )
 
     def begin_task(self, terms: Terms) -> Task:
-        while not self.order(orders.CreateTask(terms=terms)):
+        while not self.order(governance_actions.CreateTask(terms=terms)):
             continue
         task = self.reference.tasks[len(self.reference.tasks)]
         for funder in FUNDERS:
@@ -220,7 +232,7 @@ class Players:
         """The next thing that a task needs: mostly, a phase from its beginning to its end."""
         state = task.latest
         if task.is_paused:
-            self.order(orders.Unpause(task=task.number))
+            self.order(governance_actions.Unpause(task=task.number))
         elif not state.is_open:
             if not self.twins.send("Rounds", "requestRound", task.number, sender=self.reference.helper):
                 self.join(task)
@@ -465,5 +477,5 @@ def test_they_agree_on_the_bounds_of_the_terms() -> None:
     terms = terms_with(gate=players.at.treasury, appeal_s=DAY_S, notice_s=30 * DAY_S)
     for name, (least, most) in bounds.items():
         for value in (max(0, least - 1), least, most, most + 1):
-            action = orders.CreateTask(terms=terms.model_copy(update={name: value}))
+            action = governance_actions.CreateTask(terms=terms.model_copy(update={name: value}))
             assert players.order(action) == (least <= value <= most), (name, value)

@@ -9,22 +9,22 @@ from typing import Any
 
 import pytest
 
-from contracts.orders import CreateTask
-from contracts.rpc import endpoint
-from contracts.rpc.client import Endpoints, Rpc
-from contracts.rpc.errors import CallRefused, ChainError, QuotaUsedUp, RpcRefused
-from contracts.rpc.provider_check import check_provider
-from contracts.rpc.reverts import revert_reason
-from contracts.verify.chain_source import ChainSource
-from contracts.views import calldata
+from collegium.chain import endpoint
+from collegium.chain.client import Endpoints, Rpc
+from collegium.chain.errors import CallRefused, ChainError, QuotaUsedUp, RpcRefused
+from collegium.chain.provider_check import check_provider
+from collegium.chain.reverts import revert_reason
+from collegium.verify.chain_source import ChainSource
+from contracts.protocol.governance_actions import CreateTask
+from contracts.protocol.views import calldata
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import ExecuteOrder, Fees
-from orchestrator.witnesses.endpoint import open_witnesses
+from orchestrator.chain.rpc_health.endpoint import open_witnesses
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import AWKWARD, KEY, AnswerWithError, Habits, running_provider
 from tests.chain.world import DEFAULT_TERMS, World
-from tier_global.chain_view import JsonRpcChainView
 from tier_global.errors import NodeRefusal
+from tier_global.rounds.chain_view import JsonRpcChainView
 
 HABITS = {
     "many at once": replace(AWKWARD, requests_a_second=10_000),

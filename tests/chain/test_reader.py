@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from eth_utils.crypto import keccak
 
-from contracts import events
-from contracts.events import EventDecoder
-from contracts.phase import Phase
+from contracts.protocol import events
+from contracts.protocol.events import EventDecoder
+from contracts.protocol.phase import Phase
 from orchestrator.chain import ports as chain
 from orchestrator.chain.factory import open_reader
 from tests.chain.provider import AnswerWithError, tampering_proxy

@@ -6,7 +6,7 @@ import subprocess
 
 from eth_utils.crypto import keccak
 
-from contracts.signatures import address_of
+from contracts.protocol.signatures import address_of
 from tests.chain.stage import FOUNDERS
 from tests.chain.story import Story
 from tests.support.paths import REPOSITORY

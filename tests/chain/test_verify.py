@@ -8,8 +8,16 @@ from typing import get_args
 
 import pytest
 
+from collegium.verify import Verdict, WrongFact, adapters, verify_task
+from collegium.verify.artifact_source import FolderSource
+from collegium.verify.cache import Cache
+from collegium.verify.chain_source import ChainSource
+from collegium.verify.checks import verify_facts
+from collegium.verify.facts import SignedEvent, TaskFacts, concerns
+from collegium.verify.signers import Signers, parse_signers
+from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
-from contracts.events import (
+from contracts.protocol.events import (
     Attested,
     Claimed,
     Drawn,
@@ -21,17 +29,9 @@ from contracts.events import (
     TaskEnded,
     Waived,
 )
-from contracts.phase import Phase
-from contracts.settlement import Fault, Standing
-from contracts.terms import DAY_S
-from contracts.verify import Verdict, WrongFact, adapters, verify_task
-from contracts.verify.artifact_source import FolderSource
-from contracts.verify.cache import Cache
-from contracts.verify.chain_source import ChainSource
-from contracts.verify.checks import verify_facts
-from contracts.verify.facts import SignedEvent, TaskFacts, concerns
-from contracts.verify.signers import Signers, parse_signers
-from contracts.verify.verdict import Suspect
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault, Standing
+from contracts.protocol.terms import DAY_S
 from tests.chain import lies
 from tests.chain import stage as staging
 from tests.chain.noticed_lies import HARMLESS, is_named

@@ -12,20 +12,20 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from contracts import evidence
-from contracts.audit import AuditEntry, AuditRow, epoch_root
-from contracts.verify import evidence as verifying
-from contracts.verify.cli import app
+from collegium.verify import evidence as verifying
+from collegium.verify.cli import app
+from contracts.audit import evidence
+from contracts.audit.log import AuditEntry, AuditRow, epoch_root
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.factory import open_reader
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import DatabaseRecords
-from orchestrator.papers.evidence import EvidenceService
+from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.worker.indexer import Indexer
 from tests.chain.anvil import Anvil
 from tests.chain.stage import COUNCIL_LINE, GIVER, Acts, Stage
-from tests.integration.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_quick_records
 
 ENTRY = AuditEntry(
     time_unix_s=1_000, principal="ada", role="admin", operation="o", outcome="done", correlation_id="c"

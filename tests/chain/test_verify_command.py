@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from contracts.verify import checks
-from contracts.verify.cli import app
+from collegium.verify import checks
+from collegium.verify.cli import app
 from tests.chain.provider import tampering_proxy
 from tests.chain.stage import COUNCIL_LINE
 from tests.chain.story import Story
@@ -210,7 +210,7 @@ def run(program: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
 LOADED = f"""
 import runpy, sys
 try:
-    runpy.run_module("contracts.verify", run_name="__main__", alter_sys=True)
+    runpy.run_module("collegium.verify", run_name="__main__", alter_sys=True)
 finally:
     loaded = sorted(m for m in {FORBIDDEN_MODULES!r} if m in sys.modules)
     print("loaded:", loaded, file=sys.stderr)
@@ -228,7 +228,7 @@ def test_it_needs_no_part_of_the_hub_or_the_tiers(options: Callable[..., list[st
 def test_deeply_nested_answers_do_not_end_the_process(options: Callable[..., list[str]]) -> None:
     """Libraries raise Python's recursion limit so far that such an answer used to overflow the stack."""
     with endpoint(lambda body: (200, b'{"id": 1, "result": ' + b"[" * 200_000)) as url:
-        program = "import sys; sys.setrecursionlimit(10**6); from contracts.verify.cli import app; app()"
+        program = "import sys; sys.setrecursionlimit(10**6); from collegium.verify.cli import app; app()"
         done = run(program, *options(rpc_url=url))
     assert done.returncode == 2, (done.returncode, done.stderr)
     assert "no verdict" in done.stderr

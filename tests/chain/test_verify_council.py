@@ -7,17 +7,17 @@ from typing import Any
 import pytest
 from eth_utils.crypto import keccak
 
-from contracts import orders
-from contracts.events import OrderExecuted, SignerRotated
-from contracts.messages import Rotation
-from contracts.phase import Phase
-from contracts.settlement import ascending
-from contracts.signatures import address_of, sign
-from contracts.verify.facts import TaskFacts
-from contracts.verify.output import print_verdict
-from contracts.verify.signers import parse_signers
-from contracts.verify.verdict import Suspect
-from contracts.views import calldata
+from collegium.verify.facts import TaskFacts
+from collegium.verify.output import print_verdict
+from collegium.verify.signers import parse_signers
+from collegium.verify.verdict import Suspect
+from contracts.protocol import governance_actions
+from contracts.protocol.events import OrderExecuted, SignerRotated
+from contracts.protocol.messages import Rotation
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import ascending
+from contracts.protocol.signatures import address_of, sign
+from contracts.protocol.views import calldata
 from tests.chain import lies
 from tests.chain.anvil import Anvil
 from tests.chain.provider import tampering_proxy
@@ -52,19 +52,19 @@ def stage(played_once: Stage) -> Iterator[Stage]:
 
 def test_no_act_of_the_council_counts_without_an_order(stage: Stage) -> None:
     node = stage.nodes[0]
-    acts: list[tuple[orders.Action, str]] = [
-        (orders.Admit(node=GIVER, signer=GIVER, group=9), "NodeAdmitted"),
-        (orders.Dismiss(node=node), "NodeDismissed"),
-        (orders.NameHelper(helper=GIVER), "HelperNamed"),
-        (orders.CreateTask(terms=stage.views.task(1).terms), "TaskCreated"),
-        (orders.Pause(task=1), "TaskPauseChanged"),
-        (orders.Unpause(task=1), "TaskPauseChanged"),
-        (orders.Cancel(task=1), "TaskCancelled"),
-        (orders.VoidRound(task=1, round=1), "RoundVoided"),
-        (orders.Waive(task=1, round=1, node=node), "Waived"),
-        (orders.SetMember(member=GIVER, is_member=True, threshold=1), "CouncilChanged"),
+    acts: list[tuple[governance_actions.Action, str]] = [
+        (governance_actions.Admit(node=GIVER, signer=GIVER, group=9), "NodeAdmitted"),
+        (governance_actions.Dismiss(node=node), "NodeDismissed"),
+        (governance_actions.NameHelper(helper=GIVER), "HelperNamed"),
+        (governance_actions.CreateTask(terms=stage.views.task(1).terms), "TaskCreated"),
+        (governance_actions.Pause(task=1), "TaskPauseChanged"),
+        (governance_actions.Unpause(task=1), "TaskPauseChanged"),
+        (governance_actions.Cancel(task=1), "TaskCancelled"),
+        (governance_actions.VoidRound(task=1, round=1), "RoundVoided"),
+        (governance_actions.Waive(task=1, round=1, node=node), "Waived"),
+        (governance_actions.SetMember(member=GIVER, is_member=True, threshold=1), "CouncilChanged"),
     ]
-    assert tuple(type(action) for action, _ in acts) == orders.ACTIONS
+    assert tuple(type(action) for action, _ in acts) == governance_actions.ACTIONS
     for action, event in acts:
         snapshot = stage.rpc("evm_snapshot")
         stage.send_past_the_council(action)
@@ -144,11 +144,13 @@ def test_a_members_long_signature_spoils_no_order_that_others_signed(stage: Stag
     member, facts = address_of(FOUNDERS[2]), facts_of(stage, 1)
     stage.rpc("anvil_setCode", member, SAYS_YES)
     expiry_unix_s = facts.blocks[facts.block].time_unix_s + 999
-    order = orders.Order.draft(orders.Pause(task=1), stage.deployment, expiry_unix_s=expiry_unix_s)
+    order = governance_actions.Order.draft(
+        governance_actions.Pause(task=1), stage.deployment, expiry_unix_s=expiry_unix_s
+    )
     honest = {each: sign(bytes.fromhex(order.digest[2:]), key) for each, key in stage.council.items()}
 
     def execute(size_bytes: int) -> None:
-        file = orders.OrderFile.model_construct(
+        file = governance_actions.OrderFile.model_construct(
             order=order, signatures=honest | {member: "0x" + "00" * size_bytes}
         )
         stage.transact(GIVER, stage.deployment.council, file.calldata)
@@ -175,7 +177,7 @@ def again(facts: TaskFacts, place: int) -> TaskFacts:
 
 
 def test_an_old_admission_does_not_bring_a_dismissed_node_back(stage: Stage) -> None:
-    stage.order(orders.Dismiss(node=stage.nodes[0]))
+    stage.order(governance_actions.Dismiss(node=stage.nodes[0]))
     facts = facts_of(stage, 1)
     wrong = wrong_in(stage, again(facts, lies.place_of(facts, OrderExecuted)))
     assert wrong.fact == "whether the order Admit is executed only once"
@@ -197,9 +199,9 @@ def test_an_order_needs_enough_different_members_of_its_time(story: Story) -> No
 def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(stage: Stage) -> None:
     node = stage.nodes[0]
     stage.rpc("anvil_setCode", GIVER, SAYS_YES)
-    stage.order(orders.SetMember(member=GIVER, is_member=True, threshold=3))
+    stage.order(governance_actions.SetMember(member=GIVER, is_member=True, threshold=3))
     stage.council[GIVER] = stage.key_of[node]
-    stage.order(orders.Pause(task=1))
+    stage.order(governance_actions.Pause(task=1))
     stage.rotate(node, GIVER)
     stage.revoke(1, node)
     verdict = verify(stage, 1, signers=None)
@@ -243,10 +245,12 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
 
     # It hands over to the real members, which takes no signature of theirs.
     for member in ours:
-        forged.order(orders.SetMember(member=member, is_member=True, threshold=1))
+        forged.order(governance_actions.SetMember(member=member, is_member=True, threshold=1))
     forged.council = {address_of(FORGERS[-1]): FORGERS[-1]}
     for key, threshold in zip(FORGERS, (1, 1, 2), strict=True):
-        forged.order(orders.SetMember(member=address_of(key), is_member=False, threshold=threshold))
+        forged.order(
+            governance_actions.SetMember(member=address_of(key), is_member=False, threshold=threshold)
+        )
     facts = facts_of(forged, task)
     assert facts.events[-1].event == PINNED.council
     assert wrong_in(forged, facts).fact == "the founding council"

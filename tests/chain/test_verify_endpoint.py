@@ -11,15 +11,15 @@ import pytest
 from eth_abi.abi import decode, encode
 from eth_utils.crypto import keccak
 
-from contracts import abi
-from contracts.codec import abi_type
-from contracts.deployment import Deployment
-from contracts.rpc.client import Endpoints, Rpc
-from contracts.rpc.errors import ChainError, RpcRefused
-from contracts.verify import Verdict, verify_task
-from contracts.verify.artifact_source import FolderSource
-from contracts.verify.errors import NO_VERDICT, TaskUnknown
-from contracts.verify.verdict import Suspect
+from collegium.chain.client import Endpoints, Rpc
+from collegium.chain.errors import ChainError, RpcRefused
+from collegium.verify import Verdict, verify_task
+from collegium.verify.artifact_source import FolderSource
+from collegium.verify.errors import NO_VERDICT, TaskUnknown
+from collegium.verify.verdict import Suspect
+from contracts.protocol import abi
+from contracts.protocol.codec import abi_type
+from contracts.protocol.deployment import Deployment
 from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.stage import GIVER, Stage
 from tests.chain.story import Story

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from contracts.events import PhaseChanged
-from contracts.phase import Phase
-from contracts.rpc.errors import ChainError
-from contracts.settlement import ProposalTally, attesting_context, committing_context
-from contracts.signatures import address_of, new_private_key
-from contracts.verify.errors import BadInput
-from contracts.verify.signed import SignatureChecks
-from contracts.verify.signers import Signers, parse_signers
-from contracts.verify.verdict import Suspect
+from collegium.chain.errors import ChainError
+from collegium.verify.errors import BadInput
+from collegium.verify.signed import SignatureChecks
+from collegium.verify.signers import Signers, parse_signers
+from collegium.verify.verdict import Suspect
+from contracts.protocol.events import PhaseChanged
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import ProposalTally, attesting_context, committing_context
+from contracts.protocol.signatures import address_of, new_private_key
 from tests.chain.provider import Alter, tampering_proxy
 from tests.chain.stage import COUNCIL_LINE, Acts, Stage, adapter_file
 from tests.chain.story import Story
@@ -172,9 +172,9 @@ def test_one_endpoint_of_several_cannot_hide_the_newest_blocks(
         return hex(before) if request["method"] == "eth_blockNumber" else result
 
     with tampering_proxy(honest, older) as url:
-        monkeypatch.setattr("contracts.verify.endpoints.time.time", lambda: sealed_unix_s + 300)
+        monkeypatch.setattr("collegium.verify.endpoints.time.time", lambda: sealed_unix_s + 300)
         assert verify(stage, task, honest, url).block == before
-        monkeypatch.setattr("contracts.verify.endpoints.time.time", lambda: sealed_unix_s + 301)
+        monkeypatch.setattr("collegium.verify.endpoints.time.time", lambda: sealed_unix_s + 301)
         for urls in ((honest, url), (url, honest)):
             with pytest.raises(ChainError, match=f"^{url.removeprefix('http://')} has no block after"):
                 verify(stage, task, *urls)

@@ -17,22 +17,22 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
+from collegium.system.files import write_whole
+from collegium.verify import cache, cli, verdicts_cli
+from collegium.verify.adapters import Accepted, ArtifactChecks
+from collegium.verify.artifact_source import FolderSource
+from collegium.verify.comparison import Comparison, Disagreement
+from collegium.verify.errors import BadInput
+from collegium.verify.signed_verdict import SignedVerdict
+from collegium.verify.watch import folder
+from collegium.verify.watch.loop import keep_watching
+from collegium.verify.watch.watcher import VERIFY_AGAIN_S, Watched, Watcher
+from collegium.verify.watch.webhook import Webhook
+from contracts.adapter.manifest import Buffer
 from contracts.digests import ZERO_DIGEST
-from contracts.events import Approved
-from contracts.files import write_whole
-from contracts.manifest import Buffer
-from contracts.orders import CreateTask, Pause
-from contracts.signatures import address_of
-from contracts.verify import cache, cli, verdicts_cli
-from contracts.verify.adapters import Accepted, ArtifactChecks
-from contracts.verify.artifact_source import FolderSource
-from contracts.verify.comparison import Comparison, Disagreement
-from contracts.verify.errors import BadInput
-from contracts.verify.signed_verdict import SignedVerdict
-from contracts.verify.watch import folder
-from contracts.verify.watch.loop import keep_watching
-from contracts.verify.watch.watcher import VERIFY_AGAIN_S, Watched, Watcher
-from contracts.verify.watch.webhook import Webhook
+from contracts.protocol.events import Approved
+from contracts.protocol.governance_actions import CreateTask, Pause
+from contracts.protocol.signatures import address_of
 from tests.chain.anvil import RICH_KEYS, running_anvil
 from tests.chain.lies import with_events
 from tests.chain.provider import AnswerWithError, tampering_proxy

@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from contracts.rpc.client import Endpoints
+from collegium.chain.client import Endpoints
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.ports import ChainError
+from orchestrator.chain.rpc_health.endpoint import open_witnesses
+from orchestrator.chain.rpc_health.service import CHECKED_EVERY_S, Witnesses
+from orchestrator.chain.rpc_health.tables import Verdict, last_verdicts
+from orchestrator.chain.rpc_health.verdicts import Sighting, judge, sentences
 from orchestrator.database import DatabaseRecords
-from orchestrator.witnesses.endpoint import open_witnesses
-from orchestrator.witnesses.service import CHECKED_EVERY_S, Witnesses
-from orchestrator.witnesses.tables import Verdict, last_verdicts
-from orchestrator.witnesses.verdicts import Sighting, judge, sentences
 from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.world import World
-from tests.integration.databases import Databases, open_quick_records
+from tests.support.databases import Databases, open_quick_records
 
 NOWHERE = "http://127.0.0.1:1"
 CONFIRMATIONS = 2
@@ -63,7 +63,7 @@ def records(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
 @pytest.fixture(autouse=True)
 def _all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """The world is shared: other tests may have made many empty blocks after its events."""
-    monkeypatch.setattr("orchestrator.witnesses.service._MOST_BLOCKS", 100_000)
+    monkeypatch.setattr("orchestrator.chain.rpc_health.service._MOST_BLOCKS", 100_000)
 
 
 def watch_over(records: DatabaseRecords, world: World, *urls: str) -> Watch:

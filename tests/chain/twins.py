@@ -7,12 +7,12 @@ from functools import lru_cache
 from eth_utils.crypto import keccak
 from pydantic.alias_generators import to_snake
 
-from contracts import views
-from contracts.abi import ContractName
 from contracts.digests import digest_text
-from contracts.events import Event, RelaySkipped
-from contracts.orders import Order, OrderFile
-from contracts.settlement import ascending
+from contracts.protocol import views
+from contracts.protocol.abi import ContractName
+from contracts.protocol.events import Event, RelaySkipped
+from contracts.protocol.governance_actions import Order, OrderFile
+from contracts.protocol.settlement import ascending
 from tests.chain.evm import FUNDERS, EvmChain, Refused, error_selectors
 from tests.chain.reference import Reference, Task
 

@@ -14,19 +14,19 @@ import numpy as np
 from eth_utils.crypto import keccak
 from web3 import HTTPProvider, Web3
 
-from contracts import abi
+from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
 from contracts.aggregation import Contribution
-from contracts.deployment import Deployment
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from contracts.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
-from contracts.messages import ZERO_ADDRESS, Approval, Attestation, GroupConsent, Opening, Reveal
-from contracts.orders import Action, Admit, CreateTask, Order, OrderFile
-from contracts.parent import next_parent, read_parent
-from contracts.phase import Phase
-from contracts.settlement import Standing, aggregation_weights
-from contracts.signatures import address_of
+from contracts.protocol import abi
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import Action, Admit, CreateTask, Order, OrderFile
+from contracts.protocol.messages import ZERO_ADDRESS, Approval, Attestation, GroupConsent, Opening, Reveal
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Standing, aggregation_weights
+from contracts.protocol.signatures import address_of
+from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from contracts.terms import Terms
+from contracts.task.parent import next_parent, read_parent
 from orchestrator.chain.calls import function_data
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_lane, open_reader
@@ -44,9 +44,9 @@ from orchestrator.chain.ports import (
     RequestRound,
     SignedTransaction,
 )
-from orchestrator.council.payer import Payer
+from orchestrator.governance.council.payer import Payer
 from tests.chain.anvil import RICH_KEYS, Anvil
-from tests.task_specs import task_spec
+from tests.support.task_specs import task_spec
 
 TOKEN = 10**18
 WAIT_TIMEOUT_S = 30.0

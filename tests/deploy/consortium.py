@@ -20,9 +20,9 @@ import httpx
 from tests.chain.anvil import Anvil, start_anvil
 from tests.deploy.machines import Machine, machines
 from tests.deploy.pages import Page
-from tests.integration.certificates import self_signed
-from tests.integration.flower_rig import until
-from tests.integration.network_hosts import NetworkHosts
+from tests.support.certificates import self_signed
+from tests.support.flower_rig import until
+from tests.support.network_hosts import NetworkHosts
 
 MEMBERS = ("ADA", "BEN", "EVA")
 WAIT_S = 300.0

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.integration.network_hosts import Host, NetworkHosts
+from tests.support.network_hosts import Host, NetworkHosts
 from tests.support.paths import REPOSITORY
 
 SOURCES = "/usr/src/collegium"

@@ -10,13 +10,13 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
+from contracts.protocol.deployment import Deployment
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.consortium import WAIT_S, Consortium, consortium
 from tests.deploy.pages import Page, commands_in
-from tests.integration.flower_rig import until
-from tests.integration.test_orchestrator_enrolment import ACCOUNT, statement
+from tests.integration.orchestrator.test_enrolment import ACCOUNT, statement
+from tests.support.flower_rig import until
 
 pytestmark = pytest.mark.timeout(1800)
 

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from contracts.digests import file_digest
-from deploy.local import random_llama, toy_data
+from deploy.demo import random_llama, toy_data
 from tests.deploy.consortium import CERTIFICATE, MEMBERS, WAIT_S, Consortium, consortium
 from tests.deploy.machines import SOURCES, Machine
 from tests.deploy.pages import Page, commands_in
-from tests.integration.flower_rig import until
+from tests.support.flower_rig import until
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -13,14 +13,14 @@ from pathlib import Path
 import psutil
 import pytest
 
-from contracts.deployment import Deployment
+from collegium.system.processes import MARK_VARIABLE
 from contracts.digests import sha256_digest
+from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
-from deploy.local import random_llama
-from deploy.local.layout import Layout
+from deploy.demo import random_llama
+from deploy.demo.layout import Layout
 from tests.hostile.attack import OVER_HTTP, attack
 from tests.hostile.running_copy import launched, read_until, wait_for_hub
-from tier_local.processes import MARK_VARIABLE
 
 PROPOSERS = 2
 

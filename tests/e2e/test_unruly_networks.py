@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from deploy.local.layout import Layout
-from deploy.local.main_job import MainJob, Options
-from deploy.local.networks import BREAKING_COMMAND, POISONING_COMMAND
-from deploy.local.profile import COLLATERAL, LEAST_PHASE_S, POOL, TINY, Inner
-from deploy.local.report import RunReport
-from tier_local.processes import ProcessTree
+from collegium.system.processes import ProcessTree
+from deploy.demo.layout import Layout
+from deploy.demo.main_job import MainJob, Options
+from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
+from deploy.demo.profile import COLLATERAL, LEAST_PHASE_S, POOL, TINY, Inner
+from deploy.demo.report import RunReport
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(1800)]
 

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from orchestrator.common.clock import SystemClock
-from orchestrator.flower.command import CONNECTION
 from orchestrator.identity.tokens import TokenService
+from orchestrator.rounds.flower.command import CONNECTION
 from tests.faults.hub import Hub, eventually
 from tests.faults.scene import Scene
-from tests.integration.flower_rig import FlowerRig
-from tests.integration.orchestrator_rig import NETWORKS, Network
-from tests.node_settings import set_settings
+from tests.support.flower_rig import FlowerRig
+from tests.support.node_settings import set_settings
+from tests.support.orchestrator_rig import NETWORKS, Network
 from tests.support.paths import REPOSITORY
 from tier_global.flower.bundle import installed_bundle
 
@@ -27,7 +27,7 @@ JOB_S = 1.0
 """How long a node trains or evaluates."""
 TICK_S = 0.2
 """A round here is made of processes that take seconds to start: whoever looks more often slows it down."""
-INNER_DOUBLE = REPOSITORY / "tests/integration/inner_double.py"
+INNER_DOUBLE = REPOSITORY / "tests/support/inner_double.py"
 
 
 @dataclass

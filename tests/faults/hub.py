@@ -22,26 +22,20 @@ from fastapi.testclient import TestClient
 
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
-from contracts.terms import Terms
-from contracts.views import Views
+from contracts.protocol.terms import Terms
+from contracts.protocol.views import Views
 from orchestrator.app import create_app_from_environment
+from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Block
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import open_records
-from orchestrator.idempotency.service import RUNNING_S
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.projection.queries import ProjectionRepository
 from orchestrator.settings import Settings, load_settings
+from orchestrator.web.idempotency.service import RUNNING_S
 from tests.faults.chain import Chain
 from tests.faults.mortal import Death, run_worker, serve_api
-from tests.integration.flower_rig import free_port
-from tests.integration.orchestrator_rig import (
-    BY_ADDRESS,
-    MANIFEST,
-    NETWORKS,
-    Network,
-    task_spec,
-)
+from tests.support.flower_rig import free_port
+from tests.support.orchestrator_rig import BY_ADDRESS, MANIFEST, NETWORKS, Network, task_spec
 
 TASK = 1
 ROUND = f"/v1/tasks/{TASK}/rounds/1"
@@ -66,8 +60,8 @@ _PROCESSES.set_forkserver_preload(
         "tests.faults.mortal",
         "orchestrator.chain.lane",
         "orchestrator.chain.reader",
-        "orchestrator.witnesses.endpoint",
-        "orchestrator.flower.runs",
+        "orchestrator.chain.rpc_health.endpoint",
+        "orchestrator.rounds.flower.runs",
         "psycopg",
         "sqlalchemy.dialects.postgresql.psycopg",
         "sqlalchemy.dialects.sqlite",

@@ -12,25 +12,25 @@ from eth_account import Account
 from sqlalchemy import make_url
 
 from contracts.digests import sha256_digest
-from contracts.messages import ZERO_ADDRESS
-from contracts.orders import Action, Admit, CreateTask, Order, OrderFile
-from contracts.signatures import address_of
+from contracts.protocol.governance_actions import Action, Admit, CreateTask, Order, OrderFile
+from contracts.protocol.messages import ZERO_ADDRESS
+from contracts.protocol.signatures import address_of
+from contracts.protocol.terms import DAY_S, Terms
+from contracts.protocol.views import calldata
 from contracts.task import TaskSpec
-from contracts.terms import DAY_S, Terms
-from contracts.views import calldata
 from orchestrator.chain.deploy import deploy
+from orchestrator.chain.projection.tables import PROJECTION_TABLES
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import open_records
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
-from orchestrator.projection.tables import PROJECTION_TABLES
 from orchestrator.settings import Settings
 from orchestrator.worker.loop import build_worker
 from tests.chain.anvil import Anvil
 from tests.faults.chain import Chain, snapshot_chain
 from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, aggregate_of, eventually
-from tests.integration.databases import all_rows, new_database
-from tests.integration.orchestrator_rig import (
+from tests.support.databases import all_rows, new_database
+from tests.support.orchestrator_rig import (
     COUNCIL_KEYS,
     GENESIS,
     NETWORKS,
@@ -39,7 +39,7 @@ from tests.integration.orchestrator_rig import (
     task_spec,
     terms_of,
 )
-from tests.integration.postgresql import PostgresqlServer
+from tests.support.postgresql import PostgresqlServer
 
 PHASE_S = 20_000
 """Longer than any reorganisation or jump of a clock in a test takes the chain."""

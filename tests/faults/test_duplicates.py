@@ -7,7 +7,7 @@ import pytest
 
 from tests.faults.hub import ROUND
 from tests.faults.scene import Scene
-from tests.integration.orchestrator_rig import BY_ADDRESS
+from tests.support.orchestrator_rig import BY_ADDRESS
 
 COPIES = 4
 

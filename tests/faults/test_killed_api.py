@@ -15,14 +15,14 @@ import pytest
 from eth_utils.crypto import keccak
 
 from contracts.digests import sha256_digest
-from contracts.orders import OrderFile
-from contracts.signatures import address_of
+from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.signatures import address_of
 from orchestrator.artifacts.uploads import CHUNK_BYTES
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, Hub, Later, eventually
 from tests.faults.mortal import Death
 from tests.faults.scene import PROPOSERS, THRESHOLD, Scene, cases
-from tests.integration.orchestrator_rig import COUNCIL_KEYS, NETWORKS
+from tests.support.orchestrator_rig import COUNCIL_KEYS, NETWORKS
 
 Side = Literal["before", "after"]
 SIDES: tuple[Side, Side] = ("before", "after")

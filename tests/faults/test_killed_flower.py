@@ -10,7 +10,7 @@ import pytest
 from tests.faults.consortium import NODES, Consortium, consortium
 from tests.faults.hub import PHASES
 from tests.faults.scene import Scene
-from tests.integration.flower_rig import SUPERLINK
+from tests.support.flower_rig import SUPERLINK
 
 
 def kill_conductor(everything: Consortium) -> None:

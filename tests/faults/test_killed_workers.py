@@ -5,8 +5,8 @@ from typing import Literal
 
 import pytest
 
-from contracts import settlement
-from contracts.views import calldata
+from contracts.protocol import settlement
+from contracts.protocol.views import calldata
 from tests.faults.hub import CLOSED, TASK
 from tests.faults.mortal import Death
 from tests.faults.scene import PHASE_S, Scene, opened_scene

@@ -9,7 +9,7 @@ from sqlalchemy import make_url
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import PHASES, eventually
 from tests.faults.scene import Scene, opened_scene
-from tests.integration.postgresql import PostgresqlServer, running_postgresql
+from tests.support.postgresql import PostgresqlServer, running_postgresql
 
 TICKS = 20
 

@@ -14,7 +14,7 @@ from tests.faults.hub import (
     eventually,
 )
 from tests.faults.scene import Scene, execute, task_of_one_round
-from tests.integration.orchestrator_rig import NETWORKS, task_spec
+from tests.support.orchestrator_rig import NETWORKS, task_spec
 
 SECOND_TASK = TASK + 1
 

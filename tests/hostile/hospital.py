@@ -7,13 +7,13 @@ import time
 
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from deploy.local.hospitals import HOSPITALS
-from deploy.local.profile import NETWORK_NAMES
+from deploy.demo.hospitals import HOSPITALS
+from deploy.demo.profile import NETWORK_NAMES
 from deploy.network.node_setup import ADMIN
 from tests.hostile.attempts import Tally
 from tests.hostile.running_copy import RunningCopy
-from tests.integration.federation import another_kit, own_listener
-from tier_local.kit import Kit
+from tests.support.federation import another_kit, own_listener
+from tier_local.provisioning.kit import Kit
 
 NAME = "hostile hospital"
 _ITSELF = "hospital-3"
@@ -30,7 +30,7 @@ def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
     own, victim = another_kit(federation, network, _ITSELF), Kit.at(federation / HOSPITALS[0])
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "tests.integration.hostile_hospital", own.folder, victim.name),
+            *(sys.executable, "-m", "tests.support.hostile_hospital", own.folder, victim.name),
             str(own_listener(victim)),
         ],
         input=f"{job}\n",

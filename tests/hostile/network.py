@@ -3,11 +3,11 @@
 import time
 from collections.abc import Iterator
 
-from contracts.deployment import Deployment
-from contracts.messages import Approval, Domain, Revocation, Rotation
-from contracts.orders import Dismiss, Order, OrderFile
-from contracts.terms import Terms
-from orchestrator.access import permissions
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import Dismiss, Order, OrderFile
+from contracts.protocol.messages import Approval, Domain, Revocation, Rotation
+from contracts.protocol.terms import Terms
+from orchestrator.web.access import permissions
 from tests.hostile.attempts import Tally
 from tests.hostile.running_copy import HOSTILE, VICTIM, RunningCopy
 from tier_global.keys import SigningKey

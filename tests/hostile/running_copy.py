@@ -13,12 +13,12 @@ from typing import Any
 import httpx
 import psutil
 
-from contracts.deployment import Deployment
-from deploy.local.layout import Layout
-from deploy.local.profile import NETWORK_NAMES
-from tests.integration.api_operations import Operation, operations
+from contracts.protocol.deployment import Deployment
+from deploy.demo.layout import Layout
+from deploy.demo.profile import NETWORK_NAMES
+from tests.support.api_operations import Operation, operations
 from tests.support.paths import REPOSITORY
-from tier_global.commands.sign_in import sign_in
+from tier_global.cli.sign_in import sign_in
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 
@@ -117,7 +117,7 @@ class RunningCopy:
 @contextmanager
 def launched(folder: Path, *options: str) -> Iterator["subprocess.Popen[bytes]"]:
     """The launcher with its tiny task, in ``folder / "run"``; it is stopped at the end."""
-    command = [sys.executable, "-m", "deploy.local", "--profile", "tiny", *options]
+    command = [sys.executable, "-m", "deploy.demo", "--profile", "tiny", *options]
     command += ["--folder", str(folder / "run"), "--model-cache", str(folder / "models")]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         try:

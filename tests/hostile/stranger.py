@@ -4,7 +4,7 @@ import secrets
 import socket
 from contextlib import ExitStack
 
-from orchestrator.access import permissions
+from orchestrator.web.access import permissions
 from tests.hostile.attempts import Tally
 from tests.hostile.running_copy import RunningCopy
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.local.layout import Layout
+from deploy.demo.layout import Layout
 from tests.hostile.attack import EVERYBODY, attack
 from tests.hostile.running_copy import launched, wait_for_hub
 

@@ -1,6 +1,6 @@
 """A thief who found the token with the fewest rights: an auditor's that may read the metrics alone."""
 
-from orchestrator.access import permissions
+from orchestrator.web.access import permissions
 from tests.hostile.attempts import Tally
 from tests.hostile.running_copy import RunningCopy
 

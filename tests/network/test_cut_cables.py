@@ -18,21 +18,21 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from contracts.api.client.api import Client
-from contracts.api.client.errors import HubError
-from contracts.settlement import ROUND_POINTS
-from deploy.local.hospitals import HOSPITALS
-from deploy.local.hosts import Host, Hosts
-from deploy.local.layout import Layout
-from deploy.local.main_job import MainJob, Options
-from deploy.local.profile import NETWORK_NAMES, TINY, Inner
-from deploy.local.report import RunReport
-from deploy.local.system import BIN, common_environment, orchestrator_environment
-from tests.integration import network_hosts
-from tests.integration.flower_rig import until
-from tests.integration.network_hosts import NetworkHosts
-from tests.node_settings import set_settings, settings_in
-from tier_local.processes import MARK_VARIABLE, ProcessTree
+from collegium.client.api import Client
+from collegium.client.errors import HubError
+from collegium.system.processes import MARK_VARIABLE, ProcessTree
+from contracts.protocol.settlement import ROUND_POINTS
+from deploy.demo.hospitals import HOSPITALS
+from deploy.demo.hosts import Host, Hosts
+from deploy.demo.layout import Layout
+from deploy.demo.main_job import MainJob, Options
+from deploy.demo.profile import NETWORK_NAMES, TINY, Inner
+from deploy.demo.report import RunReport
+from deploy.demo.system import BIN, common_environment, orchestrator_environment
+from tests.support import network_hosts
+from tests.support.flower_rig import until
+from tests.support.network_hosts import NetworkHosts
+from tests.support.node_settings import set_settings, settings_in
 
 pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(1500)]
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from tests.integration.federation import SITES, Federation, provision
-from tests.integration.flower_rig import until
-from tests.integration.local_world import make_world, start
-from tests.integration.network_hosts import NetworkHosts
+from tests.support.federation import SITES, Federation, provision
+from tests.support.flower_rig import until
+from tests.support.local_world import make_world, start
+from tests.support.network_hosts import NetworkHosts
 from tier_local.report import Stage
 
 pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(600)]

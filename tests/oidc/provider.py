@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from deploy.local.ports import free_ports
+from deploy.demo.ports import free_ports
 from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.single_sign_on import RoleMap
 

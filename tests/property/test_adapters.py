@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
+from contracts.adapter.manifest import FloatArray, Manifest, adapter_digest
 from contracts.errors import InvalidAdapter
-from contracts.manifest import FloatArray, Manifest, adapter_digest
 
 SHAPES = hnp.array_shapes(min_dims=1, max_dims=3, max_side=5)
 NAMES = st.text("abcxyzABC019_.-", min_size=1, max_size=12)

@@ -13,12 +13,12 @@ from hypothesis.extra import numpy as hnp
 from numpy.typing import NDArray
 from pydantic import TypeAdapter
 
+from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.inner_products import halved, of_factors, squared_distances
 from contracts.aggregation.outer_optimiser import new_momentum, step
 from contracts.aggregation.sorting import comparators
 from contracts.aggregation.spec import AggregationRule, Momentum, Nesterov
-from contracts.manifest import FloatArray, Tensors
 
 RULES = TypeAdapter[AggregationRule](AggregationRule)
 ALL_RULES: list[dict[str, Any]] = [

@@ -13,11 +13,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from contracts import settlement
-from contracts.messages import BROKEN_SCORE, MAX_PROPOSERS, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
-from contracts.phase import Phase
-from contracts.settlement import ProposalTally, Standing
-from tests.unit.protocol_examples import address
+from contracts.protocol import settlement
+from contracts.protocol.messages import BROKEN_SCORE, MAX_PROPOSERS, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import ProposalTally, Standing
+from tests.support.protocol_examples import address
 
 TOLERANCE = 50_000
 PASS, FAIL = -TOLERANCE, -TOLERANCE - 1

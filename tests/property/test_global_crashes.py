@@ -7,8 +7,8 @@ from pathlib import Path
 from hypothesis import HealthCheck, event, given, settings
 from hypothesis import strategies as st
 
-from contracts.phase import Phase
-from tests.unit.global_sim import CrashPoint, Sim
+from contracts.protocol.phase import Phase
+from tests.support.global_sim import CrashPoint, Sim
 from tier_global.rounds.exchange import AttestReply, CommitReply, Reply, RevealReply, TrainReply
 
 NODES = 4

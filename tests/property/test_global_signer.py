@@ -9,10 +9,10 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from contracts.messages import Proposal
-from contracts.phase import Phase
-from contracts.views import RoundView
-from tests.unit.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
+from contracts.protocol.messages import Proposal
+from contracts.protocol.phase import Phase
+from contracts.protocol.views import RoundView
+from tests.support.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
 from tier_global.signer.rules import RuledSigner, SignedRecord
 from tier_global.signer.signing import KeySigner
 from tier_global.signer.unix_socket import answer

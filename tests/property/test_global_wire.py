@@ -6,7 +6,7 @@ from flwr.app import ConfigRecord, RecordDict
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.messages import SCORE_LIMIT_MICRONATS
+from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
 from tier_global.errors import MalformedExchange
 from tier_global.flower.wire import decode_request
 from tier_global.rounds.scoring import improvement_micronats

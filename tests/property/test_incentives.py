@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from contracts import settlement
+from contracts.protocol import settlement
 from tests.bench import incentives
 
 

@@ -13,14 +13,14 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from contracts.manifest import FloatArray
-from tests.unit.local_policies import FLOOR, NOON_UNIX_S, Hospital, make_tensors
-from tier_local.budgets import DAY_S, YEAR_S
-from tier_local.egress import Departure, EgressRow, Work, check_log, read_rows
+from contracts.adapter.manifest import FloatArray
+from tests.support.local_policies import FLOOR, NOON_UNIX_S, Hospital, make_tensors
 from tier_local.errors import Refused
-from tier_local.guard import Answer
-from tier_local.policy import Hours, Policy, PrivacyFloor, Wish, refusals
-from tier_local.privacy import clipped_and_noised, epsilon_of
+from tier_local.policy.budgets import DAY_S, YEAR_S
+from tier_local.policy.egress import Departure, EgressRow, Work, check_log, read_rows
+from tier_local.policy.enforcer import Answer
+from tier_local.policy.privacy import clipped_and_noised, epsilon_of
+from tier_local.policy.schema import Hours, Policy, PrivacyFloor, Wish, refusals
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)

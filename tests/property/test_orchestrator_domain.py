@@ -9,18 +9,24 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from contracts import events
 from contracts.api.ledger import IntentStatus
-from contracts.events import Event
-from contracts.messages import Approval, Attestation, Commit, Opening, Proposal, Reveal, Revocation, Rotation
-from contracts.orders import Pause
-from contracts.phase import Phase
-from contracts.settlement import Fault, Standing
+from contracts.protocol import events
+from contracts.protocol.events import Event
+from contracts.protocol.governance_actions import Pause
+from contracts.protocol.messages import (
+    Approval,
+    Attestation,
+    Commit,
+    Opening,
+    Proposal,
+    Reveal,
+    Revocation,
+    Rotation,
+)
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault, Standing
 from orchestrator.chain import ports as chain
-from orchestrator.chain.ports import Call, IndexedEvent
-from orchestrator.flower.conductors import wants_conductor
-from orchestrator.flower.tables import FlowerRunRecord
-from orchestrator.outbox.rules import (
+from orchestrator.chain.outbox.rules import (
     Intent,
     call_kind,
     decode_call,
@@ -30,8 +36,9 @@ from orchestrator.outbox.rules import (
     retry_delay_s,
     subject_of,
 )
-from orchestrator.projection.rules import MOST_FUNDERS, ImpossibleEvent, Ledger
-from orchestrator.projection.state import (
+from orchestrator.chain.ports import Call, IndexedEvent
+from orchestrator.chain.projection.rules import MOST_FUNDERS, ImpossibleEvent, Ledger
+from orchestrator.chain.projection.state import (
     PhaseStart,
     Projected,
     ResultState,
@@ -40,8 +47,10 @@ from orchestrator.projection.state import (
     TreasuryState,
     key_of_state,
 )
-from orchestrator.reconciler.rules import may_request, payments
-from tests.integration.orchestrator_rig import signed_order, task_terms
+from orchestrator.rounds.flower.coordinators import wants_conductor
+from orchestrator.rounds.flower.tables import FlowerRunRecord
+from orchestrator.worker.reconciler.rules import may_request, payments
+from tests.support.orchestrator_rig import signed_order, task_terms
 
 NODES = tuple("0x" + f"{number:040d}" for number in range(1, 6))
 FUNDER = "0x" + "f" * 40

@@ -5,10 +5,10 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts import settlement
-from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
-from contracts.settlement import Votes
-from tests.unit.protocol_examples import address, digest
+from contracts.protocol import settlement
+from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
+from contracts.protocol.settlement import Votes
+from tests.support.protocol_examples import address, digest
 
 NODES = st.sampled_from([address(number) for number in range(1, 8)])
 NUMBERS = st.integers(-3, 3) | st.integers(-SCORE_LIMIT_MICRONATS, SCORE_LIMIT_MICRONATS)

@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from contracts.files import write_whole
+from collegium.system.files import write_whole
 from tier_global.errors import UnsafeKeyFile
 from tier_global.keys import require_private
 

@@ -5,7 +5,7 @@ that starts on a busy machine needs longer, and would be started again and again
 imported: it begins within milliseconds, and no task is claimed before this process can work on it.
 
 Only a fork reads what others sent, and before it does it gives up what its work does not need
-(``contracts.confinement``).
+(``collegium.system.sandbox``).
 """
 
 import logging
@@ -30,9 +30,9 @@ from flwr.supercore.interceptors import (
 from flwr.supercore.retry import make_simple_http_retry_invoker
 from flwr.supercore.runtime import RuntimeHttpClient
 
-from contracts.confinement import Confinement, confine
-from contracts.net.proxies import direct_to_loopback
-from tier_global.flower.parent import die_with_parent
+from collegium.http.proxies import direct_to_loopback
+from collegium.system.parent_process import die_with_parent
+from collegium.system.sandbox import Confinement, confine
 
 POLL_S = 0.2
 """How often the daemon is asked for tasks."""

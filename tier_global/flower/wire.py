@@ -9,7 +9,7 @@ from typing import TypeVar
 from flwr.app import ConfigRecord, RecordDict
 from pydantic import TypeAdapter, ValidationError
 
-from contracts.hostile_text import first_fault
+from contracts.sanitize import first_fault
 from tier_global.errors import MalformedExchange
 from tier_global.rounds.exchange import Reply, Request
 

@@ -7,20 +7,20 @@ from functools import partial
 
 import httpx
 
-from contracts.deployment import Deployment
+from collegium.http.client import Transport
+from collegium.system.clock import SystemClock
+from collegium.system.text_file import read_text
 from contracts.errors import ContractViolation
-from contracts.net.client import Transport
-from contracts.text_file import read_text
-from tier_global.chain_view import JsonRpcChainView
-from tier_global.clock import SystemClock
+from contracts.protocol.deployment import Deployment
 from tier_global.errors import SetupError
-from tier_global.hub_client import HttpStore
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.node.heartbeat import NEWS_FOLDER
 from tier_global.node.inner import InnerProcess
-from tier_global.node.news import NEWS_FOLDER
 from tier_global.node.node import Node
 from tier_global.node.record import NodeRecord
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.hub_client import HttpStore
 from tier_global.signer.rules import RuledSigner, SignedRecord
 from tier_global.signer.signing import KeySigner, Signer
 from tier_global.signer.unix_socket import SocketSigner

@@ -7,10 +7,10 @@ from typing import Annotated, Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 
+from collegium.system.settings_file import InvalidSettings, read_settings, require_safe_paths
 from contracts.digests import Digest
-from contracts.invite import HttpUrl
-from contracts.messages import Address
-from contracts.settings_file import InvalidSettings, read_settings, require_safe_paths
+from contracts.protocol.invite import HttpUrl
+from contracts.protocol.messages import Address
 from tier_global.errors import SetupError
 
 SETTINGS_FILE = "node.toml"

@@ -17,16 +17,16 @@ from typing import Annotated, Protocol
 
 from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError
 
+from collegium.system.checks import Check, failed
+from collegium.system.clock import Clock
 from contracts.api.status import STATUS_FILE, NetworkStatus
-from contracts.checks import Check, failed
 from contracts.errors import ContractViolation
-from contracts.hostile_text import shown
-from contracts.messages import MAX_REPORT_BYTES
-from contracts.network_policy import NetworkPolicy
+from contracts.protocol.messages import MAX_REPORT_BYTES
+from contracts.protocol.network_policy import NetworkPolicy
+from contracts.sanitize import shown
 from contracts.task import TaskSpec
-from tier_global.clock import Clock
 from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
-from tier_global.node.news import keep_news, read_plain
+from tier_global.node.heartbeat import keep_news, read_plain
 
 _TERM_PATIENCE_S = 10.0
 _WAIT_STEP_S = 0.2

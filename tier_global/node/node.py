@@ -19,22 +19,22 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Any
 
-from contracts.absence import AbsenceReason
+from collegium.client.errors import HubError
+from collegium.system.clock import Clock
 from contracts.aggregation.spec import weights_of
-from contracts.api.client.errors import HubError
 from contracts.digests import sha256_digest
 from contracts.errors import ContractViolation, InvalidAdapter
-from contracts.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
-from contracts.parent import Parent
-from contracts.settlement import is_majority
+from contracts.protocol.absence import AbsenceReason
+from contracts.protocol.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
+from contracts.protocol.settlement import is_majority
+from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
-from contracts.views import RoundView
-from tier_global.chain_view import ChainView
-from tier_global.clock import Clock
+from contracts.task.parent import Parent
 from tier_global.errors import ChainUnavailable, InnerJobFailed, NodeRefusal
 from tier_global.node.inner import InnerJob, InnerTier
 from tier_global.node.record import NodeRecord, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.round_folder import RoundFolder
+from tier_global.rounds.chain_view import ChainView
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.exchange import (
     AttestReply,

@@ -21,7 +21,7 @@ from typing import Literal, Self, TypeVar
 from pydantic import BaseModel, ConfigDict
 
 from contracts.digests import Digest
-from contracts.messages import Attestation, Commit, Opening, Reveal
+from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
 from tier_global.rounds.stages import Stage
 
 Kind = Literal["proposal", "vote", "attestation"]

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tier_global.clock import Clock
+from collegium.system.clock import Clock
 from tier_global.errors import NodeRefusal
 from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.stages import Stage

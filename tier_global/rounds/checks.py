@@ -3,12 +3,12 @@
 import logging
 from collections.abc import Sequence
 
-from contracts.clocks import NOTICED_S, difference_in_words
-from contracts.phase import Phase
-from contracts.views import RoundView
-from tier_global.chain_view import ChainView
-from tier_global.clock import Clock
+from collegium.system.clock import Clock
+from collegium.system.clock_skew import NOTICED_S, difference_in_words
+from contracts.protocol.phase import Phase
+from contracts.protocol.views import RoundView
 from tier_global.errors import NodeRefusal
+from tier_global.rounds.chain_view import ChainView
 from tier_global.rounds.exchange import Request
 from tier_global.rounds.stages import PHASE_OF, Stage
 

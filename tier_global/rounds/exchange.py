@@ -10,8 +10,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints
 
 from contracts.digests import Digest
-from contracts.hostile_text import printable
-from contracts.messages import (
+from contracts.protocol.messages import (
     Address,
     Attestation,
     Commit,
@@ -22,6 +21,7 @@ from contracts.messages import (
     Signature,
     TaskNumber,
 )
+from contracts.sanitize import printable
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 Words = Annotated[str, Field(max_length=500), AfterValidator(printable)]

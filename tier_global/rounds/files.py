@@ -9,14 +9,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from contracts.adapter_file import FileTensors, write_tensors
-from contracts.api.client.errors import HubRefused
+from collegium.client.errors import HubRefused
+from collegium.system.files import PARTIAL, partial, write_whole
+from contracts.adapter.adapter_file import FileTensors, write_tensors
+from contracts.adapter.manifest import Manifest, Named
 from contracts.digests import file_digest, sha256_digest
-from contracts.files import PARTIAL, partial, write_whole
-from contracts.manifest import Manifest, Named
-from contracts.messages import MAX_REPORT_BYTES
-from contracts.parent import Parent, open_parent
+from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.parent import Parent, open_parent
 
 MAX_ARTIFACT_BYTES = 1 << 30
 _NOT_TO_BE_HAD = ("not_found", "wrong_bytes", "artifact_too_large")

@@ -20,16 +20,16 @@ from fractions import Fraction
 
 import numpy as np
 
+from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation import Contribution, aggregate_in_turn
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.rounds import ProposalAnswer
 from contracts.errors import InvalidAdapter
-from contracts.manifest import Manifest, Tensors
-from contracts.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
-from contracts.parent import Parent, next_tensors
-from contracts.settlement import aggregation_weights
+from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
+from contracts.protocol.settlement import aggregation_weights
+from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
-from contracts.views import ProposalView
+from contracts.task.parent import Parent, next_tensors
 from tier_global.errors import InnerJobFailed
 from tier_global.rounds.files import FileMissing, RoundFiles
 

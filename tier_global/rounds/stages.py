@@ -2,7 +2,7 @@
 
 from enum import StrEnum
 
-from contracts.phase import Phase
+from contracts.protocol.phase import Phase
 
 
 class Stage(StrEnum):

@@ -16,12 +16,12 @@ import sqlite3
 from pathlib import Path
 from typing import Self
 
+from collegium.system.clock import Clock
 from contracts.digests import digest_text
-from contracts.messages import Commit, Domain, Proposal
-from contracts.phase import Phase
-from tier_global.chain_view import ChainView
-from tier_global.clock import Clock
+from contracts.protocol.messages import Commit, Domain, Proposal
+from contracts.protocol.phase import Phase
 from tier_global.errors import NodeRefusal
+from tier_global.rounds.chain_view import ChainView
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.stages import PHASE_OF, Stage
 from tier_global.signer.signing import RoundMessage, Signer

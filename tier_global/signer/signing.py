@@ -2,8 +2,8 @@
 
 from typing import Protocol
 
-from contracts.messages import Attestation, Commit, Domain, Proposal
-from contracts.signatures import personal_digest, sign
+from contracts.protocol.messages import Attestation, Commit, Domain, Proposal
+from contracts.protocol.signatures import personal_digest, sign
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import identity_text
 

@@ -16,10 +16,10 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
+from collegium.http.retry import patiently
 from contracts.digests import Digest
 from contracts.errors import ContractViolation
-from contracts.messages import Address, Attestation, Commit, Proposal, RoundNumber, TaskNumber
-from contracts.patience import patiently
+from contracts.protocol.messages import Address, Attestation, Commit, Proposal, RoundNumber, TaskNumber
 from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
 from tier_global.signer.signing import RoundMessage, Signer
 

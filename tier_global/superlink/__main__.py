@@ -23,14 +23,14 @@ from pathlib import Path
 
 from flwr.supercore.constant import TaskType
 
-from contracts.confinement import Confinement, ConfinementError, require_possible
-from contracts.net.proxies import port_dialled_for
+from collegium.http.proxies import port_dialled_for
+from collegium.system.sandbox import Confinement, ConfinementError, require_possible
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.tasks import FlowerApi, Work, do_tasks
 from tier_global.keys import write_private
 from tier_global.logs import show_logs
 from tier_global.superlink import server_app
-from tier_global.superlink.conductor_process import conduct_run
+from tier_global.superlink.coordinator_process import conduct_run
 
 _OWN_VARIABLES = "COLLEGIUM_"
 

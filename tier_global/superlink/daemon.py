@@ -38,11 +38,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from contracts.clocks import ALLOWED_S, NOTICED_S, difference_in_words
-from contracts.hostile_text import printable, shortened
-from tier_global.flower.parent import die_with_parent
+from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
+from collegium.system.parent_process import die_with_parent
+from contracts.sanitize import printable, shortened
+from tier_global.superlink.chunks import Pieces
 from tier_global.superlink.letters import Letters
-from tier_global.superlink.pieces import Pieces
 from tier_global.superlink.registrations import RegisteredNodes
 
 _ANNOUNCES = "/v1/fleet/push-messages"

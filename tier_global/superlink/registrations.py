@@ -12,7 +12,7 @@ from flwr.server.superlink.linkstate import InMemoryLinkState
 from flwr.supercore.object_store import ObjectStore
 from flwr.superlink.federation import FederationManager
 
-from contracts.files import PARTIAL, write_whole
+from collegium.system.files import PARTIAL, write_whole
 
 log = logging.getLogger("collegium.superlink")
 

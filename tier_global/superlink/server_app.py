@@ -11,16 +11,16 @@ from pathlib import Path
 from flwr.app import Context
 from flwr.serverapp import Grid, ServerApp
 
-from contracts.deployment import Deployment
-from tier_global.clock import SystemClock
-from tier_global.conductor.conductor import Conductor
-from tier_global.conductor.connection_book import ConnectionBookFile
-from tier_global.conductor.journal import JournalFile, NoJournal
+from collegium.system.clock import SystemClock
+from contracts.protocol.deployment import Deployment
+from tier_global.coordinator.coordinator import Conductor
+from tier_global.coordinator.journal import JournalFile, NoJournal
+from tier_global.coordinator.node_id_cache import ConnectionBookFile
 from tier_global.errors import SetupError
-from tier_global.hub_client import HttpHub
 from tier_global.logs import show_logs
-from tier_global.superlink.flower_answers import FlowerAnswers
+from tier_global.rounds.hub_client import HttpHub
 from tier_global.superlink.flower_mailbox import FlowerMailbox
+from tier_global.superlink.flower_replies import FlowerAnswers
 
 URL_VARIABLE = "COLLEGIUM_URL"
 TOKEN_VARIABLE = "COLLEGIUM_CONDUCTOR_TOKEN_FILE"

@@ -10,7 +10,7 @@ from pathlib import Path
 from flwr.app import Context, Error, Message
 from flwr.clientapp import ClientApp
 
-from contracts.settings_file import CONFIG_VARIABLE
+from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import MalformedExchange
 from tier_global.flower.wire import decode_request, encode
 from tier_global.node.assembly import open_node

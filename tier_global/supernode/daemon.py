@@ -6,9 +6,9 @@ import sys
 
 from flwr.supernode.cli import flower_supernode
 
-from contracts.net.authorities import authorities_file
-from contracts.net.proxies import direct_to_loopback
-from tier_global.flower.parent import die_with_parent
+from collegium.http.ca_bundle import authorities_file
+from collegium.http.proxies import direct_to_loopback
+from collegium.system.parent_process import die_with_parent
 
 if __name__ == "__main__":
     die_with_parent(int(sys.argv.pop(1)))

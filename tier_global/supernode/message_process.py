@@ -27,17 +27,17 @@ from flwr.supercore.constant import TaskType
 from flwr.supercore.run import RunNotRunningException
 from flwr.supernode.runtime.run_clientapp import pull_task_input, push_message, push_task_output
 
-from contracts.confinement import Confinement
-from contracts.settings_file import CONFIG_VARIABLE
+from collegium.system.parent_process import die_with_parent
+from collegium.system.sandbox import Confinement
+from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import BundleRefused
 from tier_global.flower.bundle import require_allowed
-from tier_global.flower.parent import die_with_parent
 from tier_global.flower.tasks import FlowerApi, Work, do_tasks
 from tier_global.logs import show_logs
 from tier_global.node.assembly import open_record
 from tier_global.node.config import NodeConfig
 from tier_global.supernode.client_app import app, failed
-from tier_global.supernode.message_confinement import confinement_of
+from tier_global.supernode.message_sandbox import confinement_of
 
 log = logging.getLogger("collegium.node")
 

@@ -22,9 +22,9 @@ from types import FrameType
 
 import httpx
 
-from contracts.net.proxies import PORTS
-from tier_global.backoff import Backoff
-from tier_global.clock import SystemClock
+from collegium.http.proxies import PORTS
+from collegium.system.backoff import Backoff
+from collegium.system.clock import SystemClock
 from tier_global.errors import SetupError
 from tier_global.keys import write_private
 from tier_global.node.config import NodeConfig

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-// The EIP-712 messages of the protocol, as in `contracts/messages.py`. Unless stated otherwise, the node's signing key
+// The EIP-712 messages of the protocol, as in `contracts/protocol/messages.py`. Unless stated otherwise, the node's signing key
 // signs them. Anyone may submit them.
 
 /// @notice Replaces a node's signing key. Signed by the node's account.

@@ -8,12 +8,12 @@ from torch.optim.lr_scheduler import LambdaLR
 from transformers import TrainerCallback
 from trl import SFTConfig, SFTTrainer
 
-from contracts.manifest import Tensors
-from tier_local.learning.adapters import attach
-from tier_local.learning.encoding import load_tokenizer
-from tier_local.learning.language_model import load
-from tier_local.learning.learner import learning_rate
-from tier_local.learning.trainers import TrainingContext
+from contracts.adapter.manifest import Tensors
+from tier_local.training.adapters import attach
+from tier_local.training.encoding import load_tokenizer
+from tier_local.training.language_model import load
+from tier_local.training.learner import learning_rate
+from tier_local.training.trainers import TrainingContext
 
 
 def train(context: TrainingContext) -> Tensors:

@@ -7,8 +7,8 @@ from fastapi import APIRouter, Query
 from fastapi.responses import Response
 from pydantic import BaseModel, BeforeValidator, Field
 
-from contracts.messages import Address
-from contracts.terms import DAY_S
+from contracts.protocol.messages import Address
+from contracts.protocol.terms import DAY_S
 from orchestrator.audit.export import MEDIA_TYPE
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
@@ -16,8 +16,8 @@ from orchestrator.audit.service import page_of_log
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import words_for
 from orchestrator.dashboard.visit import Visitor, form_at
-from orchestrator.papers.evidence import EvidenceService
-from orchestrator.papers.routes import download
+from orchestrator.reports.compliance.evidence import EvidenceService
+from orchestrator.reports.compliance.routes import download
 from orchestrator.web.bodies import WithoutNull
 
 router = APIRouter(prefix="/audit", route_class=HtmlRoute, include_in_schema=False)

@@ -5,13 +5,13 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
-from contracts.orders import OrderFile
+from contracts.protocol.governance_actions import OrderFile
 from orchestrator.common.errors import Unacceptable
-from orchestrator.council.routes import OrderInPath
-from orchestrator.council.service import OrderService, orders_of_unit
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.visit import Visitor, form_at
-from orchestrator.overview.concerns import waiting_orders
+from orchestrator.governance.council.routes import OrderInPath
+from orchestrator.governance.council.service import OrderService, orders_of_unit
+from orchestrator.reports.overview.alerts import waiting_orders
 
 router = APIRouter(prefix="/council", route_class=HtmlRoute, include_in_schema=False)
 

@@ -7,14 +7,14 @@ from fastapi.responses import Response
 from pydantic import TypeAdapter
 
 from contracts.api.drafts import DraftFault, DraftPreview, TaskDraft
-from contracts.deployment import Deployment
 from contracts.digests import Digest
-from contracts.drafting import InvalidDraft, draft_in_form
+from contracts.protocol.deployment import Deployment
 from orchestrator.common.errors import Unacceptable
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import order_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.drafts.service import DraftService
+from orchestrator.governance.drafts.drafting import InvalidDraft, draft_in_form
+from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)

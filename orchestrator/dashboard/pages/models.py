@@ -10,11 +10,11 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import accuracies
 from orchestrator.dashboard.visit import Visitor
-from orchestrator.members.status import privacy_spent
-from orchestrator.members.withdrawals import withdrawals_touching
+from orchestrator.governance.members.status import privacy_spent
+from orchestrator.governance.members.withdrawals import withdrawals_touching
 from orchestrator.models.routes import ModelInPath
 from orchestrator.models.service import compare_models, model_card, models_of, newest_models
-from orchestrator.papers.routes import download
+from orchestrator.reports.compliance.routes import download
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 

@@ -7,21 +7,21 @@ from fastapi.responses import Response
 from sqlalchemy import func, select
 
 from contracts.api.enrolment import EnrolmentAnswer
-from contracts.deployment import Deployment
-from contracts.invite import Invite
-from contracts.orders import Dismiss
-from orchestrator.council.service import OrderService
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import Dismiss
+from contracts.protocol.invite import Invite
+from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import order_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
-from orchestrator.enrolment.service import EnrolmentService
-from orchestrator.enrolment.tables import EnrolmentRecord, InviteRecord
-from orchestrator.members.status import NEVER_HEARD, egress_of, statuses
-from orchestrator.members.withdrawals import withdrawals_of_node
+from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
+from orchestrator.governance.enrolment.service import EnrolmentService
+from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
+from orchestrator.governance.members.status import NEVER_HEARD, egress_of, statuses
+from orchestrator.governance.members.withdrawals import withdrawals_of_node
 from orchestrator.options import AppOptions
-from orchestrator.overview.concerns import troubles_of_network
-from orchestrator.projection.lookups import node_of_unit
+from orchestrator.reports.overview.alerts import troubles_of_network
 from orchestrator.web.paths import NodeInPath
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)

@@ -6,6 +6,8 @@ from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
 from contracts.api.ledger import IntentStatus
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.rules import intent_view
 from orchestrator.common.errors import Unavailable
 from orchestrator.common.pages import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
@@ -13,10 +15,8 @@ from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import accuracies
 from orchestrator.dashboard.visit import Visitor
 from orchestrator.events.queries import StreamRepository
-from orchestrator.outbox.queries import OutboxRepository
-from orchestrator.outbox.rules import intent_view
-from orchestrator.overview.concerns import overview
-from orchestrator.rounds.answers import fault_view
+from orchestrator.reports.overview.alerts import overview
+from orchestrator.rounds.responses import fault_view
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 

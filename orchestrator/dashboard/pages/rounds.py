@@ -5,21 +5,21 @@ from typing import Literal
 from fastapi import APIRouter
 from fastapi.responses import Response
 
-from contracts.orders import VoidRound, Waive
-from orchestrator.absences.answers import absences, notes_of_rounds
+from contracts.protocol.governance_actions import VoidRound, Waive
 from orchestrator.artifacts.service import ArtifactService
+from orchestrator.chain.projection.lookups import round_of_unit
 from orchestrator.common.errors import NotFound
-from orchestrator.council.service import OrderService
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import order_page
 from orchestrator.dashboard.pages.tasks import about
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.events.queries import StreamRepository
+from orchestrator.governance.council.service import OrderService
 from orchestrator.models.service import compare_models
-from orchestrator.projection.lookups import round_of_unit
-from orchestrator.remarks.service import RemarkService, RemarkText, remarks_of
-from orchestrator.rounds.answers import round_view, rounds_of_unit
+from orchestrator.rounds.absences.responses import absences, notes_of_rounds
+from orchestrator.rounds.comments.service import RemarkService, RemarkText, remarks_of
 from orchestrator.rounds.reports import read_report
+from orchestrator.rounds.responses import round_view, rounds_of_unit
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 
 router = APIRouter(

@@ -8,30 +8,30 @@ from fastapi.responses import Response
 
 from contracts.api.models import EvaluationAnswer
 from contracts.api.tasks import TaskAnswer
+from contracts.audit.evidence import MEDIA_TYPE
 from contracts.errors import ContractViolation
-from contracts.evidence import MEDIA_TYPE
-from contracts.orders import Cancel, Pause, Unpause
+from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.task import TaskSpec
 from contracts.task.example import example_parts
-from orchestrator.absences.answers import absences, notes_of_rounds
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pages import NEWEST
-from orchestrator.council.service import OrderService
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import order_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.members.status import privacy_spent
-from orchestrator.members.withdrawals import withdrawals_touching
+from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.members.status import privacy_spent
+from orchestrator.governance.members.withdrawals import withdrawals_touching
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.options import AppOptions
-from orchestrator.overview.consortium import Consortium
-from orchestrator.papers.evidence import EvidenceService
-from orchestrator.papers.processing import processing_record
-from orchestrator.papers.routes import download
-from orchestrator.remarks.service import RemarkService, RemarkText, remarks_of
-from orchestrator.rounds.answers import round_view
+from orchestrator.reports.compliance.evidence import EvidenceService
+from orchestrator.reports.compliance.processing import processing_record
+from orchestrator.reports.compliance.routes import download
+from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.rounds.absences.responses import absences, notes_of_rounds
+from orchestrator.rounds.comments.service import RemarkService, RemarkText, remarks_of
+from orchestrator.rounds.responses import round_view
 from orchestrator.web.paths import TaskInPath
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)

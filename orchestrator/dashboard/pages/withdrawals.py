@@ -7,8 +7,8 @@ from fastapi.responses import Response
 
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.visit import Visitor, form_at
-from orchestrator.members.withdrawal_routes import RemedyRequest, WithdrawalRequest
-from orchestrator.members.withdrawals import WithdrawalService, withdrawal_of
+from orchestrator.governance.members.withdrawal_routes import RemedyRequest, WithdrawalRequest
+from orchestrator.governance.members.withdrawals import WithdrawalService, withdrawal_of
 
 router = APIRouter(prefix="/withdrawals", route_class=HtmlRoute, include_in_schema=False)
 

@@ -8,8 +8,8 @@ import pytest
 from tests.chain.anvil import running_anvil
 from tests.deploy.containers.podman import Shell, build_options, make_base_image, podman_shell
 from tests.deploy.containers.site import PAGE, Site
-from tests.integration.network_hosts import NetworkHosts
-from tests.integration.postgresql import SUPERUSER, running_postgresql
+from tests.support.network_hosts import NetworkHosts
+from tests.support.postgresql import SUPERUSER, running_postgresql
 
 _KEEP_LOGS = "for each in $(podman ps --all --format {{.Names}}); do podman logs $each &> $each.log; done"
 _CLEAR = """

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from contracts.digests import sha256_digest
-from deploy.local import random_llama
+from deploy.demo import random_llama
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
-from tests.integration.local_world import draft, write_records
-from tier_local.learning.model_cache import named
+from tests.support.local_world import draft, write_records
+from tier_local.training.model_cache import named
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -14,14 +14,14 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from contracts.deployment import Deployment
 from contracts.digests import sha256_digest
+from contracts.protocol.deployment import Deployment
 from tests.deploy.containers.podman import TOOLS, Shell
 from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
 from tests.deploy.machines import ROOT
 from tests.deploy.pages import commands_in
-from tests.integration.s3 import running_s3
-from tests.integration.test_orchestrator_enrolment import ACCOUNT, statement
+from tests.integration.orchestrator.test_enrolment import ACCOUNT, statement
+from tests.support.s3 import running_s3
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -132,7 +132,7 @@ def test_a_process_that_is_confined_like_a_conductor_reaches_the_api(site: Site,
         "import httpx; token = open('/hub/conductor/token').read().strip(); "
         "print(httpx.get('http://collegium-api:8080/v1/tasks', headers={'Authorization': 'Bearer ' + token}))"
     )
-    confined = "python -m contracts.confinement --read /hub/conductor/token --connect 8080 --"
+    confined = "python -m collegium.system.sandbox --read /hub/conductor/token --connect 8080 --"
     said = site.shell.run(f"podman exec {of_rounds('superlink')} {confined} python -c {shlex.quote(ask)}")
     assert "200 OK" in said
 

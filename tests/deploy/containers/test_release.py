@@ -7,12 +7,12 @@ from zipfile import ZipFile
 
 import pytest
 
-from contracts.manifest import Manifest, TensorSpec
+from contracts.adapter.manifest import Manifest, TensorSpec
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE
 from tests.deploy.machines import ROOT
-from tests.task_specs import document
+from tests.support.task_specs import document
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -82,7 +82,9 @@ def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
     shell = shell_of("node", tmp_path)
     assert shell.run("collegium node bundle") == Shell(ROOT).run(".venv/bin/collegium node bundle")
     assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
-    shell.run("python -c 'import tier_local.cli, tier_local.controller, tier_local.job_process'")
+    shell.run(
+        "python -c 'import tier_local.cli.jobs, tier_local.job.controller, tier_local.nvflare_patches.job_process'"
+    )
 
 
 def test_a_node_that_would_simulate_its_hospitals_is_told_what_it_lacks(dist: Path, tmp_path: Path) -> None:
@@ -105,10 +107,10 @@ def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
         f"--authority {'ab' * 32} --data-folder ."
     )
     assert "ok     policy" in shell.attempt("collegium hospital doctor --config site")[1]
-    shell.run("python -c 'import tier_local.learning.learner'")
+    shell.run("python -c 'import tier_local.training.learner'")
 
 
 def test_the_verifiers_commands_work(dist: Path, tmp_path: Path) -> None:
     shell = shell_of("verify", tmp_path)
     assert "--rpc-url" in shell.run("collegium verify --help")
-    shell.run("python -c 'import contracts.verify.rounds'")
+    shell.run("python -c 'import collegium.verify.rounds'")

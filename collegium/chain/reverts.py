@@ -1,0 +1,56 @@
+"""Tells a contract's refusal from an endpoint's own error, in the forms that the chains' programs give it.
+
+* geth, Anvil, Besu: ``{"code": 3 or -32000, "message": "execution reverted", "data": "0x…"}``
+* Nethermind: ``{"code": -32015, "message": "VM execution error", "data": "Reverted 0x…"}``
+* Hardhat, and gateways that wrap an error: ``{"message": "…", "data": {"data": "0x…"}}``
+"""
+
+import re
+from functools import cache
+from typing import Any, get_args
+
+from eth_utils.crypto import keccak
+
+from contracts.protocol import abi
+from contracts.protocol.codec import signature_of
+
+_EXECUTING = frozenset(("eth_call", "eth_estimateGas", "eth_sendRawTransaction"))
+_EXECUTION_REVERTED = 3
+_SELECTOR = re.compile(r"0x[0-9a-f]{8}")
+_MOST_WRAPPINGS = 3
+_MOST_CHARACTERS = 1_000
+
+
+def revert_reason(method: str, error: object) -> str | None:
+    """The name of the contract's error, empty where none is known; None: it is the endpoint's own error."""
+    if method not in _EXECUTING:
+        return None
+    texts: list[str] = []
+    is_revert = False
+    for _ in range(_MOST_WRAPPINGS):
+        if isinstance(error, dict):
+            is_revert |= error.get("code") == _EXECUTION_REVERTED
+            said: list[Any] = [error.get("data"), error.get("message")]
+            texts += [each[:_MOST_CHARACTERS].lower() for each in said if isinstance(each, str)]
+            error = error.get("originalError", error.get("data"))
+    is_revert |= any("revert" in text for text in texts)
+    # Without a word of a revert, only data that begins with one of our errors is one.
+    found = (_SELECTOR.search(text) if is_revert else _SELECTOR.match(text) for text in texts)
+    names = (_error_names().get(each[0]) for each in found if each)
+    return next(filter(None, names), "" if is_revert else None)
+
+
+def error_name(selector: str) -> str:
+    """The name of a custom error, its selector where no contract knows it, empty for the zero selector."""
+    return "" if int(selector, 16) == 0 else _error_names().get(selector, selector)
+
+
+@cache
+def _error_names() -> dict[str, str]:
+    """Selector → name of every custom error that the contracts know."""
+    return {
+        "0x" + keccak(text=signature_of(entry))[:4].hex(): entry["name"]
+        for name in get_args(abi.ContractName)
+        for entry in abi.load(name).abi
+        if entry["type"] == "error"
+    }

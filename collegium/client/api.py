@@ -1,0 +1,285 @@
+"""The hub's usual operations as methods, the others by ``Session``; each may raise ``HubError``."""
+
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
+from pathlib import Path
+from typing import BinaryIO, TypeVar
+
+from collegium.client import artifacts
+from collegium.client.errors import HubRefused
+from collegium.client.events import Event, Follower
+from collegium.client.session import Session, parsed
+from contracts.api.base import Answer
+from contracts.api.comparison import ComparisonAnswer
+from contracts.api.council import CouncilAnswer, OrderAnswer
+from contracts.api.drafts import OfferAnswer
+from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
+from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
+from contracts.api.identity import SessionAnswer, TicketAnswer, TokenAnswer, TokenSecretAnswer
+from contracts.api.ledger import FaultAnswer, PointsAnswer
+from contracts.api.models import ModelAnswer
+from contracts.api.nodes import NodeAnswer
+from contracts.api.rounds import RoundAnswer
+from contracts.api.status import EgressSummary, NetworkStatus
+from contracts.api.tasks import TaskAnswer
+from contracts.api.withdrawals import WithdrawalAnswer
+from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.terms import Terms
+
+Found = TypeVar("Found", bound=Answer)
+
+
+class Client(Session):
+    """A session with the hub, in the name of a token."""
+
+    # The council's orders
+
+    def council(self) -> CouncilAnswer:
+        """Its members, and how many must sign."""
+        return parsed(CouncilAnswer, self.get("/v1/council"))
+
+    def orders(self, status: str | None = None) -> Iterator[OrderAnswer]:
+        """Orders, newest first; all, or those ``waiting``."""
+        return self._list(OrderAnswer, "/v1/orders", status=status)
+
+    def order(self, digest: str) -> OrderAnswer:
+        """One of them."""
+        return parsed(OrderAnswer, self.get(f"/v1/orders/{digest}"))
+
+    def submit_order(self, file: OrderFile) -> OrderAnswer:
+        """Hand in an order with the signatures that it has."""
+        return parsed(OrderAnswer, self.post("/v1/orders", file.model_dump(mode="json")))
+
+    def discard_order(self, digest: str) -> None:
+        """Have the hub forget an order."""
+        self.delete(f"/v1/orders/{digest}")
+
+    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> OrderAnswer:
+        """Draft a node's admission."""
+        body = {"node": node, "signer": signer, "group": group, "name": name}
+        return parsed(OrderAnswer, self.post("/v1/nodes", body))
+
+    def create_task(self, *, name: str, terms: Terms) -> OrderAnswer:
+        """Draft a task's creation; its spec and genesis adapter are stored already."""
+        return parsed(OrderAnswer, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()}))
+
+    def pause_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+        """Draft the order to abort the open round, without faults, and open no other."""
+        return parsed(OrderAnswer, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
+
+    def unpause_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+        """Draft the order to let rounds be requested again."""
+        return parsed(OrderAnswer, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
+
+    def cancel_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+        """Draft the order to end a task."""
+        return parsed(OrderAnswer, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
+
+    # Nodes
+
+    def nodes(self) -> Iterator[NodeAnswer]:
+        """All nodes, by address."""
+        return self._list(NodeAnswer, "/v1/nodes")
+
+    def declare_sites(self, node: str, status: NetworkStatus) -> None:
+        """Say how the operator's own network is."""
+        self.send("PUT", f"/v1/nodes/{node}/sites", json=status.model_dump(mode="json"))
+
+    def declare_egress(self, node: str, site: str, summary: EgressSummary) -> None:
+        """Say what left one of its sites."""
+        self.send("PUT", f"/v1/nodes/{node}/sites/{site}/egress", json=summary.model_dump(mode="json"))
+
+    def declare_withdrawal(self, node: str, *, task: int, first_round: int, records: int) -> WithdrawalAnswer:
+        """Say that records of the operator's own network were withdrawn."""
+        body = {"task": task, "first_round": first_round, "records": records}
+        return parsed(WithdrawalAnswer, self.post(f"/v1/nodes/{node}/withdrawals", body))
+
+    # Tasks
+
+    def tasks(self) -> Iterator[TaskAnswer]:
+        """All tasks on chain, by number."""
+        return self._list(TaskAnswer, "/v1/tasks")
+
+    def task(self, task: int) -> TaskAnswer:
+        """A task on chain."""
+        return parsed(TaskAnswer, self.get(f"/v1/tasks/{task}"))
+
+    # Rounds
+
+    def rounds(self, task: int) -> Iterator[RoundAnswer]:
+        """A task's rounds, by number."""
+        return self._list(RoundAnswer, f"/v1/tasks/{task}/rounds")
+
+    def round(self, task: int, round_number: int) -> RoundAnswer | None:
+        """A round; None before it is requested."""
+        try:
+            return parsed(RoundAnswer, self.get(f"/v1/tasks/{task}/rounds/{round_number}"))
+        except HubRefused as error:
+            if error.status == HTTPStatus.NOT_FOUND:
+                return None
+            raise
+
+    # The ledger
+
+    def points(self, *, task: int | None = None, node: str | None = None) -> Iterator[PointsAnswer]:
+        """Points in units, by task, round and node."""
+        return self._list(PointsAnswer, "/v1/points", task=task, node=node)
+
+    def faults(self, *, task: int | None = None, node: str | None = None) -> Iterator[FaultAnswer]:
+        """Faults, by task, round and node."""
+        return self._list(FaultAnswer, "/v1/faults", task=task, node=node)
+
+    # Models and artifacts
+
+    def models(self, task: int | None = None) -> Iterator[ModelAnswer]:
+        """The models of final rounds, newest first; all, or a task's."""
+        return self._list(ModelAnswer, "/v1/models", task=task)
+
+    def compare_models(self, a: str, b: str) -> ComparisonAnswer:
+        """The results of b less those of a."""
+        return parsed(ComparisonAnswer, self.get("/v1/models/compare", a=a, b=b))
+
+    def offers(self) -> Iterator[OfferAnswer]:
+        """The base models that a draft can choose from."""
+        return self._list(OfferAnswer, "/v1/offers")
+
+    def offer(self, spec_digest: str) -> OfferAnswer:
+        """Offer a spec as a template; it and its genesis adapter are stored already."""
+        return parsed(OfferAnswer, self.put(f"/v1/offers/{spec_digest}"))
+
+    def withdraw_offer(self, spec_digest: str) -> None:
+        """Take an offer off the list."""
+        self.delete(f"/v1/offers/{spec_digest}")
+
+    def model_card(self, digest: str) -> str:
+        """What is known of a model, as a document for people."""
+        return self.send("GET", f"/v1/models/{digest}/card").text
+
+    def upload(self, digest: str, file: Path) -> None:
+        """Store a file's bytes under their digest."""
+        artifacts.upload(self, digest, file)
+
+    def upload_bytes(self, digest: str, data: bytes) -> None:
+        """Store bytes under their digest."""
+        self.send("PUT", f"/v1/artifacts/{digest}", content=data)
+
+    def download(self, digest: str, file: Path) -> None:
+        """Write an artifact to a file, which appears when it is whole and right."""
+        artifacts.download(self, digest, file)
+
+    # What auditors take away
+
+    def export_evidence(self, task: int, file: BinaryIO) -> None:
+        """Write a task's evidence bundle."""
+        artifacts.copy(self, f"/v1/tasks/{task}/evidence", file)
+
+    def export_audit_log(self, file: BinaryIO) -> None:
+        """Write the whole audit log."""
+        artifacts.copy(self, "/v1/audit/export", file)
+
+    # What happens
+
+    def events(self, *, after: int | None = None, for_s: float | None = None) -> Iterator[Event]:
+        """Every event after a number (None: from now on), also those while the hub or the network was away.
+
+        For ever, or until the first sign of life after ``for_s``: at most 15 s later.
+        """
+        return (event for events in self.follow(after=after, for_s=for_s) for event in events)
+
+    def follow(self, *, after: int | None = None, for_s: float | None = None) -> Iterator[tuple[Event, ...]]:
+        """The same, and nothing, ``()``, whenever the stream has begun: from then on nothing is missed."""
+        return Follower(self, after, for_s=for_s).batches()
+
+    # Networks on their way in
+
+    def enrolments(self) -> Iterator[EnrolmentAnswer]:
+        """Enrolments, oldest first."""
+        return self._list(EnrolmentAnswer, "/v1/enrolments")
+
+    def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteAnswer:
+        """Make an invite for one network."""
+        body = {"network": network, "group": group, "lasts_s": lasts_s}
+        return parsed(InviteAnswer, self.post("/v1/enrolments/invites", body))
+
+    def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentApproval:
+        """Draft the admission of the network's node; with a check number, only if it is the statement's."""
+        body = {"check_number": check_number}
+        return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval", body))
+
+    def end_enrolment(self, enrolment: int) -> EnrolmentApproval:
+        """End an approved enrolment, and draft the order that dismisses its node."""
+        return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/end"))
+
+    def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentAnswer:
+        """Say no to a statement."""
+        return parsed(EnrolmentAnswer, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))
+
+    # Tokens
+
+    def tokens(self) -> Iterator[TokenAnswer]:
+        """The tokens that were not revoked, oldest first."""
+        return self._list(TokenAnswer, "/v1/tokens")
+
+    def current_token(self) -> TokenAnswer:
+        """The token of this session."""
+        return parsed(TokenAnswer, self.get("/v1/tokens/current"))
+
+    def create_token(
+        self,
+        name: str,
+        role: str,
+        *,
+        lasts_s: int,
+        node: str | None = None,
+        operations: Sequence[str] | None = None,
+    ) -> TokenSecretAnswer:
+        """Make a token."""
+        body = {"name": name, "role": role, "lasts_s": lasts_s, "node": node, "operations": operations}
+        return parsed(TokenSecretAnswer, self.post("/v1/tokens", body))
+
+    def rotate_token(self, token: int) -> TokenSecretAnswer:
+        """Give a token a new secret; the old one is worthless at once."""
+        return parsed(TokenSecretAnswer, self.post(f"/v1/tokens/{token}/rotation"))
+
+    def revoke_token(self, token: int | None = None) -> None:
+        """Make a token worthless at once; without a number, the one that asks."""
+        self.delete(f"/v1/tokens/{'current' if token is None else token}")
+
+    # Webhooks
+
+    def webhooks(self) -> Iterator[WebhookAnswer]:
+        """The receivers, by number."""
+        return self._list(WebhookAnswer, "/v1/webhooks")
+
+    def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookMade:
+        """Tell a receiver of what happens from now on."""
+        return parsed(WebhookMade, self.post("/v1/webhooks", {"url": url, "kinds": list(kinds)}))
+
+    def delete_webhook(self, webhook: int) -> None:
+        """Tell a receiver nothing more."""
+        self.delete(f"/v1/webhooks/{webhook}")
+
+    def deliveries(self, webhook: int) -> Iterator[DeliveryAnswer]:
+        """A receiver's deliveries, newest first."""
+        return self._list(DeliveryAnswer, f"/v1/webhooks/{webhook}/deliveries")
+
+    def replay_delivery(self, webhook: int, delivery: int) -> DeliveryAnswer:
+        """Deliver once more."""
+        return parsed(DeliveryAnswer, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay"))
+
+    # Sessions
+
+    def sessions(self) -> Iterator[SessionAnswer]:
+        """The browsers that are signed in, by number."""
+        return self._list(SessionAnswer, "/v1/sessions")
+
+    def end_session(self, session: int) -> None:
+        """Sign a browser out at once."""
+        self.delete(f"/v1/sessions/{session}")
+
+    def dashboard_ticket(self) -> TicketAnswer:
+        """A link that signs one browser in, once."""
+        return parsed(TicketAnswer, self.post("/dashboard/tickets"))
+
+    def _list(self, model: type[Found], path: str, **query: str | int | None) -> Iterator[Found]:
+        return (parsed(model, item) for item in self.items(path, **query))

@@ -1,0 +1,160 @@
+"""Artifacts to and from the hub; what breaks off goes on where it stopped."""
+
+import fcntl
+import hashlib
+import os
+import time
+from collections.abc import Iterator
+from http import HTTPStatus
+from pathlib import Path
+from typing import BinaryIO
+
+from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.session import TRIES, Session
+from collegium.system.privileges import require_root_only
+from contracts.digests import digest_text
+
+PIECES_FROM_BYTES = 8 << 20
+"""Larger files are sent in a way that can go on after a broken connection."""
+MOST_BYTES = 1 << 40
+_OF_WRONG_BYTES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
+"""Refusals after which what has come is worth nothing."""
+_CHUNK_BYTES = 1 << 20
+_NOTICED_WITHIN_S = 30.0
+_ASK_AGAIN_S = 0.2
+_BUSY_S = 1.0
+"""The pause after an attempt that got no further grows by so much."""
+
+
+def upload(session: Session, digest: str, file: Path) -> None:
+    """Store a file's bytes under their digest. Raises HubError, OSError."""
+    total_bytes = file.stat().st_size
+    if total_bytes < PIECES_FROM_BYTES:
+        session.send("PUT", _path(digest), content=file.read_bytes(), tries=TRIES)
+        return
+    reached, failures = -1, 0
+    while (offset_bytes := _offset(session, digest, total_bytes)) < total_bytes:
+        headers = {
+            "Content-Range": f"bytes {offset_bytes}-{total_bytes - 1}/{total_bytes}",
+            "Content-Length": str(total_bytes - offset_bytes),
+        }
+        try:
+            session.send("PUT", _path(digest), content=_chunks(file, offset_bytes), headers=headers)
+            return
+        except HubUnavailable:
+            # Again, as long as attempts get further than those before.
+            failures = 0 if offset_bytes > reached else failures + 1
+            reached = max(reached, offset_bytes)
+            if failures >= TRIES:
+                raise
+            time.sleep(failures * _BUSY_S)
+
+
+def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_BYTES) -> None:
+    """Write an artifact to a file, which appears when it is whole and right.
+
+    What a broken connection or a killed process has left beside the file is not fetched again.
+
+    Raises:
+        HubError: it is not there for this token, the hub does not answer, or gave other bytes or too many.
+        OSError: the file cannot be written.
+    """
+    part = file.with_name(f"{file.name}.part")
+    # In a shared folder another user can plant a link or a file under this predictable name.
+    with open(part, "a+b", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW, 0o666)) as written:
+        require_root_only(part)
+        # Another process may be at the same file, and have moved it when this one has its turn.
+        fcntl.flock(written, fcntl.LOCK_EX)
+        if not _is_still_at(written, part):
+            return download(session, digest, file, most_bytes)
+        written.seek(0)
+        sha256 = hashlib.file_digest(written, "sha256")
+        was_begun = written.tell() > 0
+        try:
+            if digest_text(sha256.digest()) != digest or not was_begun:
+                sha256 = _append_rest(session, digest, written, sha256, most_bytes)
+            if digest_text(sha256.digest()) != digest:
+                raise HubRefused(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
+        except HubRefused as refusal:
+            are_wrong = refusal.code in _OF_WRONG_BYTES
+            if are_wrong or not written.tell():
+                part.unlink()
+            if not (are_wrong and was_begun):
+                raise
+        else:
+            written.flush()
+            os.replace(part, file)
+            return None
+    # What lay there may have been of another artifact.
+    return download(session, digest, file, most_bytes)
+
+
+def copy(session: Session, path: str, file: BinaryIO) -> None:
+    """Write what the hub makes anew for each request, so that it cannot go on. Raises HubError, OSError."""
+    with session.stream("GET", path, headers={}) as response:
+        for chunk in response.iter_bytes():
+            if response.num_bytes_downloaded > MOST_BYTES:
+                raise HubRefused(f"the hub gave more than {MOST_BYTES} bytes", code="too_large")
+            file.write(chunk)
+
+
+def _is_still_at(opened: BinaryIO, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(opened.fileno()), path.stat())
+    except FileNotFoundError:
+        return False
+
+
+def _append_rest(
+    session: Session, digest: str, written: BinaryIO, sha256: "hashlib._Hash", most_bytes: int
+) -> "hashlib._Hash":
+    """Append what is missing, hashing it as it comes; the hash of the whole file."""
+    failures, reached = 0, written.tell()
+    while True:
+        headers = {"Range": f"bytes={written.tell()}-"} if written.tell() else {}
+        try:
+            with session.stream("GET", _path(digest), headers=headers) as response:
+                if headers and response.status_code != HTTPStatus.PARTIAL_CONTENT:
+                    written.truncate(written.seek(0))
+                    sha256 = hashlib.sha256()
+                for chunk in response.iter_bytes():
+                    if written.tell() + len(chunk) > most_bytes:
+                        raise HubRefused(
+                            f"{digest} has more than {most_bytes} bytes", code="artifact_too_large"
+                        )
+                    written.write(chunk)
+                    sha256.update(chunk)
+            return sha256
+        except HubUnavailable:
+            # Again, as long as attempts get further than those before.
+            failures = 0 if written.tell() > reached else failures + 1
+            reached = max(reached, written.tell())
+            if failures >= TRIES:
+                raise
+            time.sleep(failures * _BUSY_S)
+
+
+def _offset(session: Session, digest: str, total_bytes: int) -> int:
+    """How much of it the hub has."""
+    headers = {"Content-Range": f"bytes */{total_bytes}"}
+    deadline_s = time.monotonic() + _NOTICED_WITHIN_S
+    while True:
+        try:
+            answer = session.send("PUT", _path(digest), headers=headers, tries=TRIES)
+            return int(answer.headers["Upload-Offset"])
+        except HubRefused as error:
+            # The hub has not noticed yet that the connection of the piece before is gone.
+            if error.code != "upload_under_way" or time.monotonic() >= deadline_s:
+                raise
+            time.sleep(_ASK_AGAIN_S)
+
+
+def _chunks(file: Path, start: int) -> Iterator[bytes]:
+    with file.open("rb") as opened:
+        opened.seek(start)
+        while chunk := opened.read(_CHUNK_BYTES):
+            yield chunk
+
+
+def _path(digest: str) -> str:
+    return f"/v1/artifacts/{digest}"

@@ -1,0 +1,158 @@
+"""HTTP with the hub: a token, a timeout, no redirects, and requests that are sent again but done once."""
+
+import time
+import uuid
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Self, TypeVar
+
+import httpx
+from pydantic import BaseModel, ValidationError
+from pydantic_core import from_json
+
+from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.http.client import UNCOMPRESSED, open_client, require_uncompressed
+from contracts.sanitize import first_fault, shown
+
+TIMEOUT_S = 60.0
+TRIES = 3
+_REFUSAL_BYTES = 1 << 16
+_FIRST_PAUSE_S = 0.2
+_KEY_HEADER = "Idempotency-Key"
+_TRY_AGAIN = (408, 425, 429)
+"""What a busy hub, or a proxy before it, refuses now and not for ever: too slow, too early, too often."""
+
+Model = TypeVar("Model", bound=BaseModel)
+
+
+class _Page(BaseModel):
+    items: list[Any]
+    next_cursor: str | None = None
+
+
+class Session:
+    """Requests in the name of one token; without one, those that anybody may make."""
+
+    def __init__(
+        self,
+        url: str,
+        token: str | None,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        tries: int = TRIES,
+        transport: httpx.BaseTransport | None = None,
+    ) -> None:
+        self._tries = tries
+        headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+        self._http = open_client(url, timeout_s=timeout_s, headers=headers, transport=transport)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Let go of the connections."""
+        self._http.close()
+
+    def get(self, path: str, **query: str | int | None) -> Any:
+        """The JSON under a path. Raises HubError."""
+        return _json(self.send("GET", path, params=_given(query)))
+
+    def items(self, path: str, **query: str | int | None) -> Iterator[Any]:
+        """The items of a list, page after page. Raises HubError."""
+        cursor: str | None = None
+        while True:
+            page = parsed(_Page, self.get(path, **query, cursor=cursor))
+            yield from page.items
+            if (cursor := page.next_cursor) is None:
+                return
+
+    def post(self, path: str, body: Mapping[str, Any] | None = None, *, if_match: str | None = None) -> Any:
+        """The answer to a post, which is done once however often it is sent. Raises HubError."""
+        key = {_KEY_HEADER: str(uuid.uuid4())} if self._tries > 1 else {}
+        return _json(
+            self.send("POST", path, json=body, headers=key | _condition(if_match), tries=self._tries)
+        )
+
+    def put(self, path: str) -> Any:
+        """The answer to a put without a body. Raises HubError."""
+        return _json(self.send("PUT", path, tries=self._tries))
+
+    def delete(self, path: str, *, if_match: str | None = None) -> Any:
+        """The answer to a removal; None where there is none. Raises HubError."""
+        answer = self.send("DELETE", path, headers=_condition(if_match))
+        return _json(answer) if answer.content else None
+
+    def send(self, method: str, path: str, *, tries: int = 1, **arguments: Any) -> httpx.Response:
+        """An answer that is no refusal; where the hub does not answer, it is asked again. Raises HubError."""
+        for attempt in range(1, tries + 1):
+            try:
+                return accepted(self._http.request(method, path, **arguments))
+            except httpx.HTTPError as error:
+                if attempt == tries:
+                    raise self._unreachable(error) from error
+            except HubUnavailable as error:
+                if error.status != httpx.codes.SERVICE_UNAVAILABLE or attempt == tries:
+                    raise
+            time.sleep(_FIRST_PAUSE_S * 2**attempt)
+        raise AssertionError("the last attempt returns or raises")
+
+    @contextmanager
+    def stream(
+        self, method: str, path: str, *, headers: Mapping[str, str], **arguments: Any
+    ) -> Iterator[httpx.Response]:
+        """An answer that is no refusal, before its body is read. Raises HubError."""
+        try:
+            with self._http.stream(
+                method, path, headers=UNCOMPRESSED | dict(headers), **arguments
+            ) as response:
+                require_uncompressed(response)
+                if not response.is_success:
+                    said = next(response.iter_bytes(_REFUSAL_BYTES), b"")
+                    accepted(httpx.Response(response.status_code, content=said))
+                yield response
+        except httpx.HTTPError as error:
+            raise self._unreachable(error) from error
+
+    def _unreachable(self, error: Exception) -> HubUnavailable:
+        return HubUnavailable(f"the hub cannot be reached: {error}")
+
+
+def parsed(model: type[Model], data: Any) -> Model:
+    """An answer as its type. Raises HubUnavailable when it is none."""
+    try:
+        return model.model_validate(data)
+    except ValidationError as error:
+        raise HubUnavailable(f"the hub's answer cannot be read: {first_fault(error)}") from error
+
+
+def _json(response: httpx.Response) -> Any:
+    try:
+        # Not Python's own parser: what is nested deeply enough ends the process there.
+        return from_json(response.content)
+    except ValueError as error:
+        raise HubUnavailable(f"the hub's answer is no JSON: {shown(str(error))}") from error
+
+
+def accepted(response: httpx.Response) -> httpx.Response:
+    """The answer, unless it is a refusal. Raises HubError."""
+    if response.is_success:
+        return response
+    try:
+        body = from_json(response.content)
+        code, detail, correlation_id = body["code"], body["detail"], body.get("correlation_id")
+    except (ValueError, KeyError, TypeError):
+        code, detail = "unexpected_answer", f"the hub answered {response.status_code}"
+        correlation_id = None
+    kind = HubUnavailable if response.is_server_error or response.status_code in _TRY_AGAIN else HubRefused
+    raise kind(shown(str(detail)), response.status_code, shown(str(code)), correlation_id)
+
+
+def _given(query: Mapping[str, str | int | None]) -> dict[str, str | int]:
+    return {name: value for name, value in query.items() if value is not None}
+
+
+def _condition(if_match: str | None) -> dict[str, str]:
+    return {} if if_match is None else {"If-Match": if_match}

@@ -1,0 +1,85 @@
+"""The certificate authorities that are trusted: the system's, and those in the file ``COLLEGIUM_CA_FILE``."""
+
+import os
+import socket
+import ssl
+from datetime import UTC, datetime
+from functools import cache
+from pathlib import Path
+
+from collegium.system.privileges import UnsafePath, require_root_only
+
+CA_VARIABLE = "COLLEGIUM_CA_FILE"
+
+# OpenSSL's X509_V_ERR_…
+_NOT_YET_VALID, _EXPIRED = 9, 10
+_OTHER_NAME = (62, 64)
+_UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
+
+
+class UnusableAuthorities(OSError):
+    """The file of authorities cannot be read, or holds none."""
+
+
+def authorities() -> ssl.SSLContext:
+    """What servers' certificates are checked by. Raises UnusableAuthorities."""
+    return _context(os.environ.get(CA_VARIABLE, ""))
+
+
+def authorities_file() -> str | None:
+    """The same as one PEM file, for a library that takes nothing else; None: no file is named.
+
+    Raises UnusableAuthorities.
+    """
+    file = os.environ.get(CA_VARIABLE)
+    return _joined(file) if file else None
+
+
+def refusal_of(server: str, error: ssl.SSLCertVerificationError) -> str:
+    """Why a server's certificate is refused, and what mends it."""
+    machine, what = socket.gethostname(), f"the certificate of {server}"
+    clock = f"the clock of {machine}, which shows {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
+    if error.verify_code in _UNKNOWN_AUTHORITY:
+        file = os.environ.get(CA_VARIABLE)
+        remedy = (
+            f"add its certificate to {file} ({CA_VARIABLE})" if file else f"name its file in {CA_VARIABLE}"
+        )
+        return f"{what} is by an authority that {machine} does not know; if you trust that one, {remedy}"
+    if error.verify_code in _OTHER_NAME:
+        return f"{what} is for another name; use a name that it has, or have one made for this name"
+    if error.verify_code == _EXPIRED:
+        return f"{what} has expired; have its operator renew it, or correct {clock}"
+    if error.verify_code == _NOT_YET_VALID:
+        return f"{what} is not valid yet; correct the clock where it was made, or {clock}"
+    return f"{what} is refused on {machine} ({error.verify_message}); have its operator make a new one"
+
+
+@cache
+def _context(file: str) -> ssl.SSLContext:
+    """Made once: reading the system's authorities takes longer than a request."""
+    context = ssl.create_default_context()
+    # A hospital may hand out the authority that signs its servers, and not the root above it.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    try:
+        if file:
+            require_root_only(Path(file))
+            context.load_verify_locations(file)
+    except UnsafePath as error:
+        raise UnusableAuthorities(f"{CA_VARIABLE}: {error}") from error
+    except OSError as error:
+        why = "it holds no certificate" if isinstance(error, ssl.SSLError) else error.strerror
+        raise UnusableAuthorities(
+            f"{CA_VARIABLE} on {socket.gethostname()} names {file}: {why}; name a PEM file that can be read"
+        ) from error
+    return context
+
+
+@cache
+def _joined(file: str) -> str:
+    """In memory, so that no end of this process leaves it behind."""
+    _context(file)
+    descriptor = os.memfd_create("authorities")
+    with open(descriptor, "wb", closefd=False) as joined:
+        for each in filter(None, (file, ssl.get_default_verify_paths().cafile)):
+            joined.write(Path(each).read_bytes() + b"\n")
+    return f"/proc/self/fd/{descriptor}"

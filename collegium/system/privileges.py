@@ -1,0 +1,373 @@
+"""Privilege separation for commands that root runs (``docs/confinement.md``, ADR 0071).
+
+A user *controls* a path if they own, or can write to, the file, a folder above it or a link on the way.
+Root never uses such a path with its own privileges. It either becomes that user (``become_owner_of``,
+``as_owner_of``) or refuses (``require_root_only``). For any other user these functions check nothing.
+"""
+
+import fcntl
+import grp
+import os
+import pwd
+import stat
+import sys
+import termios
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+
+from collegium.system.sandbox import hide_other_processes
+from contracts.errors import ContractViolation
+
+_MAX_LINKS = 40
+_PROC = Path("/proc")
+_UNREACHABLE = (FileNotFoundError, NotADirectoryError, PermissionError)
+
+
+class NotForThisUser(ContractViolation):
+    """A user cannot run this installation."""
+
+    code = "not_for_this_user"
+
+
+class UnsafePath(ContractViolation):
+    """Root would use a path that a less privileged user controls."""
+
+    code = "unsafe_path"
+
+
+@dataclass(frozen=True)
+class Account:
+    """A user to switch to, with the primary and supplementary groups."""
+
+    name: str
+    uid: int
+    gid: int
+    groups: tuple[int, ...]
+
+    @classmethod
+    def lookup(cls, uid: int) -> "Account":
+        """Return the account with this uid; one without a passwd entry gets no existing group."""
+        try:
+            entry = pwd.getpwuid(uid)
+        except KeyError:  # in a container, or a folder from another machine
+            return cls(str(uid), uid, uid, ())
+        return cls(entry.pw_name, uid, entry.pw_gid, tuple(os.getgrouplist(entry.pw_name, entry.pw_gid)))
+
+
+@dataclass
+class _Trace:
+    """The result of resolving a path one component at a time."""
+
+    path: Path
+    resolved: Path = Path("/")
+    status: os.stat_result | None = None
+    """Of the last component; None if it does not exist."""
+    owners: list[tuple[int, Path]] = field(default_factory=list)
+    """Each unprivileged owner on the way, outermost first, with the first component that they own."""
+    is_redirected: bool = False
+    """Whether one of them could have led the way out of their own folder, by a link or by ``..``."""
+
+    def add_owner(self, entry: Path, status: os.stat_result) -> None:
+        if status.st_uid in _privileged_uids() or (self.owners and self.owners[-1][0] == status.st_uid):
+            return
+        # Nobody can create or move another user's private folder, so root has put it there. A file or a
+        # link's target, however, is the first user's choice, and would let them pick whom root becomes.
+        if self.owners and (self.is_redirected or not stat.S_ISDIR(status.st_mode)):
+            first, second = (Account.lookup(uid).name for uid in (self.owners[-1][0], status.st_uid))
+            raise UnsafePath(
+                f"root does not use {self.path}: the user {first} controls the way to {entry}, which belongs "
+                f"to {second}. Give all of it to one user with chown, or run the command as that user"
+            )
+        self.owners.append((status.st_uid, entry))
+
+
+def find_owner(path: Path) -> Account | None:
+    """Return the user that root must become to use ``path``.
+
+    Returns:
+        The innermost unprivileged owner on the way. None if there is none, or if this process is not root.
+
+    Raises:
+        UnsafePath: No single user controls the path.
+    """
+    if os.geteuid() != 0:
+        return None
+    trace = _trace(path, may_be_new=False)
+    if trace.owners:
+        return Account.lookup(trace.owners[-1][0])
+    # The installation's owner is trusted like root, but their files should stay theirs.
+    return Account.lookup(trace.status.st_uid) if trace.status and trace.status.st_uid else None
+
+
+def require_root_only(path: Path, *, may_be_new: bool = True, recursive: bool = False) -> None:
+    """Refuse, if this process is root, a path that another user controls.
+
+    No other user can change the result afterwards, so the path can be used without a race. The exception is a
+    name that does not exist yet in a shared folder such as ``/tmp``: create it, then check again.
+
+    Args:
+        path: A file or folder; it need not exist.
+        may_be_new: Whether to accept such a name.
+        recursive: Whether to check a folder's contents too, as deep as other users can reach.
+
+    Raises:
+        UnsafePath: Another user controls the path.
+    """
+    if os.geteuid() != 0:
+        return
+    trace = _trace(path, may_be_new=may_be_new)
+    if trace.owners:
+        raise _owned_by_user(trace)
+    if recursive and trace.status and stat.S_ISDIR(trace.status.st_mode):
+        _require_root_only_contents(trace.resolved)
+
+
+def require_delegated(path: Path, user: Account) -> None:
+    """Refuse a path that ``user`` chose for root to act on, unless it begins in a folder of that user.
+
+    ``find_owner`` then yields that user, or one to whom root gave a folder in there; never root.
+
+    Raises:
+        UnsafePath: The path lies elsewhere.
+    """
+    owners = {uid for uid, _ in _trace(path, may_be_new=False).owners}
+    if user.uid not in owners | _privileged_uids():
+        raise UnsafePath(
+            f"root does not use {path}: the user {user.name} chose it, and it is outside the folder that "
+            "belongs to that user. Move it in there, or start each part as its own user"
+        )
+
+
+def resolve_folder(folder: Path) -> Path:
+    """Resolve the path of a folder that may belong to a user, but whose location only root controls.
+
+    Raises:
+        UnsafePath: This process is root, and another user controls the way to the folder.
+    """
+    if os.geteuid() != 0:
+        return folder.resolve()
+    trace = _trace(folder, may_be_new=True)
+    if trace.owners and (trace.is_redirected or trace.owners[0][1] != trace.resolved):
+        raise _owned_by_user(trace)
+    return trace.resolved
+
+
+def create_folders(folder: Path) -> None:
+    """Create a folder and its parents; root checks each, since a user may have been faster in ``/tmp``.
+
+    Raises:
+        UnsafePath: This process is root, and another user controls one of them.
+        OSError: One cannot be created.
+    """
+    for each in reversed((folder, *folder.parents)):
+        if not each.is_dir():
+            require_root_only(each)
+            each.mkdir(mode=0o755, exist_ok=True)
+    # A name in it, because the folder itself may be a shared one.
+    require_root_only(folder / ".new")
+
+
+@contextmanager
+def open_folder(folder: Path) -> Iterator[int]:
+    """Open a folder for ``fchown`` and ``fchmod``, following no link of another user.
+
+    Raises:
+        UnsafePath: As ``resolve_folder``.
+        OSError: It is not a folder.
+    """
+    descriptor = os.open(resolve_folder(folder), os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def as_owner_of(path: Path) -> Iterator[Account | None]:
+    """Access files as the user who controls ``path`` within the block, and yield that user.
+
+    See ``acting_as``.
+
+    Raises:
+        UnsafePath: As ``find_owner``.
+        NotForThisUser: The user cannot read this installation.
+    """
+    with acting_as(user := find_owner(path)):
+        yield user
+
+
+@contextmanager
+def acting_as(user: Account | None) -> Iterator[None]:
+    """Have a user's privileges instead of root's within the block; None changes nothing.
+
+    Only the saved uid stays 0, which ``execve`` discards: a program that is started in the block cannot
+    become root. This process can, so the block must not load code that the user chose.
+
+    Raises:
+        NotForThisUser: The user cannot read this installation.
+    """
+    if user is None or os.geteuid() == user.uid:
+        yield
+        return
+    groups, gids = os.getgroups(), os.getresgid()
+    os.setgroups(user.groups)
+    os.setresgid(user.gid, user.gid, -1)
+    os.setresuid(user.uid, user.uid, 0)
+    try:
+        _require_installation(user)
+        yield
+    finally:
+        os.setresuid(0, 0, 0)
+        os.setresgid(*gids)
+        os.setgroups(groups)
+
+
+def become(user: Account, home: Path) -> None:
+    """Drop root's privileges irrevocably: all uids and gids, the supplementary groups and the terminal."""
+    _detach_terminal()
+    os.setgroups(user.groups)
+    os.setresgid(user.gid, user.gid, user.gid)
+    os.setresuid(user.uid, user.uid, user.uid)
+    os.environ |= {"USER": user.name, "LOGNAME": user.name, "HOME": str(home)}
+
+
+def become_owner_of(path: Path) -> None:
+    """Become the user who controls ``path`` irrevocably; stay root only if no other user controls it.
+
+    Raises:
+        UnsafePath: No single user controls the path, or root's folder has another user's files in it.
+        NotForThisUser: The user cannot read this installation.
+    """
+    if (user := find_owner(path)) is None:
+        require_root_only(path, may_be_new=False, recursive=True)
+        return
+    # Only root can, and so this is the last moment.
+    hide_other_processes()
+    become(user, path if os.path.isdir(path) else path.parent)
+    if not os.access(".", os.X_OK):
+        os.chdir("/")
+    _require_installation(user)
+
+
+def _detach_terminal() -> None:
+    """Give up the controlling terminal, so that no program can type into root's shell (``TIOCSTI``).
+
+    Standard input and output, and Ctrl-C, keep working.
+    """
+    # A session's leader would hang the terminal up, and has no shell behind it.
+    if os.getsid(0) == os.getpid():
+        return
+    try:
+        terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK)
+    except OSError:  # there is none
+        return
+    try:
+        fcntl.ioctl(terminal, termios.TIOCNOTTY)
+    finally:
+        os.close(terminal)
+
+
+def _require_installation(user: Account) -> None:
+    for program in (os.path.realpath(sys.executable), os.__file__, __file__):
+        if not os.access(program, os.R_OK):
+            raise NotForThisUser(
+                f"root works here as the user {user.name}, who cannot read {program}: "
+                "install Python and Collegium where all users can, for example below /opt"
+            )
+
+
+@cache
+def _privileged_uids() -> frozenset[int]:
+    """Root, and whoever can replace this very code, such as a developer who runs a checkout with sudo."""
+    return frozenset({0, *(folder.stat().st_uid for folder in Path(__file__).resolve().parents)})
+
+
+def _trace(path: Path, *, may_be_new: bool) -> _Trace:
+    """Resolve a path by descriptors, so that a component that is swapped meanwhile cannot mislead."""
+    trace, pending = _Trace(path), list(reversed(path.absolute().parts))
+    folder, is_shared, links = None, False, 0
+    with ExitStack() as descriptors:
+        while pending:
+            name = pending.pop()
+            entry = trace.resolved.parent if name == ".." else trace.resolved / name
+            # The kernel does not follow a process's links by their text, and its owner changes with execve.
+            if entry.parent == _PROC and name.isdecimal() and name != os.readlink(_PROC / "self"):
+                raise UnsafePath(
+                    f"root does not use {path}: {entry} is another process. Name the file itself"
+                )
+            try:
+                descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)
+            except _UNREACHABLE:
+                if ".." in pending or (is_shared and not may_be_new):
+                    raise UnsafePath(f"root does not use {path}: {entry} does not exist") from None
+                trace.resolved, trace.status = entry.joinpath(*reversed(pending)), None
+                return trace
+            descriptors.callback(os.close, descriptor)
+            status = os.fstat(descriptor)
+            if is_shared and not stat.S_ISDIR(status.st_mode) and status.st_nlink > 1:
+                raise UnsafePath(f"root does not use {path}: any user may have made the hard link {entry}")
+            # Only root can make a device, and /dev/null and terminals are open to others.
+            if not stat.S_ISCHR(status.st_mode):
+                trace.add_owner(entry, status)
+            if name == ".." or stat.S_ISLNK(status.st_mode):
+                trace.is_redirected |= bool(trace.owners)
+            if stat.S_ISLNK(status.st_mode):
+                if (links := links + 1) > _MAX_LINKS:
+                    raise UnsafePath(f"root does not use {path}: it has too many links")
+                pending += reversed(Path(os.readlink("", dir_fd=descriptor)).parts)
+                continue
+            is_shared = _is_writable_by_others(entry, status)
+            # In a sticky folder others can add names, but cannot replace those that are there.
+            if is_shared and not (pending and status.st_mode & stat.S_ISVTX):
+                raise _writable_by_others(path, entry)
+            folder, trace.resolved, trace.status = descriptor, entry, status
+    return trace
+
+
+def _require_root_only_contents(folder: Path) -> None:
+    # A running service removes files meanwhile, and Landlock may forbid the listing.
+    with suppress(*_UNREACHABLE):
+        for entry in list(folder.iterdir()):
+            with suppress(*_UNREACHABLE):
+                status = entry.lstat()
+                if status.st_uid not in _privileged_uids() or stat.S_ISLNK(status.st_mode):
+                    require_root_only(entry)
+                elif _is_writable_by_others(entry, status):
+                    raise _writable_by_others(folder, entry)
+                elif stat.S_ISDIR(status.st_mode) and status.st_mode & (stat.S_IXGRP | stat.S_IXOTH):
+                    _require_root_only_contents(entry)
+
+
+def _is_writable_by_others(entry: Path, status: os.stat_result) -> bool:
+    if stat.S_ISCHR(status.st_mode) or stat.S_ISSOCK(status.st_mode):
+        return False
+    if status.st_mode & stat.S_IWOTH:
+        return True
+    if not status.st_mode & stat.S_IWGRP:
+        return False
+    # With an ACL the group's bits are its mask. Without, umask 002 is harmless for a user's private group.
+    try:
+        group = grp.getgrgid(status.st_gid)
+        is_private = group.gr_name == Account.lookup(status.st_uid).name and not group.gr_mem
+        return not is_private or "system.posix_acl_access" in os.listxattr(entry)
+    except (KeyError, OSError):
+        return True
+
+
+def _owned_by_user(trace: _Trace) -> UnsafePath:
+    uid, entry = trace.owners[0]
+    name = Account.lookup(uid).name
+    return UnsafePath(
+        f"root does not use {trace.path}: {entry} belongs to the user {name}. "
+        f"Use a place that only root can change, or run the command as that user (runuser -u {name} -- …)"
+    )
+
+
+def _writable_by_others(path: Path, entry: Path) -> UnsafePath:
+    return UnsafePath(
+        f"root does not use {path}: other users than its owner can write to {entry}. "
+        "Run chmod go-w on it, or use another place"
+    )

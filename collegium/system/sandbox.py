@@ -1,0 +1,393 @@
+"""A process gives up, for itself and all that it starts, what it does not need of this machine.
+
+Usage, as a program: ``python -m collegium.system.sandbox --read FOLDER --write FOLDER -- COMMAND …``; from
+Python: ``Confinement(read=…, write=…).command([…])`` is that command line.
+
+What it gives up, and by what of Linux (``docs/confinement.md`` has the whole list):
+
+* every file but the named ones and those that all programs share; to trace or signal processes outside, to
+  read their memory and environment; TCP to other ports than the named ones: Landlock;
+* to gain rights by starting a program (sudo): ``no_new_privs``;
+* Unix sockets, by which other programs of this machine take orders (containers, systemd, databases), and the
+  kernel's keyrings, in which tickets and passwords may lie: seccomp;
+* root's powers, where it stays root, and the sight of other processes: capabilities, a /proc of its own.
+
+Only the standard library, and nothing of this package: it is started by its file's name,
+which takes a tenth of a second.
+Python's threads keep what they had, so a process confines itself by being started anew, by ``command``.
+"""
+
+import argparse
+import ctypes
+import errno
+import os
+import platform
+import pwd
+import struct
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+UNCONFINED_VARIABLE = "COLLEGIUM_UNCONFINED"
+"""1 in the environment: where the kernel has no Landlock, processes run unconfined."""
+
+_PUBLIC = (
+    *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/proc"),
+    *("/sys/bus", "/sys/class", "/sys/devices", "/sys/fs/cgroup", "/sys/kernel/mm", "/sys/module"),
+    *(
+        "/etc/alternatives",
+        "/etc/ca-certificates",
+        "/etc/ld.so.cache",
+        "/etc/ld.so.conf",
+        "/etc/ld.so.conf.d",
+    ),
+    *(
+        "/etc/gai.conf",
+        "/etc/host.conf",
+        "/etc/hosts",
+        "/etc/nsswitch.conf",
+        "/etc/protocols",
+        "/etc/services",
+    ),
+    *(
+        "/etc/group",
+        "/etc/locale.alias",
+        "/etc/localtime",
+        "/etc/mime.types",
+        "/etc/os-release",
+        "/etc/passwd",
+    ),
+    *("/etc/timezone", "/etc/resolv.conf", "/run/NetworkManager/resolv.conf", "/run/systemd/resolve"),
+    *("/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/certs", "/etc/ssl/openssl.cnf"),
+)
+"""What every service of a machine may read: programs, libraries, names, certificates; no keys."""
+_DEVICES = ("/dev/full", "/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
+_GPU_DEVICES = ("nvidia*", "dri/render*", "kfd")
+
+# linux/landlock.h. The number beside a right is the first version of Landlock that knows it.
+_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = (1 << bit for bit in range(4))
+_REMOVE_AND_MAKE = 0b1_1111_1111 << 4
+_MAKE_DEVICES = 1 << 6 | 1 << 11
+_REFER, _TRUNCATE, _IOCTL_DEV = 1 << 13, 1 << 14, 1 << 15
+_FILE_RIGHTS = ((1, 0x1FFF), (2, _REFER), (3, _TRUNCATE), (5, _IOCTL_DEV))
+_BIND_TCP, _CONNECT_TCP = 1, 2
+_NETWORK_SINCE, _SCOPES_SINCE = 4, 6
+_SCOPE_ABSTRACT_SOCKETS, _SCOPE_SIGNALS = 1, 2
+_OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
+_READ = _EXECUTE | _READ_FILE | _READ_DIR
+_WRITE = (_WRITE_FILE | _READ_FILE | _READ_DIR | _REMOVE_AND_MAKE | _REFER | _TRUNCATE) & ~_MAKE_DEVICES
+_USE_DEVICE = _READ_FILE | _WRITE_FILE | _IOCTL_DEV
+_CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
+_RULE_PATH, _RULE_PORT = 1, 2
+
+_PR_SET_NO_NEW_PRIVS, _PR_SET_SECCOMP = 38, 22
+_CLONE_NEW_MOUNTS = 0x20000
+_MS_SLAVE_RECURSIVE = 1 << 19 | 1 << 14
+_CAPABILITY_VERSION = 0x20080522
+_KEPT_CAPABILITIES = 1 << 1 | 1 << 10
+"""Of root's: to open files of other users (Landlock says which), to listen at ports below 1024."""
+
+# Machine → what seccomp calls it, its numbers of socket, socketpair, and of add_key, request_key, keyctl.
+_SYSTEM_CALLS = {
+    "x86_64": (0xC000003E, 41, 53, (248, 249, 250)),
+    "aarch64": (0xC00000B7, 198, 199, (217, 218, 219)),
+}
+_RING_CALL = 425
+"""io_uring_setup, on every machine: it opens sockets without asking ``socket``."""
+_OTHER_NUMBERS = 0x40000000
+"""From here on x86_64 has the same calls again (x32)."""
+_SOCKET_FAMILIES = (2, 10, 16)
+"""IPv4, IPv6, and netlink, by which the C library asks for the machine's own addresses."""
+_PAIR_TYPES, _TYPE_WITHOUT_FLAGS = (1, 5), 0xF
+"""Of pairs of sockets: those that stay connected to each other. Datagrams can go from a pair to anybody."""
+
+_LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+class ConfinementError(Exception):
+    """The process cannot be confined as it was asked for; the message says why."""
+
+
+@dataclass(frozen=True)
+class Confinement:
+    """What a process and all that it starts keep, beside what every program needs."""
+
+    read: tuple[Path, ...] = ()
+    """Files and folders that must be there."""
+    write: tuple[Path, ...] = ()
+    """Folders in which it may also write, and files."""
+    connect_ports: tuple[int, ...] | None = None
+    """The TCP ports that it may connect to, and then it may listen at none; None: all."""
+    unix_sockets: bool = False
+    """Whether it may use Unix sockets; Landlock does not say which."""
+    gpus: bool = False
+    """Whether it may compute on the machine's GPUs."""
+    user: str | None = None
+    """Whom it becomes; only root can say so."""
+
+    def command(self, command: Sequence[str]) -> list[str]:
+        """The command line that runs ``command`` confined, as the same process."""
+        options = [f"--read={path}" for path in self.read] + [f"--write={path}" for path in self.write]
+        if self.connect_ports is not None:
+            options += ["--no-network", *(f"--connect={port}" for port in self.connect_ports)]
+        options += ["--unix-sockets"] * self.unix_sockets + ["--gpus"] * self.gpus
+        options += [f"--user={self.user}"] if self.user is not None else []
+        return [sys.executable, "-I", "-S", __file__, *options, "--", *command]
+
+
+def landlock_version() -> int:
+    """The version (ABI) of Landlock that the running kernel offers; 0: none."""
+    version: int = _LIBC.syscall(_CREATE_RULESET, None, ctypes.c_size_t(0), 1)
+    return max(0, version)
+
+
+def describe() -> tuple[bool, str]:
+    """Whether processes can be confined here, and a sentence that says how far."""
+    version = landlock_version()
+    if not version:
+        return False, (
+            "this kernel has no Landlock: nothing keeps a process from files of others; "
+            "use Linux 5.13 or later with 'landlock' in its lsm= list"
+        )
+    missing = [
+        what
+        for since, what in (
+            (3, "to truncate files"),
+            (_NETWORK_SINCE, "TCP ports"),
+            (_SCOPES_SINCE, "signals"),
+        )
+        if version < since
+    ]
+    not_covered = f"; this kernel does not restrict {', '.join(missing)}" if missing else ""
+    return True, f"processes are confined by Landlock {version}{not_covered}"
+
+
+def require_possible() -> bool:
+    """Whether processes will be confined; False where they cannot be and the operator has allowed that.
+
+    Raises:
+        ConfinementError: they cannot be, and nobody has allowed it.
+    """
+    possible, sentence = describe()
+    if not possible and os.environ.get(UNCONFINED_VARIABLE) != "1":
+        raise ConfinementError(f"{sentence}; or set {UNCONFINED_VARIABLE}=1 to run unconfined all the same")
+    return possible
+
+
+def confine(confinement: Confinement) -> None:
+    """Confine this thread, and what it starts from now on.
+
+    Raises:
+        ConfinementError: it cannot be done; the process may have lost some rights already.
+    """
+    landlocked = require_possible()
+    if os.geteuid() == 0:
+        hide_other_processes()
+    ruleset = _ruleset(confinement, landlock_version()) if landlocked else None
+    if confinement.user is not None:
+        _become(confinement.user)
+    if os.geteuid() == 0:
+        _drop_capabilities()
+    _checked("no_new_privs", _LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+    if ruleset is not None:
+        _checked("Landlock", _LIBC.syscall(_RESTRICT_SELF, ruleset, 0))
+        os.close(ruleset)
+    _refuse_calls(unix_sockets=confinement.unix_sockets)
+
+
+def _ruleset(confinement: Confinement, version: int) -> int:
+    """Landlock's rules, as a descriptor."""
+    files = sum(rights for since, rights in _FILE_RIGHTS if version >= since)
+    restrict_network = confinement.connect_ports is not None and version >= _NETWORK_SINCE
+    handled = [
+        files,
+        (_BIND_TCP | _CONNECT_TCP) * restrict_network,
+        (_SCOPE_ABSTRACT_SOCKETS | _SCOPE_SIGNALS) * (version >= _SCOPES_SINCE),
+    ]
+    attributes = struct.pack("3Q", *handled)
+    # An older kernel knows a shorter structure, and takes the longer one where the rest is zero.
+    ruleset = _checked(
+        "Landlock", _LIBC.syscall(_CREATE_RULESET, attributes, ctypes.c_size_t(len(attributes)), 0)
+    )
+    for path, rights in _paths(confinement):
+        _allow_path(ruleset, path, rights & files)
+    if restrict_network:
+        for port in confinement.connect_ports or ():
+            rule = struct.pack("2Q", _CONNECT_TCP, port)
+            _checked(f"port {port}", _LIBC.syscall(_ADD_RULE, ruleset, _RULE_PORT, rule, 0))
+    return ruleset
+
+
+def _paths(confinement: Confinement) -> Iterator[tuple[Path, int]]:
+    yield from _there([*_PUBLIC, *interpreter_folders()], _READ)
+    # ``collegium.http.ca_bundle``; never a folder, in which keys might lie.
+    yield from _there(filter(os.path.isfile, [os.environ.get("COLLEGIUM_CA_FILE", "")]), _READ)
+    yield from _there(_DEVICES, _USE_DEVICE)
+    if confinement.gpus:
+        yield from ((path, _USE_DEVICE) for pattern in _GPU_DEVICES for path in Path("/dev").glob(pattern))
+        # NVIDIA's driver gives up where it cannot write the names of its threads there. Root could write
+        # the kernel's settings there too.
+        if os.geteuid() != 0 or confinement.user is not None:
+            yield Path("/proc"), _WRITE_FILE
+    yield from ((path, _READ) for path in confinement.read)
+    yield from ((path, _WRITE) for path in confinement.write)
+
+
+def _there(paths: Iterable[str | Path], rights: int) -> Iterator[tuple[Path, int]]:
+    return ((Path(path), rights) for path in paths if os.path.exists(path))
+
+
+def interpreter_folders() -> list[Path]:
+    """Where this Python, its libraries and this project's packages are."""
+    # Not sys.prefix: without ``site`` it does not name the virtual environment.
+    environment = Path(sys.executable).parents[1]
+    folders = [Path(sys.base_prefix), *([environment] if (environment / "pyvenv.cfg").exists() else [])]
+    root = Path(__file__).resolve().parents[1]
+    if not any(root.is_relative_to(folder) for folder in folders):
+        # Installed as a link to its sources, among which other things may lie.
+        folders += [module.parent for module in root.glob("*/__init__.py")]
+    return folders
+
+
+def _allow_path(ruleset: int, path: Path, rights: int) -> None:
+    try:
+        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
+    except OSError as error:
+        raise ConfinementError(f"{path}: {error.strerror}") from error
+    try:
+        if not os.path.isdir(path):
+            rights &= _OF_FILES
+        rule = struct.pack("=Qi", rights, descriptor)
+        _checked(str(path), _LIBC.syscall(_ADD_RULE, ruleset, _RULE_PATH, rule, 0))
+    finally:
+        os.close(descriptor)
+
+
+def hide_other_processes() -> None:
+    """Mount a /proc that shows a process only those that it may trace, which are those of its confinement.
+
+    In a container root may not; then it sees other processes' command lines, as every user does.
+    """
+    if _LIBC.unshare(_CLONE_NEW_MOUNTS) != 0:
+        return
+    _checked("mounts", _LIBC.mount(None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None))
+    _LIBC.mount(b"proc", b"/proc", b"proc", ctypes.c_ulong(0), b"hidepid=ptraceable")
+
+
+def _become(user: str) -> None:
+    try:
+        entry = pwd.getpwnam(user)
+        os.initgroups(user, entry.pw_gid)
+        os.setresgid(entry.pw_gid, entry.pw_gid, entry.pw_gid)
+        os.setresuid(entry.pw_uid, entry.pw_uid, entry.pw_uid)
+    except KeyError:
+        raise ConfinementError(f"there is no user {user}") from None
+    except PermissionError as error:
+        raise ConfinementError(f"only root can start a process as {user}") from error
+    os.environ |= {"USER": user, "LOGNAME": user}
+
+
+def _drop_capabilities() -> None:
+    header = struct.pack("Ii", _CAPABILITY_VERSION, 0)
+    held = ctypes.create_string_buffer(24)
+    _checked("capabilities", _LIBC.capget(header, held))
+    kept = struct.unpack_from("I", held, 4)[0] & _KEPT_CAPABILITIES
+    _checked("capabilities", _LIBC.capset(header, struct.pack("6I", kept, kept, 0, 0, 0, 0)))
+
+
+def _refuse_calls(*, unix_sockets: bool) -> None:
+    """Have the calls for keyrings fail and, unless permitted, those for Unix sockets.
+
+    Pairs of sockets stay possible, of the kinds that stay connected to each other.
+
+    Raises:
+        ConfinementError: on a machine whose system calls are not known here.
+    """
+    if platform.machine() not in _SYSTEM_CALLS:
+        raise ConfinementError(f"Unix sockets and keyrings cannot be refused on {platform.machine()}")
+    architecture, socket_call, pair_call, key_calls = _SYSTEM_CALLS[platform.machine()]
+    for call in key_calls:
+        _refuse_call(architecture, call)
+    if not unix_sockets:
+        _refuse_call(architecture, _RING_CALL)
+        _refuse_call(architecture, socket_call, but_for=_SOCKET_FAMILIES)
+        _refuse_call(architecture, pair_call, but_for=_PAIR_TYPES, argument=1, mask=_TYPE_WITHOUT_FLAGS)
+
+
+def _refuse_call(
+    architecture: int, call: int, but_for: tuple[int, ...] = (), argument: int = 0, mask: int = 0xFFFFFFFF
+) -> None:
+    """Have a system call fail, but for some values of one of its arguments."""
+    load, keep, equal, at_least, answer = 0x20, 0x54, 0x15, 0x35, 0x06
+    refuse = 7 + len(but_for)
+    allow = refuse + 1
+    # Each line: what, the line to go to when it is so, the one when it is not, the value.
+    program = [
+        (load, 1, 1, 4),  # the architecture
+        (equal, 2, refuse, architecture),
+        (load, 3, 3, 0),  # the call's number
+        (at_least, refuse, 4, _OTHER_NUMBERS),
+        (equal, 5, allow, call),
+        (load, 6, 6, 16 + 8 * argument),
+        (keep, 7, 7, mask),
+        *((equal, allow, line, value) for line, value in enumerate(but_for, start=8)),
+        (answer, 0, 0, 0x00050000 | errno.EACCES),
+        (answer, 0, 0, 0x7FFF0000),
+    ]
+    lines = [
+        # The kernel counts from the next line on.
+        struct.pack("HBBI", what, *(to - line if what in (equal, at_least) else 0 for to in (yes, no)), value)
+        for line, (what, yes, no, value) in enumerate(program, start=1)
+    ]
+    code = ctypes.create_string_buffer(b"".join(lines))
+    head = struct.pack("HxxxxxxP", len(lines), ctypes.addressof(code))
+    _checked("seccomp", _LIBC.prctl(_PR_SET_SECCOMP, 2, head, 0, 0))
+
+
+def _checked(what: str, result: int) -> int:
+    if result < 0:
+        raise ConfinementError(f"{what}: {os.strerror(ctypes.get_errno())}")
+    return result
+
+
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="collegium.system.sandbox",
+        description="run a command that keeps only what is named of this machine",
+    )
+    parser.add_argument("--read", type=Path, action="append", default=[], metavar="PATH")
+    parser.add_argument("--write", type=Path, action="append", default=[], metavar="PATH")
+    parser.add_argument("--connect", type=int, action="append", metavar="PORT", help="no other TCP port")
+    parser.add_argument("--no-network", action="store_true", help="no TCP port but those of --connect")
+    parser.add_argument("--unix-sockets", action="store_true")
+    parser.add_argument("--gpus", action="store_true")
+    parser.add_argument("--user", metavar="NAME")
+    parser.add_argument("command", nargs="+")
+    return parser.parse_args()
+
+
+def main() -> None:
+    """Confine this process and become the command."""
+    arguments = _arguments()
+    ports = tuple(arguments.connect or ()) if arguments.connect or arguments.no_network else None
+    try:
+        confine(
+            Confinement(
+                read=tuple(arguments.read),
+                write=tuple(arguments.write),
+                connect_ports=ports,
+                unix_sockets=arguments.unix_sockets,
+                gpus=arguments.gpus,
+                user=arguments.user,
+            )
+        )
+        os.execvp(arguments.command[0], arguments.command)
+    except ConfinementError as error:
+        sys.exit(f"cannot be confined: {error}")
+    except OSError as error:
+        sys.exit(f"{arguments.command[0]}: {error.strerror}")
+
+
+if __name__ == "__main__":
+    main()

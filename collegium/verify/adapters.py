@@ -1,0 +1,247 @@
+"""Checks of artifacts: the task spec, proposed adapters, reports, parents, and the aggregate they make.
+
+What the cache knows is not read, unless a new aggregate needs it. Adapters are looked at where they are
+mapped.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from collegium.verify.artifact_source import ArtifactSource
+from collegium.verify.cache import Cache
+from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.verdict import MISSING, Suspect
+from contracts.adapter.manifest import Buffer, Tensors
+from contracts.aggregation import Contribution
+from contracts.digests import sha256_digest
+from contracts.errors import InvalidAdapter, InvalidTaskSpec, NotFinite
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.parent import Parent, next_parent, read_parent
+
+_MOST_REPORT_BYTES = 16 << 20
+_SPARE_BYTES = 1 << 30
+"""How much larger than allowed an artifact may be for its digest still to be checked."""
+
+
+class Accepted(NamedTuple):
+    """An adapter that goes into the aggregate."""
+
+    node: str
+    digest: str
+    weight: int = 1
+
+
+class ArtifactChecks:
+    """Reads artifacts of one task and compares them with their digests and the task's manifest."""
+
+    def __init__(
+        self, source: ArtifactSource, compare: Comparison, spec_digest: str, cache: Cache | None = None
+    ) -> None:
+        """Read the task spec.
+
+        Raises:
+            Disagreement: it is missing, has another digest, or is no task spec.
+        """
+        self._source = source
+        self._compare = compare
+        self._cache = cache or Cache()
+        self._spec_digest = spec_digest
+        data = self._required("the task spec", spec_digest, MAX_SPEC_BYTES)
+        try:
+            self.spec = TaskSpec.parse(bytes(data))
+        except InvalidTaskSpec as error:
+            raise disagreement(
+                "the task spec", expected="a valid spec", found=f"broken: {error}", suspect=Suspect.NODE
+            ) from error
+        compare.same("the task spec's canonical form", expected=spec_digest, found=self.spec.digest)
+        self._parent: Parent | None = None
+        self._round = 0
+        self._tensors: dict[str, Tensors] = {}
+
+    def genesis(self, digest: str) -> None:
+        """Check the adapter that the first round starts from.
+
+        Raises:
+            Disagreement: the chain and the spec name different ones, or the artifact is wrong.
+        """
+        self._compare.same("the genesis digest", expected=self.spec.genesis_digest, found=digest)
+        self._check_parent("the genesis adapter", digest, None)
+
+    def proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
+        """Check a proposed adapter.
+
+        A refused adapter may be missing or break the manifest: that may be why it was refused. What is
+        stored under its digest must have that digest all the same.
+
+        Raises:
+            Disagreement: stored bytes have another digest, or an accepted adapter is not usable.
+        """
+        if not accepted:
+            most_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
+            self._optional("the adapter that was not accepted", digest, most_bytes, round_number, node)
+        elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
+            self._adapter(digest, round_number, node)
+            self._cache.put(inputs, digest)
+
+    def report(self, round_number: int, node: str, digest: str) -> None:
+        """Check a proposal's report, if it is there; a network may keep it to itself.
+
+        Raises:
+            Disagreement: stored bytes have another digest.
+        """
+        self._optional("the report", digest, _MOST_REPORT_BYTES, round_number, node)
+
+    def aggregate_digest(self, round_number: int, parent_digest: str, accepted: Sequence[Accepted]) -> str:
+        """The digest of what the task's rule and outer optimiser make of the accepted adapters.
+
+        Raises:
+            Disagreement: an artifact is not usable, or the rule gives no usable aggregate.
+        """
+        inputs = ("aggregate", self._spec_digest, parent_digest, accepted)
+        if known := self._cache.get(inputs):
+            return known
+        contributions = [
+            Contribution(node, digest, self._adapter(digest, round_number, node), weight)
+            for node, digest, weight in accepted
+        ]
+        parent = self._parent
+        if parent is None or parent.digest != parent_digest:
+            parent = self._read_parent("the parent's artifact", parent_digest, round_number)
+        try:
+            aggregate = next_parent(self.spec, parent, contributions).digest
+        except NotFinite as error:
+            raise disagreement(
+                "the aggregate",
+                expected="finite",
+                found=str(error),
+                round_number=round_number,
+                suspect=Suspect.NODE,
+            ) from error
+        self._cache.put(inputs, aggregate)
+        return aggregate
+
+    def aggregate_artifact(self, round_number: int, digest: str) -> None:
+        """Check the stored aggregate: it is the next parent.
+
+        Raises:
+            Disagreement: it is missing, has another digest, or breaks the manifest.
+        """
+        self._check_parent("the aggregate's artifact", digest, round_number)
+
+    def _adapter(self, digest: str, round_number: int, node: str) -> Tensors:
+        if round_number != self._round:
+            # Only one round's adapters stay mapped.
+            self._round, self._tensors = round_number, {}
+        if digest in self._tensors:
+            return self._tensors[digest]
+        what = "the accepted adapter"
+        data = self._required(what, digest, self.spec.manifest.file_bytes, round_number, node)
+        try:
+            self._tensors[digest] = self.spec.manifest.decode(data)
+        except InvalidAdapter as error:
+            raise disagreement(
+                what,
+                expected="an adapter by the task's manifest",
+                found=f"broken: {error}",
+                round_number=round_number,
+                node=node,
+                suspect=Suspect.NODE,
+            ) from error
+        return self._tensors[digest]
+
+    def _check_parent(self, what: str, digest: str, round_number: int | None) -> None:
+        if not self._cache.get(inputs := ("parent", self._spec_digest, digest)):
+            self._parent = self._read_parent(what, digest, round_number)
+            self._cache.put(inputs, digest)
+
+    def _read_parent(self, what: str, digest: str, round_number: int | None) -> Parent:
+        most_bytes = max(self.spec.manifest.file_bytes, self.spec.parent_manifest.file_bytes)
+        data = self._bounded(what, digest, most_bytes, round_number)
+        try:
+            parent = read_parent(self.spec, digest, data)
+        except InvalidAdapter as error:
+            # Of bytes with another digest nothing else matters.
+            self._same_digest(what, digest, data, round_number, None)
+            raise disagreement(
+                what,
+                expected="a parent by the task's manifest",
+                found=f"broken: {error}",
+                round_number=round_number,
+                suspect=Suspect.NODE,
+            ) from error
+        self._compare.same(
+            f"the digest of {what}", expected=digest, found=parent.digest, suspect=Suspect.STORE
+        )
+        return parent
+
+    def _required(
+        self,
+        what: str,
+        digest: str,
+        most_bytes: int,
+        round_number: int | None = None,
+        node: str | None = None,
+    ) -> Buffer:
+        data = self._bounded(what, digest, most_bytes, round_number, node)
+        self._same_digest(what, digest, data, round_number, node)
+        return data
+
+    def _bounded(
+        self,
+        what: str,
+        digest: str,
+        most_bytes: int,
+        round_number: int | None = None,
+        node: str | None = None,
+    ) -> Buffer:
+        max_hashed_bytes = most_bytes + _SPARE_BYTES
+        data = self._source.read(digest, most_bytes=max_hashed_bytes)
+        if data is None:
+            raise disagreement(
+                what,
+                expected=digest,
+                found=MISSING,
+                round_number=round_number,
+                node=node,
+                suspect=Suspect.STORE,
+            )
+        if len(data) > most_bytes:
+            # Only the digest tells whether the store changed the file, or nodes signed an oversized one.
+            is_complete = len(data) <= max_hashed_bytes
+            if is_complete:
+                self._same_digest(what, digest, data, round_number, node)
+            raise disagreement(
+                what,
+                expected=f"at most {most_bytes} bytes",
+                found=f"{len(data)} bytes" if is_complete else f"more than {max_hashed_bytes} bytes",
+                round_number=round_number,
+                node=node,
+                suspect=Suspect.NODE if is_complete else Suspect.STORE_OR_NODE,
+            )
+        return data
+
+    def _optional(self, what: str, digest: str, most_bytes: int, round_number: int, node: str) -> None:
+        if self._cache.get(inputs := ("bytes", digest)):
+            return
+        data = self._source.read(digest, most_bytes=most_bytes)
+        if data is None:
+            self._compare.unchecked(f"round {round_number}: {what} of {node} is not among the artifacts")
+        elif len(data) > most_bytes:
+            self._compare.unchecked(
+                f"round {round_number}: {what} of {node} is larger than {most_bytes} bytes"
+            )
+        else:
+            self._same_digest(what, digest, data, round_number, node)
+            self._cache.put(inputs, digest)
+
+    def _same_digest(
+        self, what: str, digest: str, data: Buffer, round_number: int | None, node: str | None
+    ) -> None:
+        self._compare.same(
+            f"the digest of {what}",
+            expected=digest,
+            found=sha256_digest(data),
+            round_number=round_number,
+            node=node,
+            suspect=Suspect.STORE,
+        )

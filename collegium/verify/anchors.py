@@ -1,0 +1,63 @@
+"""Reads what was anchored of an audit log from an RPC endpoint."""
+
+from collections.abc import Sequence
+
+from eth_abi.abi import decode
+from eth_abi.exceptions import DecodingError
+from eth_utils.address import to_checksum_address
+from eth_utils.crypto import keccak
+
+from collegium.chain.client import Rpc
+from collegium.chain.errors import ChainError
+from collegium.chain.logs import log_ranges
+from collegium.chain.values import data_bytes, items, quantity
+from collegium.verify.chain_source import open_rpc
+from contracts.audit.integrity import AnchoredEpoch
+from contracts.protocol import abi
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.views import calldata
+
+_MOST_ROWS_OF_AN_EPOCH = 1 << 20
+_ANCHORED = "0x" + keccak(text="Anchored(address,uint64,bytes32,uint64,uint64)").hex()
+
+
+def read_anchors(
+    rpc_url: str, deployment: Deployment, senders: Sequence[str] = ()
+) -> tuple[AnchoredEpoch, ...]:
+    """The epochs that ``senders`` anchored, else those of the registry's helper, the hub's relayer.
+
+    Raises:
+        ChainError: the endpoint failed, is another chain, gave an unusable answer, or what lies at the
+            deployment's address is not the contract.
+    """
+    rpc = open_rpc(rpc_url, deployment)
+    code = data_bytes(rpc.ask("eth_getCode", deployment.anchors, "latest"), "code")
+    if "0x" + code.hex() != abi.load("Anchors").runtime.bytecode:
+        raise ChainError(f"what lies at {deployment.anchors} is not the Anchors contract")
+    trusted: list[str] = [*map(to_checksum_address, senders)] or [_helper(rpc, deployment)]
+    topics = [_ANCHORED, ["0x" + sender[2:].lower().rjust(64, "0") for sender in trusted]]
+    blocks = range(deployment.block, rpc.number("eth_blockNumber") + 1)
+    ranges = log_ranges(rpc, [deployment.anchors], topics, blocks)
+    return tuple(_epoch(log, trusted) for _, logs in ranges for log in logs)
+
+
+def _helper(rpc: Rpc, deployment: Deployment) -> str:
+    call = {"to": deployment.registry, "data": "0x" + calldata("Registry", "helper").hex()}
+    return to_checksum_address(data_bytes(rpc.ask("eth_call", call, "latest"), "helper", length=32)[12:])
+
+
+def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
+    topics = [data_bytes(topic, "topic", length=32) for topic in items(log.get("topics"), "topics of a log")]
+    data = data_bytes(log.get("data"), "data of a log", length=96)
+    if len(topics) != 3 or "0x" + topics[0].hex() != _ANCHORED or log.get("removed"):
+        raise ChainError("the endpoint gave a log that was not asked for")
+    try:
+        root, first, last = decode(["bytes32", "uint64", "uint64"], data)
+        (epoch,) = decode(["uint64"], topics[2])
+    except (DecodingError, OverflowError, ValueError) as error:
+        raise ChainError(f"the endpoint gave an unusable log: {error}") from error
+    sender = to_checksum_address(topics[1][12:])
+    if sender not in trusted or not 0 < first <= last or last - first >= _MOST_ROWS_OF_AN_EPOCH:
+        raise ChainError("the endpoint gave a log that was not asked for, or that nobody can have written")
+    block = quantity(log.get("blockNumber"), "block of a log")
+    return AnchoredEpoch(sender, epoch, "0x" + root.hex(), first, last, block)

@@ -1,0 +1,152 @@
+"""Where artifacts come from: a folder of files named by digest, or an orchestrator's address.
+
+A source gives bytes as it finds them; whether they have the digest is for the checks to say. Large artifacts
+are mapped, not copied: memory stays flat however many a round has.
+"""
+
+import mmap
+import os
+import stat
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO, Protocol
+
+import httpx
+
+from collegium.chain.address import Address
+from collegium.http.client import UNCOMPRESSED, open_client, uncompressed_chunks
+from collegium.http.deadline import deadline
+from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.verify.errors import ArtifactSourceFailed, TimedOut
+from contracts.adapter.manifest import Buffer
+
+MAPPED_FROM_BYTES = 1 << 20
+_MOST_SILENCE_S = 20.0
+
+
+class ArtifactSource(Protocol):
+    """Reads artifacts by digest."""
+
+    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+        """The artifact stored under ``digest``, or None if there is none.
+
+        At most one byte more than ``most_bytes`` is given, so that what is too large shows as such.
+
+        Raises:
+            ArtifactSourceFailed: the source cannot be read, or not in time.
+        """
+
+
+class FolderSource:
+    """A folder laid out as FOLDER/<first two hex digits>/<64 hex digits>.
+
+    Large files are mapped and must not shrink meanwhile: an artifact store never changes what it has stored.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        if not folder.is_dir():
+            raise ArtifactSourceFailed(f"{folder} is not a folder")
+        self._folder = folder
+
+    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+        """As ``ArtifactSource.read``."""
+        name = digest.removeprefix("0x")
+        what = f"artifact {digest} from the store in {self._folder}"
+        try:
+            with (
+                _naming_timeout(what),
+                open(self._folder / name[:2] / name, "rb", opener=_open_at_once) as file,
+            ):
+                if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                    raise ArtifactSourceFailed(f"artifact {digest} is not a file in {self._folder}")
+                return read_or_map(file, most_bytes)
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError) as error:
+            raise ArtifactSourceFailed(f"{what} cannot be read: {error}") from error
+
+
+class HttpSource:
+    """An orchestrator's ``GET /v1/artifacts/{digest}``, with a bearer token if it asks for one.
+
+    ``timeout_s`` is for one whole artifact, however slowly it comes.
+    """
+
+    def __init__(self, base_url: str, *, token: str | None = None, timeout_s: float = 600.0) -> None:
+        headers = UNCOMPRESSED | ({"Authorization": f"Bearer {token}"} if token else {})
+        self._timeout_s = timeout_s
+        self._host = Address(base_url).host
+        try:
+            self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _MOST_SILENCE_S))
+        except (httpx.InvalidURL, ValueError, OSError) as error:
+            raise ArtifactSourceFailed(f"no artifacts can be read from there: {error}") from error
+
+    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+        """As ``ArtifactSource.read``."""
+        what = f"artifact {digest} from the store at {self._host}"
+        give_up = time.monotonic() + self._timeout_s
+        try:
+            with (
+                _naming_timeout(what),
+                deadline(self._timeout_s),
+                tempfile.TemporaryFile() as file,
+                self._client.stream("GET", f"/v1/artifacts/{digest}") as response,
+            ):
+                if response.status_code == httpx.codes.NOT_FOUND:
+                    return None
+                if response.status_code != httpx.codes.OK:
+                    raise ArtifactSourceFailed(f"{what} cannot be read: HTTP {response.status_code}")
+                received_bytes = 0
+                for chunk in uncompressed_chunks(response):
+                    received_bytes += file.write(chunk)
+                    if received_bytes > most_bytes:
+                        break
+                file.flush()
+                return read_or_map(file, most_bytes)
+        except (httpx.HTTPError, httpx.InvalidURL, httpx.StreamError, OSError, ValueError) as error:
+            if time.monotonic() >= give_up:
+                raise ArtifactSourceFailed(
+                    f"{what} did not come within {self._timeout_s:g} s; ask another store"
+                ) from error
+            raise ArtifactSourceFailed(f"{what} cannot be read: {error}") from error
+
+
+@contextmanager
+def _naming_timeout(what: str) -> Iterator[None]:
+    """Add what was being read to the error, if the verification's time limit expires in this block."""
+    try:
+        yield
+    except TimedOut as error:
+        raise TimedOut(f"while reading {what}: {error}") from error
+
+
+def open_source(location: str, *, token: str | None = None) -> ArtifactSource:
+    """The source at ``location``: an http(s) address, or a folder.
+
+    Raises:
+        ArtifactSourceFailed: it is neither, or this process is root and another user controls the folder.
+    """
+    if location.startswith(("http://", "https://")):
+        return HttpSource(location, token=token)
+    try:
+        require_root_only(Path(location), recursive=True)
+    except UnsafePath as error:
+        raise ArtifactSourceFailed(str(error)) from error
+    return FolderSource(Path(location))
+
+
+def _open_at_once(path: str, flags: int) -> int:
+    """Opens a named pipe too without waiting for somebody to write into it."""
+    return os.open(path, flags | os.O_NONBLOCK)
+
+
+def read_or_map(file: IO[bytes], most_bytes: int) -> Buffer:
+    """A file's bytes, at most one more than ``most_bytes``; they stay when it is closed."""
+    size_bytes = min(file.seek(0, os.SEEK_END), most_bytes + 1)
+    if size_bytes >= MAPPED_FROM_BYTES:
+        return memoryview(mmap.mmap(file.fileno(), size_bytes, access=mmap.ACCESS_READ))
+    file.seek(0)
+    return file.read(size_bytes)

@@ -1,0 +1,283 @@
+"""Reads the facts of a task from an RPC endpoint, all at one block.
+
+Nothing here judges: the answers are taken apart and typed, and the checks compare them. An answer that
+cannot be taken apart is ``ChainError``. How much is asked follows from the events, never from a number
+that the endpoint states, but for the height itself, which is bounded.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from collegium.chain.client import Endpoints, Rpc
+from collegium.chain.errors import CallRefused, ChainError, RpcRefused
+from collegium.chain.evm_probe import BlockSemantics, probe_block_semantics
+from collegium.chain.logs import Log, log_ranges, topics_and_data
+from collegium.chain.values import data_bytes, quantity
+from collegium.verify.errors import TaskUnknown
+from collegium.verify.facts import Block, Call, LoggedEvent, TaskFacts, concerns
+from collegium.verify.verdict import Checkpoint
+from contracts.digests import is_digest
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.events import (
+    CouncilChanged,
+    Drawn,
+    Event,
+    EventDecoder,
+    Funded,
+    InvalidLog,
+    NodeAdmitted,
+    RoundRequested,
+    SignerRotated,
+    TaskCreated,
+    emitters,
+)
+from contracts.protocol.views import (
+    InvalidView,
+    NodeView,
+    RoundView,
+    SeedStatus,
+    SeedView,
+    TaskView,
+    calldata,
+    decoded,
+)
+
+_MOST_ANSWER_BYTES = 64 << 20
+_MOST_BLOCKS = 200_000_000
+"""Seventy years of blocks of twelve seconds: an endpoint that states a greater height is not followed."""
+_LAST_UNIX_S = 1 << 36
+"""In the year 4147."""
+_MOST_TASKS = (1 << 64) - 1
+_MOST_LOG_DATA_BYTES = 64 << 10
+_MOST_TOPICS = 4
+
+
+def open_rpc(rpc_url: str, deployment: Deployment) -> Rpc:
+    """An endpoint as a validator asks it."""
+    return Rpc(Endpoints([rpc_url], _MOST_ANSWER_BYTES), deployment.chain_id, timeout_s=60.0)
+
+
+class ChainSource:
+    """One deployment behind one RPC endpoint, read at the block that is newest when this is made.
+
+    Raises:
+        ChainError: the endpoint does not answer, is another chain than the deployment's, or is too far
+            behind.
+    """
+
+    def __init__(self, rpc_url: str, deployment: Deployment) -> None:
+        self._deployment = deployment
+        self._rpc = open_rpc(rpc_url, deployment)
+        self.block = self._rpc.number("eth_blockNumber")
+        if self.block - deployment.block > _MOST_BLOCKS:
+            raise ChainError(f"the endpoint states a height of {self.block}, which no chain has")
+        if self.block < deployment.block:
+            # Where the contracts are not yet there, they would be called wrong.
+            raise ChainError(
+                f"the endpoint has block {self.block} at most, and the contracts are there from "
+                f"{deployment.block} on: it is still catching up"
+            )
+        self._head = self._block(self.block)
+
+    def go_back_to(self, block: int) -> None:
+        """Read at an earlier block, which other endpoints have too.
+
+        Raises:
+            ChainError: the endpoint does not serve it.
+        """
+        self.block = block
+        self._head = self._block(block)
+
+    @property
+    def block_time_unix_s(self) -> int:
+        """When the block that is read was sealed."""
+        return self._head.time_unix_s
+
+    def codes(self, addresses: Iterable[str]) -> list[bytes]:
+        """The code at each address. Raises ChainError."""
+        requests = [("eth_getCode", (address, hex(self.block))) for address in addresses]
+        return [data_bytes(answer, "code") for answer in self._rpc.batch(requests)]
+
+    def views(self, kinds: Mapping[Call, Any], address: str | None = None) -> dict[Call, Any]:
+        """Each call's answer as its kind, from the deployment or ``address``. Raises ChainError."""
+        addresses = self._deployment.addresses
+        calls = (
+            {
+                "to": address or addresses[contract],
+                "data": "0x" + calldata(contract, function, *arguments).hex(),
+            }
+            for contract, function, arguments in kinds
+        )
+        answers = self._rpc.batch([("eth_call", (call, hex(self.block))) for call in calls])
+        try:
+            return {
+                call: decoded(kind, call.contract, call.function, data_bytes(answer, f"answer of {call}"))
+                for (call, kind), answer in zip(kinds.items(), answers, strict=True)
+            }
+        except InvalidView as error:
+            raise ChainError(str(error)) from error
+
+    def task(self, task: int) -> TaskFacts:
+        """All facts of a task.
+
+        Raises:
+            TaskUnknown: there is no such task.
+            ChainError: the endpoint failed or gave an unusable answer.
+        """
+        view = self._task_view(task)
+        logged = self._events()
+        own = [each for each in logged if concerns(each.event, task) or isinstance(each.event, TaskCreated)]
+        events = [each.event for each in own]
+        numbers = sorted({event.round for event in events if isinstance(event, RoundRequested)})
+        rounds = self.views({Call("Lens", "roundOf", (task, number)): RoundView for number in numbers})
+        seeds = {min(each.block + 1, self.block) for each in own if isinstance(each.event, RoundRequested)}
+        semantics = self._block_semantics(own, self._blocks(seeds))
+        are_block_hashes = semantics.hashes_match and not self._deployment.has_custom_randomness
+        result = TaskFacts(
+            task=task,
+            block=self.block,
+            deployment=self._deployment,
+            view=view,
+            events=logged,
+            rounds=dict(zip(numbers, rounds.values(), strict=True)),
+            answers=self._answers(task, events),
+            wallets=self._wallets(events),
+            block_semantics=semantics,
+            reported_seeds={} if are_block_hashes else self._reported_seeds(events),
+            blocks=self._blocks({self.block, *seeds, *(each.block for each in own)}),
+        )
+        # It was read last. A reorganisation while reading would have mixed two histories.
+        if result.blocks[self.block] != self._head:
+            raise ChainError(f"block {self.block} was replaced while it was read: try again")
+        return result
+
+    def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
+        """Whether that round's block is still there and no round has closed since; errors as of ``task``."""
+        count = self._task_view(task).rounds_closed
+        if last is None:
+            return count == 0
+        return count == last.round and self._block(last.block).hash == last.block_hash
+
+    # Views
+
+    def _task_view(self, task: int) -> TaskView:
+        if task > _MOST_TASKS:
+            raise TaskUnknown(f"no chain has a task {task}")
+        view: TaskView
+        try:
+            (view,) = self.views({Call("Lens", "taskOf", (task,)): TaskView}).values()
+        except (CallRefused, RpcRefused) as error:
+            (count,) = self.views({Call("Tasks", "taskCount"): int}).values()
+            if task > count:
+                raise TaskUnknown(f"the chain has no task {task}") from error
+            raise
+        return view
+
+    def _answers(self, task: int, events: Sequence[Event]) -> dict[Call, Any]:
+        admitted = [event for event in events if isinstance(event, NodeAdmitted)]
+        kinds: dict[Call, Any] = {
+            Call("Council", "members"): tuple[str, ...],
+            Call("Council", "threshold"): int,
+            Call("Registry", "helper"): str,
+            Call("Rounds", "earnedOf", (task,)): int,
+            **{Call("Registry", "nodeOf", (each.node,)): NodeView for each in admitted},
+            **{Call("Registry", "ownerOf", (each.group,)): str for each in admitted},
+            **{Call("Registry", "payeeOf", (each.group,)): str for each in admitted},
+            **{Call("Rounds", "pointsOf", (task, each.group)): int for each in admitted},
+        }
+        treasury = self._deployment.treasury
+        if not any(isinstance(e, TaskCreated) and (e.task, e.terms.gate) == (task, treasury) for e in events):
+            return self.views(kinds)
+        amounts = (
+            *(Call("Treasury", getter) for getter in ("collateral", "totalOwed")),
+            *(Call("Treasury", getter, (task,)) for getter in ("fundedOf", "roundsBooked")),
+            *(Call("Treasury", "claimableOf", (task, each.group)) for each in admitted),
+            *(Call("Treasury", "collateralOf", (task, each.node)) for each in admitted),
+            *(Call("Treasury", "refundableOf", (task, e.funder)) for e in events if isinstance(e, Funded)),
+        )
+        (token,) = self.views({Call("Treasury", "token"): str}).values()
+        held = self.views({Call("TestToken", "balanceOf", (treasury,)): int}, token)
+        return self.views(kinds | dict.fromkeys(amounts, int)) | held
+
+    def _wallets(self, events: Iterable[Event]) -> frozenset[str]:
+        accounts: set[str] = set()
+        for event in events:
+            if isinstance(event, NodeAdmitted | SignerRotated):
+                accounts |= {event.node, event.signer}
+            elif isinstance(event, CouncilChanged):
+                accounts |= {*event.members}
+        return frozenset(each for each, code in zip(accounts, self.codes(accounts), strict=True) if code)
+
+    # Seeds
+
+    def _block_semantics(self, own: Sequence[LoggedEvent], seeds: Mapping[int, Block]) -> BlockSemantics:
+        """Probe the chain only if the events do not fit its blocks: where they do, all can be checked."""
+        numbers_fit = all(
+            each.event.seed_block == each.block + 1 for each in own if isinstance(each.event, RoundRequested)
+        )
+        drawn = {each.event.seed for each in own if isinstance(each.event, Drawn)}
+        # One seed that is a block's hash shows an ordinary chain, whatever the endpoint would claim.
+        hashes_fit = not drawn or any(block.hash in drawn for block in seeds.values())
+        if numbers_fit and (hashes_fit or self._deployment.has_custom_randomness):
+            return BlockSemantics()
+        return probe_block_semantics(self._rpc, self.block)
+
+    def _reported_seeds(self, events: Iterable[Event]) -> dict[int, str]:
+        numbers = sorted({event.seed_block for event in events if isinstance(event, RoundRequested)})
+        calls = {Call("BlockhashRandomness", "seedOf", (number,)): SeedView for number in numbers}
+        try:
+            views = self.views(calls, self._deployment.randomness).values()
+        except CallRefused:
+            # A consortium's own contract may revert for old seeds. The verdict lists each as not checked.
+            return {}
+        return {
+            n: view.seed for n, view in zip(numbers, views, strict=True) if view.status is SeedStatus.READY
+        }
+
+    # Blocks and logs
+
+    def _block(self, number: int) -> Block:
+        return self._blocks({number})[number]
+
+    def _blocks(self, numbers: set[int]) -> dict[int, Block]:
+        ordered = sorted(numbers)
+        return dict(zip(ordered, map(_block, self._rpc.headers(ordered), ordered), strict=True))
+
+    def _events(self) -> tuple[LoggedEvent, ...]:
+        """All events of the contracts, in the chain's order."""
+        at = self._deployment
+        decoder = EventDecoder(at)
+        found: dict[tuple[int, int], LoggedEvent | None] = {}
+        for _, logs in log_ranges(
+            self._rpc, emitters(at), [decoder.telling_topics], range(at.block, self.block + 1)
+        ):
+            for log in logs:
+                block = quantity(log["blockNumber"], "block of a log")
+                position = (block, quantity(log.get("logIndex"), "index of a log"))
+                if position in found:
+                    raise ChainError(f"the endpoint gave the log at {position} twice")
+                found[position] = _decoded(decoder, log, block)
+        return tuple(log for _, log in sorted(found.items()) if log is not None)
+
+
+def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:
+    topics, data = topics_and_data(log)
+    if log.get("removed"):
+        raise ChainError("the endpoint gave a log that was removed")
+    if len(topics) > _MOST_TOPICS or len(data) > _MOST_LOG_DATA_BYTES:
+        raise ChainError("the endpoint gave a log that is larger than any of the contracts'")
+    try:
+        event = decoder.decode(log["address"], topics, data)
+    except InvalidLog as error:
+        raise ChainError(f"the endpoint gave an unusable log: {error}") from error
+    return LoggedEvent(event, block) if event is not None else None
+
+
+def _block(block: dict[str, Any], number: int) -> Block:
+    block_hash = str(block.get("hash")).lower()
+    if not is_digest(block_hash):
+        raise ChainError(f"the endpoint gave no hash for block {number}")
+    time_unix_s = quantity(block.get("timestamp"), "time of a block")
+    if time_unix_s > _LAST_UNIX_S:
+        raise ChainError(f"the endpoint states a time for block {number} that no chain has")
+    return Block(hash=block_hash, time_unix_s=time_unix_s)

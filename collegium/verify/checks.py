@@ -1,0 +1,91 @@
+"""Verifies a task. ``verify_task`` is the function to call; ``verify_facts`` computes, without a chain."""
+
+from collections.abc import Sequence
+
+from collegium.verify.artifact_source import ArtifactSource
+from collegium.verify.cache import Cache
+from collegium.verify.comparison import Comparison, Disagreement
+from collegium.verify.endpoints import Endpoints
+from collegium.verify.facts import TaskFacts
+from collegium.verify.replay import Replay
+from collegium.verify.signers import Signers
+from collegium.verify.verdict import Verdict, WrongFact
+from contracts.protocol.deployment import Deployment
+
+
+def verify_task(
+    rpc_urls: Sequence[str],
+    source: ArtifactSource,
+    deployment: Deployment,
+    task: int,
+    signers: Signers | None = None,
+    lists_facts: bool = False,
+) -> Verdict:
+    """Recompute everything about a task that follows from public data.
+
+    The verdict is ok, or it names the first fact that is wrong in the order in which things happened. Several
+    endpoints have to say the same. ``signers`` are the keys that the validator knows, if it does.
+
+    Raises:
+        ChainError, CannotVerify: an endpoint or the artifact source failed, or there is no such task.
+    """
+    compare = Comparison(lists_facts=lists_facts)
+    return verify_at(Endpoints(rpc_urls, deployment), source, task, signers, compare, Cache())
+
+
+def verify_at(
+    endpoints: Endpoints,
+    source: ArtifactSource,
+    task: int,
+    signers: Signers | None,
+    compare: Comparison,
+    cache: Cache,
+) -> Verdict:
+    """As ``verify_task``, at the endpoints' block, and without the work on artifacts that ``cache`` holds."""
+    try:
+        facts = endpoints.task(task, compare)
+    except Disagreement as found:
+        return Verdict(
+            task=task,
+            block=endpoints.block,
+            block_time_unix_s=endpoints.block_time_unix_s,
+            pinned=signers.pins if signers else (),
+            wrong=found.wrong,
+            facts_compared=compare.facts_compared,
+            facts=tuple(compare.facts),
+        )
+    return verify_facts(facts, source, compare, signers, cache)
+
+
+def verify_facts(
+    task: TaskFacts,
+    source: ArtifactSource,
+    compare: Comparison | None = None,
+    signers: Signers | None = None,
+    cache: Cache | None = None,
+) -> Verdict:
+    """As ``verify_task``, for facts already read from a chain."""
+    compare = compare or Comparison()
+    signers = signers or Signers()
+    replay = Replay(task, source, signers, compare, cache)
+    wrong: WrongFact | None = None
+    try:
+        replay.run()
+    except Disagreement as found:
+        wrong = found.wrong
+    return Verdict(
+        task=task.task,
+        block=task.block,
+        block_time_unix_s=task.blocks[task.block].time_unix_s,
+        pinned=signers.pins,
+        orders=compare.orders,
+        signatures=compare.signatures,
+        facts_compared=compare.facts_compared,
+        facts_unchecked=len(compare.notes),
+        rounds=replay.rounds,
+        unconfirmed_rounds=replay.unconfirmed_rounds,
+        checkpoints=task.checkpoints,
+        facts=tuple(compare.facts),
+        wrong=wrong,
+        notes=tuple(compare.notes),
+    )

@@ -1,0 +1,143 @@
+"""``collegium verify``: recompute a task from a chain and its artifacts, and say what is wrong."""
+
+from functools import partial
+from pathlib import Path
+from typing import Annotated, NoReturn
+
+import typer
+from click.core import ParameterSource
+from eth_utils.address import is_address
+
+from collegium.chain.key_file import read_key
+from collegium.verify import checks
+from collegium.verify.artifact_source import open_source
+from collegium.verify.command import (
+    DeploymentOption,
+    ExitCode,
+    NoVerdictOnError,
+    RpcUrlsOption,
+    TaskOption,
+    TimeoutOption,
+    bytes_of,
+    text_of,
+    time_limit,
+    token_of,
+)
+from collegium.verify.errors import BadInput
+from collegium.verify.evidence import verify_bundle
+from collegium.verify.output import print_verdict
+from collegium.verify.signers import parse_signers
+from collegium.verify.verdict import Verdict
+from collegium.verify.watch.folder import open_folder
+from collegium.verify.watch.loop import keep_watching, log
+from collegium.verify.watch.watcher import Watched, Watcher
+from collegium.verify.watch.webhook import Webhook
+from contracts.protocol.deployment import Deployment
+
+app = typer.Typer(
+    help="Recompute a task from the chain and its artifacts.",
+    add_completion=False,
+    pretty_exceptions_show_locals=False,
+)
+
+_WATCHING = "With --watch"
+_watch_option = partial(typer.Option, rich_help_panel=_WATCHING)
+
+
+@app.callback(invoke_without_command=True)
+def verify(
+    context: typer.Context,
+    task: TaskOption,
+    rpc_url: RpcUrlsOption,
+    deployment: DeploymentOption,
+    artifacts: Annotated[
+        str | None,
+        typer.Option(
+            envvar="COLLEGIUM_ARTIFACT_FOLDER",
+            help="A folder of artifacts, or the address of an orchestrator that serves them.",
+        ),
+    ] = None,
+    bundle: Annotated[
+        Path | None, typer.Option(help="An evidence bundle instead; its audit log is checked too.")
+    ] = None,
+    anchored_by: Annotated[
+        list[str] | None,
+        typer.Option(help="Who anchored the bundle's log; else the registry's helper. May be repeated."),
+    ] = None,
+    signers: Annotated[
+        Path | None,
+        typer.Option(
+            help="A file of keys that you know: 'council THRESHOLD MEMBER…', or lines of 'NODE KEY'."
+        ),
+    ] = None,
+    token_file: Annotated[
+        Path | None, typer.Option(help="A file with the token that the hub asks for.")
+    ] = None,
+    timeout_s: TimeoutOption = 3600.0,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON envelope on stdout.")] = False,
+    facts: Annotated[bool, typer.Option("--facts", help="List every fact that agrees.")] = False,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Stay up, and sign a verdict on each round.")
+    ] = False,
+    folder: Annotated[Path | None, _watch_option(help="Where verdicts and metrics are written.")] = None,
+    key_file: Annotated[Path | None, _watch_option(help="The key that signs verdicts.")] = None,
+    webhook_url: Annotated[
+        str | None, _watch_option(envvar="COLLEGIUM_VERIFY_WEBHOOK_URL", help="Where alerts are posted.")
+    ] = None,
+    confirmations: Annotated[int, _watch_option(min=0, help="So many newest blocks are not read.")] = 12,
+    interval_s: Annotated[int, _watch_option(min=1, max=86_400, help="Seconds between checks.")] = 30,
+    stale_s: Annotated[int, _watch_option(min=1, help="So long without a block is an outage.")] = 3600,
+    once: Annotated[bool, _watch_option("--once", help="Exit after one check.")] = False,
+    exit_on_wrong: Annotated[bool, _watch_option("--exit-on-wrong", help="Exit at a wrong fact.")] = False,
+) -> None:
+    """Say ok, or name the first fact that is wrong.
+
+    Exit code: 0 ok, 1 wrong fact, 2 no verdict, 3 ok under a condition that is named, 4 timed out.
+    """
+    with NoVerdictOnError(as_json):
+        if bundle is not None and (watch or token_file or _is_given(context, "artifacts")):
+            raise BadInput("--bundle takes no --watch, --artifacts or --token-file")
+        if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):
+            raise BadInput("--anchored-by takes an address, and needs --bundle")
+        with time_limit(timeout_s):
+            token = token_of(token_file) if token_file else None
+            source = open_source(artifacts, token=token) if artifacts and bundle is None else None
+            known = parse_signers(text_of(signers)) if signers else None
+            at = Deployment.parse(bytes_of(deployment))
+        if not watch:
+            _refuse_watch_options(context)
+        if bundle is not None:
+            with time_limit(timeout_s):
+                verdict = verify_bundle(bundle, rpc_url, at, task, known, facts, anchored_by or ())
+            _end_with(verdict, as_json)
+        if source is None:
+            raise BadInput("name --artifacts or --bundle")
+        if not watch:
+            with time_limit(timeout_s):
+                verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
+            _end_with(verdict, as_json)
+        # Without known signers an endpoint could have the validator sign a model of its own making.
+        if folder is None or key_file is None or known is None or as_json or facts:
+            raise BadInput("--watch needs --folder, --key-file and --signers, and takes no --json or --facts")
+        watched = Watched(rpc_url, source, at, task, known, confirmations, stale_s, timeout_s)
+        webhook = Webhook(webhook_url) if webhook_url else None
+        with open_folder(folder, at, task, read_key(key_file)) as opened:
+            watcher = Watcher(watched, opened, webhook, log)
+            raise typer.Exit(keep_watching(watcher, interval_s, once=once, exit_on_wrong=exit_on_wrong))
+
+
+def _end_with(verdict: Verdict, as_json: bool) -> NoReturn:
+    print_verdict(verdict, as_json)
+    if verdict.wrong is not None:
+        raise typer.Exit(ExitCode.WRONG_FACT)
+    raise typer.Exit(ExitCode.OK if verdict.ok else ExitCode.UNCONFIRMED)
+
+
+def _is_given(context: typer.Context, name: str) -> bool:
+    return context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def _refuse_watch_options(context: typer.Context) -> None:
+    for option in context.command.params:
+        if _is_given(context, option.name or "") and getattr(option, "rich_help_panel", None) == _WATCHING:
+            raise BadInput(f"{option.opts[0]} needs --watch")

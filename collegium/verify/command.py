@@ -1,0 +1,113 @@
+"""What the validator's commands share: options, their files, the time limit and exit codes."""
+
+import signal
+import sys
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import IntEnum
+from pathlib import Path
+from types import FrameType, TracebackType
+from typing import Annotated, Literal
+
+import typer
+
+from collegium.chain.key_file import ChainKeyError
+from collegium.verify.errors import NO_VERDICT, BadInput, TimedOut
+from collegium.verify.output import say_no_verdict
+from contracts.errors import ContractViolation
+
+TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
+RpcUrlsOption = Annotated[
+    list[str],
+    typer.Option(
+        envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC address. Several have to say the same."
+    ),
+]
+DeploymentOption = Annotated[
+    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
+]
+TimeoutOption = Annotated[float, typer.Option(min=1, max=1e6, help="How long a check may take, in seconds.")]
+
+_MOST_FILE_BYTES = 1 << 20
+_ALARM_AGAIN_S = 5.0
+
+
+class ExitCode(IntEnum):
+    """What the command's exit code says."""
+
+    OK = 0
+    WRONG_FACT = 1
+    NO_VERDICT = 2
+    UNCONFIRMED = 3
+    TIMED_OUT = 4
+
+
+class NoVerdictOnError:
+    """Makes every error exit with 2 or 4: Python's own 1 would accuse somebody of a wrong fact."""
+
+    def __init__(self, as_json: bool) -> None:
+        self._as_json = as_json
+
+    def __enter__(self) -> None:
+        """Nothing to set up."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> Literal[False]:
+        if error is None or isinstance(error, (typer.Exit, SystemExit)):
+            return False
+        if isinstance(error, TimedOut):
+            say_no_verdict(str(error), self._as_json, "timed_out")
+            raise typer.Exit(ExitCode.TIMED_OUT) from error
+        if isinstance(error, (*NO_VERDICT, ContractViolation, ChainKeyError, OSError)):
+            text = str(error)
+        elif isinstance(error, KeyboardInterrupt):
+            text = "interrupted"
+        else:
+            traceback.print_exception(error, file=sys.stderr)
+            text = f"the verifier failed: {error!r}"
+        say_no_verdict(text, self._as_json, "no_verdict")
+        raise typer.Exit(ExitCode.NO_VERDICT) from error
+
+
+@contextmanager
+def time_limit(seconds: float) -> Iterator[None]:
+    """Raise TimedOut in the main thread when the time is over, whatever it is doing then."""
+
+    def over(number: int, frame: FrameType | None) -> None:
+        raise TimedOut(f"it took more than {seconds:g} s; --timeout-s allows more")
+
+    before = signal.signal(signal.SIGALRM, over)
+    # Again and again: a library might swallow the first.
+    signal.setitimer(signal.ITIMER_REAL, seconds, _ALARM_AGAIN_S)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)
+
+
+def bytes_of(path: Path) -> bytes:
+    """A small file. Raises BadInput, OSError."""
+    with path.open("rb") as file:
+        data = file.read(_MOST_FILE_BYTES + 1)
+    if len(data) > _MOST_FILE_BYTES:
+        raise BadInput(f"{path} has more than {_MOST_FILE_BYTES} bytes")
+    return data
+
+
+def text_of(path: Path) -> str:
+    """A small file of text. Raises BadInput, OSError."""
+    try:
+        return bytes_of(path).decode()
+    except UnicodeDecodeError as error:
+        raise BadInput(f"{path} holds other bytes than text") from error
+
+
+def token_of(token_file: Path) -> str:
+    """The bearer token in a file. Raises BadInput, OSError."""
+    token = text_of(token_file).strip()
+    if not token or not token.isascii() or not token.isprintable():
+        raise BadInput(f"{token_file} is no token: it is empty, has several lines or more than ASCII text")
+    return token

@@ -1,0 +1,112 @@
+"""Counts facts that agree and stops at the first that does not."""
+
+from dataclasses import is_dataclass
+from enum import Enum
+
+from pydantic import BaseModel
+
+from collegium.verify.verdict import Suspect, WrongFact, fact_name
+from contracts.sanitize import printable
+
+_MOST_CHARACTERS = 12_000
+"""Enough for the addresses of 256 seats."""
+
+
+class Disagreement(Exception):
+    """A fact is not what it should be."""
+
+    def __init__(self, wrong: WrongFact) -> None:
+        super().__init__(wrong.sentence)
+        self.wrong = wrong
+
+
+class Comparison:
+    """The facts compared so far, and what could not be compared."""
+
+    def __init__(self, *, lists_facts: bool = False) -> None:
+        self._lists_facts = lists_facts
+        self.facts: list[str] = []
+        self.facts_compared = 0
+        self.orders = 0
+        self.signatures = 0
+        self.notes: list[str] = []
+
+    def same(
+        self,
+        fact: str,
+        *,
+        expected: object,
+        found: object,
+        round_number: int | None = None,
+        node: str | None = None,
+        suspect: Suspect = Suspect.ENDPOINT,
+    ) -> None:
+        """Count a fact that is as expected.
+
+        Raises:
+            Disagreement: it is not.
+        """
+        self.facts_compared += 1
+        if expected != found:
+            raise disagreement(
+                fact, expected=expected, found=found, round_number=round_number, node=node, suspect=suspect
+            )
+        if self._lists_facts:
+            self.facts.append(f"{fact_name(fact, round_number, node)} is {_text(found)}")
+
+    def same_fields(
+        self, fact: str, expected: object, found: object, round_number: int | None = None
+    ) -> None:
+        """As ``same``; a struct is compared field by field, so that the wrong one is named."""
+        if _is_struct(expected) and type(found) is type(expected):
+            for name, part in vars(expected).items():
+                self.same_fields(f"{fact}.{name}", part, getattr(found, name), round_number)
+        elif isinstance(expected, tuple) and isinstance(found, tuple) and any(map(_is_struct, expected)):
+            self.same_fields(f"the length of {fact}", len(expected), len(found), round_number)
+            for place, part in enumerate(expected):
+                self.same_fields(f"{fact}[{place}]", part, found[place], round_number)
+        else:
+            self.same(fact, expected=expected, found=found, round_number=round_number)
+
+    def require(self, sentence: str, holds: bool, round_number: int | None = None) -> None:
+        """As ``same``, for a condition without which the contracts refuse a call."""
+        self.same(f"whether {sentence}", expected=True, found=holds, round_number=round_number)
+
+    def unchecked(self, reason: str) -> None:
+        """Count a fact that could not be compared, and say why."""
+        self.notes.append(reason)
+
+
+def disagreement(
+    fact: str,
+    *,
+    expected: object,
+    found: object,
+    round_number: int | None = None,
+    node: str | None = None,
+    suspect: Suspect = Suspect.ENDPOINT,
+) -> Disagreement:
+    """The error that names a wrong fact."""
+    return Disagreement(
+        WrongFact(
+            fact=fact,
+            round=round_number,
+            node=node,
+            expected=_text(expected),
+            found=_text(found),
+            suspect=suspect,
+        )
+    )
+
+
+def _is_struct(value: object) -> bool:
+    return is_dataclass(value) or isinstance(value, BaseModel)
+
+
+def _text(value: object) -> str:
+    if value is None:
+        return "absent"
+    if isinstance(value, Enum):
+        return value.name
+    text = f"[{', '.join(map(_text, value))}]" if isinstance(value, tuple) else str(value)
+    return printable(text if len(text) <= _MOST_CHARACTERS else text[:_MOST_CHARACTERS] + " …")

@@ -1,0 +1,133 @@
+"""Checks that the addresses hold the committed contracts, and that these belong together.
+
+The bytes on the chain are compared with the committed artifacts, all of them but two kinds, which the
+compiler leaves open: addresses of linked libraries, and the values that a constructor fixes. Each of these
+must be the same in all its places, so that what a getter shows is also what the code works with, and the
+constructor's values must be the ones that this deployment has. The token is anybody's ERC-20: its code is
+not known here. A consortium's own source of randomness is compared with the code hash in the deployment file.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from eth_utils.address import to_checksum_address
+from eth_utils.crypto import keccak
+
+from collegium.verify.chain_source import ChainSource
+from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.facts import Call
+from collegium.verify.verdict import Suspect
+from contracts.digests import sha256_digest
+from contracts.protocol import abi
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.messages import Domain
+
+_ADDRESS_BYTES = 20
+_WORD_BYTES = 32
+_GETTERS: Mapping[abi.ContractName, tuple[str, ...]] = {
+    "Council": (),
+    "Rounds": ("council", "registry", "tasks", "randomness"),
+    "Registry": ("council",),
+    "Tasks": ("council", "registry", "rounds", "leastPhaseSeconds"),
+    "Lens": ("rounds",),
+    "Treasury": ("council", "rounds", "token", "collateral"),
+}
+"""What each constructor fixes. A getter with the name of a deployment's contract has to give its address."""
+_TAKE_SIGNATURES = ("Council", "Registry", "Tasks", "Rounds")
+
+
+def check_contracts(chain: ChainSource, at: Deployment, compare: Comparison) -> None:
+    """Compare the code of all contracts, then what they say of each other and what their constructors fixed.
+
+    Raises:
+        Disagreement: the first that is wrong.
+        ChainError: the endpoint failed or gave an unusable answer.
+    """
+    addresses = at.committed_contracts
+    codes = dict(zip(addresses, chain.codes(addresses.values()), strict=True))
+    fixed = {name: _check_code(name, code, compare) for name, code in codes.items()}
+    if at.has_custom_randomness:
+        (code,) = chain.codes([at.randomness])
+        compare.same(
+            "the code hash of the source of randomness",
+            expected=at.randomness_code_hash,
+            found="0x" + keccak(code).hex(),
+            suspect=Suspect.DEPLOYMENT,
+        )
+    said = chain.views(
+        {Call(name, getter): object for name in _GETTERS if name in addresses for getter in _GETTERS[name]}
+    )
+    for call, found in said.items():
+        if expected := getattr(at, call.function, None):
+            compare.same(str(call), expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
+    for name, code in codes.items():
+        for reference in abi.load(name).runtime.link_references:
+            compare.same(
+                f"the address of {reference.library} in the code of {name}",
+                expected=getattr(at, reference.library.lower()),
+                found=to_checksum_address(code[reference.offsets_bytes[0] :][:_ADDRESS_BYTES]),
+                suspect=Suspect.DEPLOYMENT,
+            )
+    # A library knows its address, by which it tells a delegated call from a direct one.
+    without_getter = {"Settlement": [at.settlement], "Treasury": [at.tasks]}
+    for name, words in fixed.items():
+        values = [said[call] for call in said if call.contract == name] + without_getter.get(name, [])
+        if name in _TAKE_SIGNATURES:
+            values += _domain_values(Domain(at.chain_id, addresses[name]))
+        fact = f"the values that {name}'s constructor fixed"
+        compare.same(fact, expected=_texts(values), found=_texts(words), suspect=Suspect.DEPLOYMENT)
+
+
+def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) -> list[bytes]:
+    """Compare code with the committed one; returns the values that its constructor fixed."""
+    fact = f"the code of {contract}"
+    runtime = abi.load(contract).runtime
+    committed = _committed(runtime)
+    if len(code) != len(committed):
+        expected, found = f"{len(committed)} bytes", f"{len(code)} bytes"
+        raise disagreement(fact, expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
+    rest = bytearray(code)
+    for reference in runtime.link_references:
+        _take(rest, reference.offsets_bytes, _ADDRESS_BYTES, fact)
+    fixed = [_take(rest, offsets_bytes, _WORD_BYTES, fact) for offsets_bytes in runtime.immutables_bytes]
+    compare.same(
+        fact, expected=sha256_digest(committed), found=sha256_digest(bytes(rest)), suspect=Suspect.DEPLOYMENT
+    )
+    return fixed
+
+
+def _take(code: bytearray, offsets_bytes: tuple[int, ...], length_bytes: int, fact: str) -> bytes:
+    """The one value at all of these places, which are zero afterwards."""
+    values = {bytes(code[start : start + length_bytes]) for start in offsets_bytes}
+    if len(values) != 1:
+        raise disagreement(
+            fact,
+            expected="one value in all places of each",
+            found=f"{len(values)} at {offsets_bytes}",
+            suspect=Suspect.DEPLOYMENT,
+        )
+    for start in offsets_bytes:
+        code[start : start + length_bytes] = bytes(length_bytes)
+    return values.pop()
+
+
+def _committed(runtime: abi.RuntimeCode) -> bytes:
+    """The committed code with zeros in the places that are open."""
+    digits = runtime.bytecode.removeprefix("0x")
+    for reference in runtime.link_references:
+        for start in reference.offsets_bytes:
+            end = start + _ADDRESS_BYTES
+            digits = digits[: 2 * start] + "00" * _ADDRESS_BYTES + digits[2 * end :]
+    return bytes.fromhex(digits)
+
+
+def _texts(values: Iterable[bytes | str | int]) -> tuple[str, ...]:
+    """Words, addresses and numbers as text, ascending: which of them is which is the compiler's secret."""
+    numbers = (int.from_bytes(each) if isinstance(each, bytes) else int(str(each), 0) for each in values)
+    return tuple(map(hex, sorted(numbers)))
+
+
+def _domain_values(domain: Domain) -> Iterator[bytes | str | int]:
+    """What OpenZeppelin's EIP712 keeps: the domain's parts, hashed and as text, and its separator."""
+    yield from (domain.chain_id, domain.verifying_contract, domain.separator)
+    for text in (str(value).encode() for kind, _, value in domain.members if kind == "string"):
+        yield from (keccak(text), text.ljust(_WORD_BYTES - 1, b"\0") + bytes([len(text)]))

@@ -1,0 +1,190 @@
+"""Checks an evidence bundle against the chain: it is an artifact store and an audit log, and is not believed.
+
+Nothing is unpacked by a name that the bundle gives.
+"""
+
+import io
+import os
+import struct
+import tempfile
+import zipfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO
+
+from pydantic import ValidationError
+
+from collegium.verify import checks
+from collegium.verify.anchors import read_anchors
+from collegium.verify.artifact_source import read_or_map
+from collegium.verify.comparison import disagreement
+from collegium.verify.errors import BadInput, CannotVerify
+from collegium.verify.signers import Signers
+from collegium.verify.verdict import MISSING, AuditLogFacts, Suspect, Verdict
+from contracts.adapter.manifest import Buffer
+from contracts.audit import evidence
+from contracts.audit.hash_chain import rows_are
+from contracts.audit.integrity import AnchoredEpoch, check_log, recorded_gaps
+from contracts.audit.log import AuditRow, InvalidAuditRow, read_rows
+from contracts.protocol.deployment import Deployment
+from contracts.sanitize import first_fault, shown
+
+MOST_READ_BYTES = 64 << 20
+"""Of what is read in one piece: the zip's list of files, and the index."""
+_PIECE_BYTES = 1 << 20
+_FILES = (evidence.README, evidence.INDEX, evidence.DEPLOYMENT, evidence.AUDIT_LOG)
+_DAMAGED = (zipfile.BadZipFile, EOFError, NotImplementedError, OverflowError, ValueError, struct.error)
+_ENCRYPTED = 0x1
+
+
+class Bundle:
+    """An ``ArtifactSource`` in a zip. Everything here raises BadInput where that is no bundle."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        with _refusing_damage():
+            self._zip = zipfile.ZipFile(file)
+        _check_entries(self._zip.infolist(), file.seek(0, os.SEEK_END))
+        try:
+            self.index = evidence.Index.model_validate_json(self._small(evidence.INDEX))
+            self.deployment = Deployment.model_validate_json(self._small(evidence.DEPLOYMENT))
+        except ValidationError as error:
+            raise BadInput(f"the bundle's index or deployment is none: {first_fault(error)}") from error
+
+    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+        """As ``ArtifactSource.read``."""
+        try:
+            entry = self._zip.getinfo(evidence.artifact_name(digest))
+        except KeyError:
+            return None
+        with _refusing_damage(), self._zip.open(entry) as packed, tempfile.TemporaryFile() as file:
+            while file.tell() <= most_bytes and (piece := packed.read(_PIECE_BYTES)):
+                file.write(piece)
+            file.flush()
+            return read_or_map(file, most_bytes)
+
+    def audit_rows(self) -> list[AuditRow]:
+        """The log. Raises InvalidAuditRow too."""
+        with _refusing_damage(), self._zip.open(evidence.AUDIT_LOG) as file:
+            return list(read_rows(file))
+
+    def _small(self, name: str) -> bytes:
+        if self._zip.getinfo(name).file_size > MOST_READ_BYTES:
+            raise BadInput(f"the bundle's {name} has more than {MOST_READ_BYTES} bytes")
+        with _refusing_damage():
+            return self._zip.read(name)
+
+
+def verify_bundle(
+    path: Path,
+    rpc_urls: Sequence[str],
+    deployment: Deployment,
+    task: int,
+    signers: Signers | None = None,
+    lists_facts: bool = False,
+    anchored_by: Sequence[str] = (),
+) -> Verdict:
+    """As ``verify_task`` with the bundle's artifacts; then its audit log is held against the chain's anchors.
+
+    Raises:
+        ChainError, CannotVerify, OSError: also where it is no bundle, is of another deployment or task, or
+            is older than a round of the task.
+    """
+    if not path.is_file():
+        raise BadInput(f"{path} is not a file")
+    with _BoundedReader(io.FileIO(path)) as file:
+        bundle = Bundle(file)
+        if bundle.deployment != deployment:
+            raise BadInput("the bundle is of another deployment than your deployment file")
+        if bundle.index.task != task:
+            raise BadInput(f"the bundle is of task {bundle.index.task}, not of task {task}")
+        verdict = checks.verify_task(rpc_urls, bundle, deployment, task, signers, lists_facts)
+        closed, wrong = bundle.index.rounds_closed, verdict.wrong
+        if wrong is not None and not (wrong.found == MISSING and (wrong.round or 0) > closed):
+            return verdict
+        if wrong is not None or len(verdict.checkpoints) > closed:
+            raise CannotVerify("the task has gone on since the bundle was made: fetch a new one")
+        if (found := len(verdict.checkpoints)) < closed:
+            raise CannotVerify(f"the bundle knows of {closed} closed rounds, and the endpoint shows {found}")
+        # What any endpoint shows counts: one that hides an anchor then hides nothing.
+        epochs = [*dict.fromkeys(e for url in rpc_urls for e in read_anchors(url, deployment, anchored_by))]
+        try:
+            return _with_log(verdict, bundle.audit_rows(), bundle.index.last_audit_row, epochs)
+        except InvalidAuditRow as error:
+            return _tampered(verdict, str(error))
+
+
+def _with_log(verdict: Verdict, rows: list[AuditRow], stated: int, epochs: list[AnchoredEpoch]) -> Verdict:
+    last = max((row.number for row in rows), default=0)
+    # The bundle knows of the last closed round, so it cannot be older than what was anchored before that.
+    closed_block = max((each.block for each in verdict.checkpoints), default=0)
+    due = [each for each in epochs if each.last <= last or each.block <= closed_block]
+    if found := check_log(rows, due):
+        return _tampered(verdict, found[0].sentence)
+    if last != stated:
+        return _tampered(verdict, f"it ends with row {last}, and the bundle's index says {stated}")
+    gaps = recorded_gaps(rows, due)
+    conditions = [f"a restore lost rows {gap.first} to {gap.last} of the audit log" for gap in gaps]
+    if (newest := max((each.last for each in epochs), default=0)) > last:
+        # An old bundle and a cut log look the same.
+        conditions.append(f"{rows_are(last + 1, newest)} newer than the bundle, not cut off its audit log")
+    whole = {(e.first, e.last) for e in due if all(e.last < g.first or g.last < e.first for g in gaps)}
+    anchored = len({number for first, end in whole for number in range(first, end + 1)})
+    notes = verdict.notes
+    if anchored < len(rows):
+        notes += (f"{len(rows) - anchored} rows of the audit log: no anchor on chain proves them",)
+    return verdict.model_copy(
+        update={
+            "audit_log": AuditLogFacts(rows=len(rows), anchored_rows=anchored),
+            "audit_conditions": tuple(conditions),
+            "notes": notes,
+            "facts_unchecked": len(notes),
+        }
+    )
+
+
+def _tampered(verdict: Verdict, sentence: str) -> Verdict:
+    wrong = disagreement(
+        "the bundle's audit log", expected="as it was written", found=f"not: {sentence}", suspect=Suspect.HUB
+    ).wrong
+    return verdict.model_copy(update={"wrong": wrong})
+
+
+def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
+    names: set[str] = set()
+    for entry in entries:
+        name = entry.orig_filename
+        if name not in _FILES and not evidence.ARTIFACT.fullmatch(name):
+            raise BadInput(f"the bundle holds {shown(name)!r}, which belongs in none")
+        # Another program might show the other of the two.
+        if name in names:
+            raise BadInput(f"the bundle holds {name} twice")
+        is_plain = entry.compress_type == zipfile.ZIP_STORED and entry.compress_size == entry.file_size
+        if not is_plain or entry.flag_bits & _ENCRYPTED:
+            raise BadInput(
+                f"the bundle's {name} is compressed or encrypted; take the file as the hub gave it"
+            )
+        names.add(name)
+    if sum(entry.file_size for entry in entries) > file_bytes:
+        raise BadInput("the bundle's files claim more bytes than it has")
+    if missing := [name for name in _FILES if name not in names]:
+        raise BadInput(f"the bundle lacks {missing[0]}")
+
+
+@contextmanager
+def _refusing_damage() -> Iterator[None]:
+    try:
+        yield
+    except InvalidAuditRow:
+        raise
+    except _DAMAGED as error:
+        raise BadInput(f"the bundle is damaged, or no zip: {shown(str(error))}") from error
+
+
+class _BoundedReader(io.BufferedReader):
+    """``zipfile`` reads a list of files of any length at once, and makes an object of each."""
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if size is not None and size > MOST_READ_BYTES:
+            raise BadInput(f"the bundle's list of files has more than {MOST_READ_BYTES} bytes")
+        return super().read(size)

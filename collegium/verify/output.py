@@ -1,0 +1,108 @@
+"""How a verdict is printed, for people and as JSON."""
+
+import json
+from datetime import UTC, datetime, timedelta
+
+import typer
+from rich import box
+from rich.console import Console
+from rich.table import Table
+
+from collegium.verify.verdict import Verdict
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import UNITS_PER_POINT, Fault
+from contracts.sanitize import printable
+
+
+def print_verdict(verdict: Verdict, as_json: bool) -> None:
+    """Print all of it; with ``as_json`` the envelope is alone on stdout."""
+    if as_json:
+        _print_envelope(_envelope(verdict))
+    else:
+        say(Console(), heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold")
+        for fact in verdict.facts:
+            typer.echo(printable(f"agrees: {fact}"))
+        Console().print(_table(verdict))
+    _say_result(verdict, Console(stderr=as_json))
+
+
+def _envelope(verdict: Verdict) -> dict[str, object]:
+    envelope: dict[str, object] = {"ok": verdict.ok, "data": verdict.model_dump(mode="json")}
+    if verdict.wrong is not None:
+        envelope["error"] = {"code": "wrong_fact", "message": verdict.wrong.sentence}
+    elif verdict.condition:
+        envelope["error"] = {"code": "unconfirmed", "message": f"ok only if {verdict.condition}"}
+    return envelope
+
+
+def _print_envelope(envelope: dict[str, object]) -> None:
+    typer.echo(json.dumps(envelope))
+
+
+def _table(verdict: Verdict) -> Table:
+    # Narrow enough for a terminal of 80 columns.
+    table = Table(box=box.SIMPLE)
+    for title in ("round", "phase", "accepted", "votes", "faults", "points"):
+        table.add_column(title, no_wrap=True)
+    for number, view in enumerate(verdict.rounds, start=1):
+        points = sum(each.points for each in view.results) / UNITS_PER_POINT
+        table.add_row(
+            str(number),
+            view.phase.label,
+            f"{sum(each.accepted for each in view.proposals)} of {len(view.proposals)}",
+            f"{sum(each.revealed for each in view.votes)}+{sum(each.attested for each in view.attestations)}",
+            str(sum(each.fault is not Fault.NONE for each in view.results)),
+            "voided" if view.is_voided else f"{points:,.1f}",
+        )
+    table.caption = "votes: scores revealed + attestations"
+    return table
+
+
+def heading(task: int, block: int, block_time_unix_s: int) -> str:
+    """Which block was read, and how old it is."""
+    sealed = datetime.fromtimestamp(block_time_unix_s, UTC)
+    age = datetime.now(UTC) - sealed
+    is_past = age >= timedelta()
+    days, seconds = abs(age).days, abs(age).seconds
+    hours, minutes = seconds // 3600, seconds % 3600 // 60
+    length = f"{days} d {hours} h" if days else f"{hours} h {minutes} min"
+    when = f"{length} ago" if is_past else f"{length} from now"
+    return f"Task {task} at block {block} of {sealed:%Y-%m-%d %H:%M:%S} UTC, {when}"
+
+
+def _say_result(verdict: Verdict, console: Console) -> None:
+    numbered = enumerate(verdict.rounds, start=1)
+    models = {number: view.aggregate_digest for number, view in numbered if view.phase is Phase.FINAL}
+    if models:
+        say(console, "the model after each final round, by its file's SHA-256:", "default")
+    for number, digest in models.items():
+        say(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
+    for note in verdict.notes:
+        say(console, f"not checked: {note}", "yellow")
+    say(console, f"signed: {verdict.orders} orders, {verdict.signatures} messages", "default")
+    if log := verdict.audit_log:
+        say(console, "bundle: artifacts and audit log only; the chain is your endpoint's word", "default")
+        say(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them as anchored", "default")
+    pinned = " and ".join(verdict.pinned) or "nothing, so all keys are the endpoint's word (see --signers)"
+    say(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
+    unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
+    agree = f"{verdict.facts_compared} facts agree{unchecked}"
+    if verdict.wrong is None and verdict.condition:
+        say(console, f"ok ONLY IF {verdict.condition}: {agree}", "yellow")
+    elif verdict.wrong is None:
+        say(console, f"ok: {agree}", "green")
+    else:
+        say(console, f"WRONG: {verdict.wrong.sentence}", "bold red")
+        say(console, f"suspect {verdict.wrong.suspect.advice}", "default")
+
+
+def say_no_verdict(reason: str, as_json: bool, code: str) -> None:
+    """Print why there is no verdict."""
+    if as_json:
+        _print_envelope({"ok": False, "error": {"code": code, "message": reason}})
+    say(Console(stderr=True), f"no verdict: {reason}", "red")
+
+
+def say(console: Console, sentence: str, style: str) -> None:
+    """Print one line. A hostile endpoint or file may have a word in it, and could clear the screen."""
+    console.print(printable(sentence), style=style, markup=False, highlight=False, soft_wrap=True)

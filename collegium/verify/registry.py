@@ -1,0 +1,97 @@
+"""Replays the registry: admissions and dismissals, key rotations, and the messages of groups' owners."""
+
+from dataclasses import replace
+
+from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.event_log import EventLog
+from collegium.verify.facts import Call
+from collegium.verify.signed import SignatureChecks
+from contracts.protocol.events import (
+    ConsentGiven,
+    GroupEvent,
+    NodeAdmitted,
+    NodeDismissed,
+    OwnerChanged,
+    PayeeChanged,
+    SignerRotated,
+)
+from contracts.protocol.governance_actions import Admit
+from contracts.protocol.views import NodeView
+
+
+class RegistryChecks:
+    """The nodes as the events leave them. Everything here raises Disagreement at a wrong fact."""
+
+    def __init__(self, log: EventLog, signatures: SignatureChecks, compare: Comparison) -> None:
+        self.owners: dict[int, str] = {}
+        """The current owner of each group."""
+        self.payees: dict[int, str] = {}
+        """The account that each group's pay goes to."""
+        self.nodes: dict[str, NodeView] = {}
+        self._consents: dict[tuple[str, str], ConsentGiven] = {}
+        """Unused consents, by owner and joining node."""
+        self._log = log
+        self._signatures = signatures
+        self._compare = compare
+
+    def node(self, node: str) -> NodeView:
+        """A node that was ever admitted."""
+        if node not in self.nodes:
+            raise disagreement("the admission", expected="in the events", found=None, node=node)
+        return self.nodes[node]
+
+    def admit(self, action: Admit) -> None:
+        """Admit a node, as the council has ordered."""
+        node, signer, group, now = action.node, action.signer, action.group, self._log.now_unix_s
+        if known := self.nodes.get(node):
+            is_return = (known.admitted, known.signer, known.group) == (False, signer, group)
+            self._compare.require("a second admission follows a dismissal and changes nothing", is_return)
+        self.nodes[node] = NodeView(node, signer, group, True, now)
+        self.payees.setdefault(group, node)
+        if (owner := self.owners.setdefault(group, node)) != node:
+            consent = self._consents.pop((owner, node), None)
+            is_valid = consent is not None and consent.signer == signer and now <= consent.expiry_unix_s
+            self._compare.require("the group's owner consents to the admission", is_valid)
+        self._log.expect(NodeAdmitted(node, signer, group, now))
+
+    def dismiss(self, node: str) -> None:
+        """Dismiss a node, as the council has ordered."""
+        self.nodes[node] = replace(self.node(node), admitted=False)
+        self._log.expect(NodeDismissed(node))
+
+    def rotate(self, event: SignerRotated) -> None:
+        """Take a rotation, which the node's own account signs."""
+        self.nodes[event.node] = replace(self.node(event.node), signer=event.signer)
+        self._log.take()
+        self._signatures.rotation(event)
+
+    def group_message(self, event: GroupEvent) -> None:
+        """Check that a group's owner signed a consent or a change of payee or owner, and apply it."""
+        require = self._compare.require
+        require("a group's message comes from its owner", self.owners.get(event.group) == event.node)
+        self._log.take()
+        self._signatures.message(event, event.node)
+        require("a group's message has not expired", self._log.now_unix_s <= event.expiry_unix_s)
+        match event:
+            case ConsentGiven():
+                self._consents[event.node, event.member] = event
+            case PayeeChanged():
+                self.payees[event.group] = event.payee
+            case OwnerChanged():
+                successor = self.node(event.owner)
+                is_member = successor.admitted and successor.group == event.group
+                require("the new owner is an admitted node of the group", is_member)
+                self.owners[event.group] = self.payees[event.group] = event.owner
+
+    def is_pay_held(self, group: int) -> bool:
+        """Return whether the owner or the payee of a known group is a dismissed node."""
+        accounts = (self.owners[group], self.payees[group])
+        return any(not self.nodes[account].admitted for account in accounts if account in self.nodes)
+
+    def answers(self) -> dict[Call, object]:
+        """What the views have to say now."""
+        return {
+            **{Call("Registry", "nodeOf", (node,)): view for node, view in self.nodes.items()},
+            **{Call("Registry", "ownerOf", (group,)): owner for group, owner in self.owners.items()},
+            **{Call("Registry", "payeeOf", (group,)): payee for group, payee in self.payees.items()},
+        }

@@ -1,0 +1,178 @@
+"""Plays a task's events once, in the chain's order, and then holds the result against the views.
+
+Trust flows one way: from the founding council to its orders, from these to nodes, their keys and the task's
+terms, and from the keys to every message of a round.
+"""
+
+from collegium.verify.adapters import ArtifactChecks
+from collegium.verify.artifact_source import ArtifactSource
+from collegium.verify.cache import Cache
+from collegium.verify.comparison import Comparison, Disagreement, disagreement
+from collegium.verify.council import CouncilChecks
+from collegium.verify.event_log import EventLog
+from collegium.verify.facts import TaskFacts, concerns
+from collegium.verify.registry import RegistryChecks
+from collegium.verify.rounds import RoundMessage
+from collegium.verify.seeds import report_seed_limits
+from collegium.verify.signed import SignatureChecks
+from collegium.verify.signers import Signers
+from collegium.verify.task import TaskChecks
+from collegium.verify.treasury import Booking, TreasuryChecks
+from collegium.verify.verdict import Suspect
+from contracts.protocol import governance_actions
+from contracts.protocol.events import (
+    Approved,
+    Drawn,
+    Event,
+    GroupEvent,
+    OrderExecuted,
+    PhaseChanged,
+    Revoked,
+    RoundRequested,
+    SignerRotated,
+    Tallied,
+    TaskCreated,
+    TaskEnded,
+)
+from contracts.protocol.terms import Terms
+from contracts.protocol.views import RoundView
+
+
+class Replay:
+    """One pass over the facts of a task."""
+
+    def __init__(
+        self,
+        facts: TaskFacts,
+        source: ArtifactSource,
+        pinned: Signers,
+        compare: Comparison,
+        cache: Cache | None,
+    ) -> None:
+        self._facts = facts
+        self._source = source
+        self._compare = compare
+        self._cache = cache
+        self._log = EventLog(facts, compare)
+        self._signatures = SignatureChecks(facts, pinned, compare)
+        self._registry = RegistryChecks(self._log, self._signatures, compare)
+        self._tasks_created = 0
+        self._task: TaskChecks | None = None
+        self._treasury: TreasuryChecks | None = None
+
+    @property
+    def rounds(self) -> tuple[RoundView, ...]:
+        """The rounds that agree so far."""
+        return tuple(self._task.rounds) if self._task else ()
+
+    @property
+    def unconfirmed_rounds(self) -> tuple[int, ...]:
+        """As in ``Verdict``."""
+        return tuple(self._task.unconfirmed_rounds) if self._task else ()
+
+    def run(self) -> None:
+        """Raises Disagreement: the first fact that is wrong; ArtifactSourceFailed."""
+        report_seed_limits(self._facts, self._compare)
+        council = CouncilChecks(self._facts, self._log, self._signatures, self._compare)
+        while event := self._log.next_step():
+            self._play(event, council)
+        task = self._require_task()
+        task.finish()
+        answers = council.answers() | self._registry.answers() | task.answers()
+        for call, expected in (answers | (self._treasury.answers() if self._treasury else {})).items():
+            self._compare.same_fields(str(call), expected, self._facts.answers.get(call))
+        if self._treasury:
+            self._treasury.check_solvency()
+
+    def _play(self, event: Event, council: CouncilChecks) -> None:
+        match event:
+            case OrderExecuted():
+                self._log.take()
+                if (action := council.order(event)) and concerns(action, self._facts.task):
+                    self._execute(action, council)
+            case SignerRotated():
+                self._registry.rotate(event)
+            case Approved() | Revoked() if event.task != self._facts.task:
+                self._log.take()
+                self._signatures.use_nonce(event)
+            case Approved() | Revoked():
+                self._require_task().approval(event)
+            case RoundRequested():
+                self._request(event)
+            case Drawn() | Tallied() | PhaseChanged():
+                self._require_task().advance(event.round)
+            case TaskEnded():
+                self._require_task().expire()
+            case _ if isinstance(event, GroupEvent):
+                self._registry.group_message(event)
+            case _ if isinstance(event, RoundMessage):
+                self._require_task().message(event)
+            case _ if isinstance(event, Booking):
+                self._require_treasury().play(event)
+            case _:
+                fact = f"the order or step that causes the event {type(event).__name__}"
+                number = getattr(event, "round", None)
+                raise disagreement(fact, expected="just before it", found=None, round_number=number)
+
+    def _execute(self, action: governance_actions.Action, council: CouncilChecks) -> None:
+        match action:
+            case governance_actions.SetMember():
+                council.set_member(action)
+            case governance_actions.NameHelper():
+                council.name_helper(action.helper)
+            case governance_actions.Admit():
+                self._registry.admit(action)
+            case governance_actions.Dismiss():
+                self._registry.dismiss(action.node)
+            case governance_actions.CreateTask():
+                self._create(action.terms)
+            case governance_actions.VoidRound():
+                self._require_task().void(action.round)
+            case governance_actions.Waive():
+                self._require_treasury().waive(action)
+            case _:
+                self._require_task().order(action)
+
+    def _create(self, terms: Terms) -> None:
+        facts, log, compare = self._facts, self._log, self._compare
+        self._tasks_created += 1
+        log.expect(TaskCreated(self._tasks_created, terms.spec_digest, terms, log.now_unix_s))
+        if self._tasks_created != facts.task:
+            return
+        self._task = TaskChecks(
+            terms, facts, log, self._registry, lambda: self._read_spec(terms), self._signatures, compare
+        )
+        if terms.gate == facts.deployment.treasury:
+            self._treasury = TreasuryChecks(self._task, facts, log, self._registry, compare)
+        elif terms.has_money:
+            compare.unchecked(
+                f"whom the gate {terms.gate} keeps out, and its money: it is not the deployment's treasury"
+            )
+
+    def _read_spec(self, terms: Terms) -> ArtifactChecks:
+        try:
+            artifacts = ArtifactChecks(self._source, self._compare, terms.spec_digest, self._cache)
+            artifacts.genesis(terms.genesis_digest)
+        except Disagreement as found:
+            if found.wrong.suspect is not Suspect.NODE or self._require_task().has_proven_approval:
+                raise
+            # No node answers for a task that none is proven to have approved.
+            raise Disagreement(found.wrong.model_copy(update={"suspect": Suspect.ENDPOINT})) from found
+        return artifacts
+
+    def _request(self, event: RoundRequested) -> None:
+        task = self._require_task()
+        if self._treasury:
+            task.request(self._treasury.may_sit)
+        else:
+            task.request(lambda node: not task.view.terms.has_money or node in event.seats)
+
+    def _require_task(self) -> TaskChecks:
+        if self._task is None:
+            raise disagreement("the order that creates the task", expected="in the events", found=None)
+        return self._task
+
+    def _require_treasury(self) -> TreasuryChecks:
+        if self._treasury is None:
+            raise disagreement("the gate of a task with money", expected="the treasury", found=None)
+        return self._treasury

@@ -1,0 +1,371 @@
+"""Plays one round again from what nodes said in it, to the view that the lens has to show."""
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from collegium.verify.adapters import Accepted, ArtifactChecks
+from collegium.verify.comparison import Comparison, Disagreement, disagreement
+from collegium.verify.event_log import EventLog
+from collegium.verify.facts import TaskFacts
+from collegium.verify.seeds import expected_seed, is_seed_missed
+from collegium.verify.signed import SignatureChecks
+from collegium.verify.verdict import Suspect
+from contracts.digests import ZERO_DIGEST
+from contracts.errors import InvalidMessage
+from contracts.protocol import settlement
+from contracts.protocol.events import (
+    Attested,
+    Committed,
+    Drawn,
+    Opened,
+    PhaseChanged,
+    Proposed,
+    Revealed,
+    RoundClosed,
+    RoundRequested,
+    Settled,
+    Tallied,
+)
+from contracts.protocol.messages import SCORE_LIMIT_MICRONATS, Opening, Reveal
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import ProposalTally, Standing
+from contracts.protocol.terms import Terms
+from contracts.protocol.views import AttestationView, ProposalView, RoundView, SealView, VoteView
+
+RoundMessage = Proposed | Opened | Committed | Revealed | Attested
+_MESSAGES: Mapping[Phase, tuple[type[RoundMessage], str]] = {
+    Phase.TRAINING: (Proposed, "proposal"),
+    Phase.OPENING: (Opened, "opening"),
+    Phase.COMMITTING: (Committed, "commit"),
+    Phase.REVEALING: (Revealed, "reveal"),
+    Phase.ATTESTING: (Attested, "attestation"),
+}
+
+
+class RoundChecks:
+    """The checks of one round. Everything here raises Disagreement at a wrong fact."""
+
+    def __init__(
+        self,
+        request: RoundRequested,
+        balances: Mapping[str, int],
+        terms: Terms,
+        facts: TaskFacts,
+        log: EventLog,
+        artifacts: ArtifactChecks,
+        signatures: SignatureChecks,
+        compare: Comparison,
+    ) -> None:
+        """``balances`` are the points of each seat's group at the request."""
+        self._task, self._number = request.task, request.round
+        self._balances = balances
+        self._terms = terms
+        self._facts = facts
+        self._log = log
+        self._artifacts = artifacts
+        self._signatures = signatures
+        self._compare = compare
+        self._proven: dict[Phase, set[str]] = {phase: set() for phase in _MESSAGES}
+        self._has_unproven = False
+        self.rests_on_silence = False
+        """Whether attestations that are missing or not proven could have given it another model."""
+        self.view = RoundView(
+            phase=Phase.REQUESTED,
+            parent_digest=request.parent_digest,
+            aggregate_digest=ZERO_DIGEST,
+            seed_block=request.seed_block,
+            seed=ZERO_DIGEST,
+            context=settlement.NO_CONTEXT,
+            deadline_unix_s=request.deadline_unix_s,
+            closed_unix_s=0,
+            is_voided=False,
+            seats=request.seats,
+            proposers=(),
+            voters=(),
+            seals=(),
+            proposals=(),
+            votes=(),
+            attestations=(),
+            results=(),
+        )
+
+    @property
+    def confirms_parent(self) -> bool:
+        """Whether most voters are proven to have signed a context of this round, and so its parent."""
+        voters = {node for nodes in self._proven.values() for node in nodes} & {*self.view.voters}
+        return settlement.is_majority(len(voters), len(self.view.voters))
+
+    # What nodes say
+
+    def message(self, event: RoundMessage, signer: str) -> None:
+        """Take a message of the node whose signing key is ``signer``."""
+        self._log.take()
+        view, node = self.view, event.node
+        phase, name = next((phase, name) for phase, (kind, name) in _MESSAGES.items() if kind is type(event))
+        self._same(f"the round of the {name}", self._number, event.round, node)
+        self._same(f"the phase of the {name}", view.phase, phase, node)
+        is_awaited = node in self._awaited() and self._log.now_unix_s <= view.deadline_unix_s
+        self._same(f"whether the round waits for the {name}", True, is_awaited, node)
+        if not isinstance(event, Opened | Revealed):
+            if self._signatures.message(event, signer, context=view.context):
+                self._proven[phase].add(node)
+            else:
+                self._has_unproven = True
+        match event:
+            case Proposed():
+                seals = sorted((*view.seals, SealView(node, event.seal)), key=_by_node)
+                self.view = replace(view, seals=tuple(seals))
+            case Opened():
+                self._open(event)
+            case Committed():
+                self._set_vote(VoteView(node, True, event.commitment, False, ()))
+            case Revealed():
+                self._reveal(event)
+            case Attested():
+                new = AttestationView(node, True, event.aggregate_digest, event.score_micronats)
+                attestations = tuple(new if each.node == node else each for each in view.attestations)
+                self.view = replace(view, attestations=attestations)
+
+    def _open(self, event: Opened) -> None:
+        view, node = self.view, event.node
+        (seal,) = (each.seal for each in view.seals if each.node == node)
+        opening = Opening(**vars(event), context=view.context)
+        self._same("the seal of the opened proposal", seal, opening.seal(view.parent_digest), node)
+        self._artifacts.report(self._number, node, event.report_digest)
+        proposals = (*view.proposals, ProposalView(node, event.adapter_digest, Standing.NONE, 0))
+        self.view = replace(
+            view,
+            seals=tuple(each for each in view.seals if each.node != node),
+            proposals=tuple(sorted(proposals, key=_by_node)),
+        )
+
+    def _reveal(self, event: Revealed) -> None:
+        view, node = self.view, event.node
+        try:
+            reveal = Reveal.parse(vars(event) | {"context": view.context})
+        except InvalidMessage as error:
+            fact, found = "the revealed scores", f"broken: {error}"
+            raise disagreement(
+                fact, expected="in range", found=found, round_number=self._number, node=node
+            ) from error
+        commitment = view.votes[view.voters.index(node)].commitment
+        self._same("the revealed scores' commitment", commitment, reveal.commitment, node)
+        self._same("the number of revealed scores", len(view.proposals), len(event.scores_micronats), node)
+        self._set_vote(VoteView(node, True, ZERO_DIGEST, True, event.scores_micronats))
+
+    def _set_vote(self, new: VoteView) -> None:
+        votes = tuple(new if each.node == new.node else each for each in self.view.votes)
+        self.view = replace(self.view, votes=votes)
+
+    def _answered(self, phase: Phase) -> Collection[str]:
+        view = self.view
+        opened = [each.node for each in view.proposals]
+        return {
+            Phase.TRAINING: [each.node for each in view.seals] + opened,
+            Phase.OPENING: opened,
+            Phase.COMMITTING: [each.node for each in view.votes if each.committed],
+            Phase.REVEALING: [each.node for each in view.votes if each.revealed],
+            Phase.ATTESTING: [each.node for each in view.attestations if each.attested],
+        }[phase]
+
+    def _awaited(self) -> tuple[str, ...]:
+        phase = self.view.phase
+        if phase in (Phase.OPENING, Phase.REVEALING):
+            asked = self._answered(Phase(phase - 1))
+        else:
+            asked = self.view.proposers if phase is Phase.TRAINING else self.view.voters
+        return settlement.ascending({*asked} - {*self._answered(phase)})
+
+    # What follows from it
+
+    def advance(self) -> None:
+        """End the phase."""
+        view, terms = self.view, self._terms
+        is_late = self._log.now_unix_s > view.deadline_unix_s
+        if view.phase is Phase.REQUESTED:
+            event = self._log.peek()
+            if is_seed_missed(self._facts, view.seed_block, self._log.block, event, is_late=is_late):
+                self.abort()
+            else:
+                self._draw()
+            return
+        if not is_late:
+            fact = f"the nodes whose {_MESSAGES[view.phase][1]} is missing when the phase ends early"
+            self._same(fact, (), self._awaited())
+        answers = len(self._answered(view.phase))
+        drawn = view.voters if view.phase >= Phase.COMMITTING else view.proposers
+        if view.phase is Phase.ATTESTING:
+            self._end_attesting()
+        elif not settlement.is_majority(answers, len(drawn)):
+            self._settle(Phase.ABORTED)
+        elif view.phase is Phase.TRAINING:
+            self._enter(Phase.OPENING, view.context, terms.revealing_s)
+        elif view.phase is Phase.OPENING:
+            opened = {each.node: each.adapter_digest for each in view.proposals}
+            self._enter(
+                Phase.COMMITTING, settlement.committing_context(view.context, opened), terms.committing_s
+            )
+        elif view.phase is Phase.COMMITTING:
+            self._enter(Phase.REVEALING, view.context, terms.revealing_s)
+        else:
+            self._tally()
+
+    def abort(self) -> None:
+        """Close the round with nobody at fault."""
+        self._close(Phase.ABORTED, ())
+
+    def _draw(self) -> None:
+        view, terms, at = self.view, self._terms, self._facts.deployment
+        seed = expected_seed(
+            self._facts, self._compare, self._number, view.seed_block, self._log.block, self._log.peek()
+        )
+        proposers, voters = settlement.draw(seed, view.seats, self._balances, terms.proposers, terms.voters)
+        self._log.expect(Drawn(self._task, self._number, seed, proposers, voters))
+        self.view = replace(
+            view,
+            seed=seed,
+            proposers=proposers,
+            voters=voters,
+            votes=tuple(VoteView(node, False, ZERO_DIGEST, False, ()) for node in voters),
+            attestations=tuple(AttestationView(node, False, ZERO_DIGEST, 0) for node in voters),
+        )
+        context = settlement.training_context(
+            chain_id=at.chain_id,
+            rounds_contract=at.rounds,
+            task=self._task,
+            round_number=self._number,
+            parent_digest=view.parent_digest,
+            seed=seed,
+            proposers=proposers,
+            voters=voters,
+        )
+        self._enter(Phase.TRAINING, context, terms.training_s)
+
+    def _tally(self) -> None:
+        view, nodes = self.view, tuple(self._answered(Phase.OPENING))
+        tallies = settlement.tally(nodes, view.voters, self._reveals(), self._terms.tolerance_micronats)
+        standings = tuple(each.standing for each in tallies)
+        effects = tuple(each.effect_micronats for each in tallies)
+        self._log.expect(Tallied(self._task, self._number, nodes, standings, effects))
+        digests = (each.adapter_digest for each in view.proposals)
+        self.view = replace(view, proposals=tuple(map(ProposalView, nodes, digests, standings, effects)))
+        self._check_accepted()
+        phase = settlement.phase_after_tally(tallies, len(view.proposers))
+        if phase.closed:
+            self._settle(phase)
+        else:
+            self._enter(phase, settlement.attesting_context(view.context, tallies), self._terms.attesting_s)
+
+    def _check_accepted(self) -> None:
+        try:
+            for each in self.view.proposals:
+                if each.accepted:
+                    self._artifacts.proposal(self._number, each.node, each.adapter_digest, accepted=True)
+        except Disagreement as found:
+            if found.wrong.suspect is not Suspect.NODE or not self._has_unproven:
+                raise
+            # No node is accused of what the endpoint may have made up.
+            raise Disagreement(found.wrong.model_copy(update={"suspect": Suspect.SIGNERS})) from found
+
+    def _end_attesting(self) -> None:
+        view, voters = self.view, len(self.view.voters)
+        said = {a.node: (a.aggregate_digest, a.score_micronats) for a in view.attestations if a.attested}
+        # With nothing pinned, keys are as much the endpoint's word as wallets are.
+        proven = [
+            said[n] for n in said if n in self._proven[Phase.ATTESTING] or not self._signatures.pinned.pins
+        ]
+        counts = Counter(digest for digest, _ in proven)
+        phase, aggregate_digest = settlement.outcome(said.values(), voters)
+        if aggregate_digest is not None and not settlement.is_majority(counts[aggregate_digest], voters):
+            raise disagreement(
+                "the number of proven attestations of the model",
+                expected=f"more than half of {voters}",
+                found=counts[aggregate_digest],
+                round_number=self._number,
+                suspect=Suspect.SIGNERS,
+            )
+        self.rests_on_silence = _possible_models(proven, voters) != {aggregate_digest}
+        if digest := next((d for d in counts if settlement.is_majority(counts[d], voters)), None):
+            self._compare.same(
+                "the aggregate that the quorum attested",
+                expected=self._artifacts.aggregate_digest(self._number, view.parent_digest, self._accepted()),
+                found=digest,
+                round_number=self._number,
+                suspect=Suspect.NODE,
+            )
+        if aggregate_digest is not None:
+            self._artifacts.aggregate_artifact(self._number, aggregate_digest)
+            self.view = replace(view, aggregate_digest=aggregate_digest)
+        self._settle(phase)
+
+    def _accepted(self) -> list[Accepted]:
+        accepted = [each for each in self.view.proposals if each.accepted]
+        effects = [each.effect_micronats for each in accepted]
+        weights = settlement.aggregation_weights(effects, self._artifacts.spec.aggregation)
+        return [
+            Accepted(p.node, p.adapter_digest, weight) for p, weight in zip(accepted, weights, strict=True)
+        ]
+
+    def _settle(self, phase: Phase) -> None:
+        view, opened = self.view, self._answered(Phase.OPENING)
+        tolerance_micronats = self._terms.tolerance_micronats
+        votes = settlement.Votes(view.proposers, view.voters, opened, self._reveals(), tolerance_micronats)
+        points = settlement.points(votes) if phase is Phase.FINAL else {}
+        faults = settlement.faults(
+            last_phase=view.phase,
+            proposers=view.proposers,
+            voters=view.voters,
+            sealed=self._answered(Phase.TRAINING),
+            opened=opened,
+            committed=self._answered(Phase.COMMITTING),
+            revealed=self._answered(Phase.REVEALING),
+            tallies=(ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals),
+        )
+        self._close(phase, settlement.results(points, faults))
+
+    def _close(self, phase: Phase, results: tuple[settlement.Result, ...]) -> None:
+        self._enter(phase, self.view.context, None)
+        view = self.view = replace(self.view, results=results, closed_unix_s=self._log.now_unix_s)
+        nodes, points = tuple(each.node for each in results), tuple(each.points for each in results)
+        self._log.expect(Settled(self._task, self._number, nodes, points, tuple(r.fault for r in results)))
+        self._log.expect(RoundClosed(self._task, self._number, phase, model_after(view), view.closed_unix_s))
+
+    def _enter(self, phase: Phase, context: str, length_s: int | None) -> None:
+        deadline_unix_s = 0 if length_s is None else self._log.now_unix_s + length_s
+        self.view = replace(self.view, phase=phase, context=context, deadline_unix_s=deadline_unix_s)
+        self._log.expect(PhaseChanged(self._task, self._number, phase, context, deadline_unix_s))
+
+    def finish(self) -> RoundView:
+        """When no event of the round is left: check its other adapters, and what the lens shows."""
+        for each in self.view.proposals:
+            if not each.accepted:
+                self._artifacts.proposal(self._number, each.node, each.adapter_digest, accepted=False)
+        # Whether it is voided shows only later.
+        shown = replace(self._facts.rounds[self._number], is_voided=False)
+        self._compare.same_fields("Lens.roundOf", self.view, shown, self._number)
+        return self.view
+
+    def _reveals(self) -> settlement.Reveals:
+        return {each.node: each.scores_micronats for each in self.view.votes if each.revealed}
+
+    def _same(self, fact: str, expected: object, found: object, node: str | None = None) -> None:
+        self._compare.same(fact, expected=expected, found=found, round_number=self._number, node=node)
+
+
+def model_after(view: RoundView) -> str:
+    """The digest that the next round starts from."""
+    return view.aggregate_digest if view.phase is Phase.FINAL else view.parent_digest
+
+
+def _possible_models(attestations: list[tuple[str, int]], voters: int) -> set[str | None]:
+    """What could be final if the other voters attested too; None for nothing."""
+    return {
+        settlement.outcome(attestations + [(digest, score)] * (voters - len(attestations)), voters)[1]
+        for digest in {ZERO_DIGEST, *(digest for digest, _ in attestations)}
+        for score in (-SCORE_LIMIT_MICRONATS, SCORE_LIMIT_MICRONATS)
+    }
+
+
+def _by_node(part: SealView | ProposalView) -> int:
+    return int(part.node, 16)

@@ -1,0 +1,89 @@
+"""Checks the seeds of draws as far as the chain and the source of randomness allow, and reports the rest."""
+
+from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.facts import TaskFacts
+from collegium.verify.verdict import Suspect
+from contracts.protocol.events import Drawn, Event, RoundRequested
+
+_SEED_WINDOW_BLOCKS = 256
+"""The EVM remembers the hashes of so many blocks."""
+
+
+def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
+    """Record in the verdict what cannot be checked about any seed of this task."""
+    deployment, semantics = facts.deployment, facts.block_semantics
+    if deployment.has_custom_randomness:
+        compare.unchecked(
+            f"whether anybody can predict or choose the seeds: {deployment.randomness} is the consortium's "
+            "own source of randomness. Its code has the hash in the deployment file, but what that code "
+            "does, its storage and the contracts it calls are unknown to the verifier"
+        )
+    if not semantics.hashes_match:
+        differing = "blockhash" if semantics.numbers_match else "block.number and blockhash"
+        compare.unchecked(
+            f"the seeds against the chain's blocks: the endpoint claims that contracts see other values of "
+            f"{differing} than its RPC reports, as on Arbitrum and Orbit chains. If chain "
+            f"{deployment.chain_id} is no such chain, the endpoint lies: ask another"
+        )
+
+
+def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | None) -> int:
+    """Return the seed block of a request; the event's own where it is not a block number of the RPC."""
+    if not facts.block_semantics.numbers_match and isinstance(event, RoundRequested):
+        return event.seed_block
+    return request_block + 1
+
+
+def is_seed_missed(
+    facts: TaskFacts, seed_block: int, block: int, event: Event | None, *, is_late: bool
+) -> bool:
+    """Return whether the seed was lost, or still pending after the deadline, when Requested ended.
+
+    Args:
+        facts: What the endpoint reported.
+        seed_block: The seed block in the round's request.
+        block: The block in which the phase ends.
+        event: The event that ends it.
+        is_late: Whether the phase's deadline has passed.
+    """
+    if facts.deployment.has_custom_randomness or not facts.block_semantics.numbers_match:
+        # When a seed expires does not follow from the RPC's block numbers.
+        return not isinstance(event, Drawn)
+    return block > seed_block + _SEED_WINDOW_BLOCKS or (is_late and block <= seed_block)
+
+
+def expected_seed(
+    facts: TaskFacts, compare: Comparison, round_number: int, seed_block: int, block: int, event: Event | None
+) -> str:
+    """Return the seed that a draw must have used.
+
+    Args:
+        facts: What the endpoint reported.
+        compare: Collects the facts that agree, and those that cannot be checked.
+        round_number: The round that is drawn.
+        seed_block: The seed block in the round's request.
+        block: The block of the draw.
+        event: The next event of that block.
+
+    Raises:
+        Disagreement: The draw is too early or missing, or the source of randomness reports another seed.
+    """
+    if facts.block_semantics.numbers_match and not facts.deployment.has_custom_randomness:
+        compare.require("the draw comes after the seed's block", block > seed_block, round_number)
+        if facts.block_semantics.hashes_match:
+            return facts.blocks[seed_block].hash
+    if not isinstance(event, Drawn):
+        found = event and type(event).__name__
+        raise disagreement("the next event", expected="Drawn", found=found, round_number=round_number)
+    if (reported := facts.reported_seeds.get(seed_block)) is None:
+        compare.unchecked(f"round {round_number}: the seed: the source of randomness no longer reports it")
+    else:
+        compare.same(
+            "the seed, according to the source of randomness",
+            expected=reported,
+            found=event.seed,
+            round_number=round_number,
+            # A consortium's own contract may have changed a seed; the committed one cannot.
+            suspect=Suspect.DEPLOYMENT if facts.deployment.has_custom_randomness else Suspect.ENDPOINT,
+        )
+    return event.seed

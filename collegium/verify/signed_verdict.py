@@ -1,0 +1,78 @@
+"""A validator's verdict on one closed round: lines of text, and their signature (EIP-191) as the last line.
+
+The file is the very text that is signed, and has one spelling. So a person, this module and ``cast`` read the
+same from it.
+"""
+
+import os
+from pathlib import Path
+from typing import Literal, Self
+
+from pydantic import ValidationError
+
+from collegium.verify.errors import BadInput
+from collegium.verify.verdict import Checkpoint
+from contracts.errors import InvalidMessage
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.messages import Address, TaskNumber
+from contracts.protocol.signatures import personal_digest, recover_signer, sign
+from contracts.sanitize import first_fault
+
+_TEXT = """Collegium verdict, version 1
+validator: {validator}
+chain: {chain}
+contract: {contract}
+task: {task}
+round: {round}
+block: {block}
+block_hash: {block_hash}
+model_digest: {model_digest}
+result: {result}"""
+_MOST_BYTES = 1024
+
+
+class SignedVerdict(Checkpoint):
+    """What a validator says of a round that a certain block closed."""
+
+    validator: Address
+    chain: int
+    contract: Address
+    """The rounds contract."""
+    task: TaskNumber
+    result: Literal["ok", "wrong"]
+
+    @property
+    def text(self) -> str:
+        """What is signed."""
+        return _TEXT.format(**self.model_dump())
+
+    def is_about(self, deployment: Deployment, task: int) -> bool:
+        """Whether it speaks of that task on that chain."""
+        return (self.chain, self.contract, self.task) == (deployment.chain_id, deployment.rounds, task)
+
+    def to_file(self, private_key: str) -> bytes:
+        """The text and its signature."""
+        return f"{self.text}\n{sign(personal_digest(self.text), private_key)}\n".encode()
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """The verdict in a file that anybody may have made.
+
+        Raises:
+            BadInput: it cannot be read, is no verdict, or is not signed by the validator that it names.
+        """
+        try:
+            # A named pipe would be waited for.
+            with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+                data = os.read(file.fileno(), _MOST_BYTES)
+            text, _, signature = data.decode("ascii", errors="replace").removesuffix("\n").rpartition("\n")
+            verdict = cls.model_validate(dict(line.partition(": ")[::2] for line in text.split("\n")[1:]))
+            if text != verdict.text or not signature.isalnum() or len(data) == _MOST_BYTES:
+                raise BadInput(f"{path} is no verdict: it is not written as one")
+            if recover_signer(personal_digest(text), signature) != verdict.validator:
+                raise BadInput(f"{path} is not signed by the validator that it names")
+        except ValidationError as error:
+            raise BadInput(f"{path} is no verdict: {first_fault(error)}") from error
+        except (OSError, InvalidMessage) as error:
+            raise BadInput(f"{path} is no verdict: {error}") from error
+        return verdict

@@ -1,0 +1,70 @@
+"""The keys that a validator pins: a text file that it made itself."""
+
+from dataclasses import dataclass, field
+
+from eth_utils.address import is_address, to_checksum_address
+
+from collegium.verify.errors import BadInput
+from contracts.protocol.events import CouncilChanged
+from contracts.protocol.settlement import ascending
+
+
+@dataclass
+class Signers:
+    """Whom a validator knows without asking an endpoint; by default, nobody."""
+
+    council: CouncilChanged | None = None
+    """The founding one. A later one would not do: a made-up council could admit nodes and hand over to it."""
+    nodes: dict[str, set[str]] = field(default_factory=dict)
+    """Node → the signing keys that it has or had."""
+    wallets: dict[str, set[str]] = field(default_factory=dict)
+    """What is or was a contract wallet → the keys that may each sign for it, if any are known."""
+
+    @property
+    def pins(self) -> tuple[str, ...]:
+        """Which of the two it pins."""
+        return tuple(name for name, known in (("council", self.council), ("nodes", self.nodes)) if known)
+
+
+def parse_signers(text: str) -> Signers:
+    """Lines of ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET [KEY]``; comments after ``#``.
+
+    Raises:
+        BadInput: a line has anything else, or neither a council nor a node is named.
+    """
+    signers = Signers()
+    for number, line in enumerate(text.splitlines(), start=1):
+        try:
+            match line.partition("#")[0].split():
+                case []:
+                    pass
+                case ["council", threshold, *members]:
+                    if signers.council is not None:
+                        raise ValueError("a second council; name only the founding one")
+                    signers.council = _council(threshold, members)
+                case ["wallet", wallet, *key] if len(key) <= 1:
+                    signers.wallets.setdefault(_account(wallet), set()).update(map(_account, key))
+                case [node, key]:
+                    signers.nodes.setdefault(_account(node), set()).add(_account(key))
+                case _:
+                    raise ValueError("not 'council THRESHOLD MEMBER…', 'NODE KEY' or 'wallet WALLET [KEY]'")
+        except ValueError as error:
+            raise BadInput(f"line {number} of the signers' file: {error}") from error
+    if signers.council is None and not signers.nodes:
+        raise BadInput("the signers' file names neither a council nor a node")
+    return signers
+
+
+def _council(threshold: str, members: list[str]) -> CouncilChanged:
+    distinct = ascending(set(map(_account, members)))
+    if len(distinct) != len(members):
+        raise ValueError("a member is named twice")
+    if not threshold.isdecimal() or not 1 <= int(threshold) <= len(members):
+        raise ValueError("the threshold comes first, and is from 1 to the number of members")
+    return CouncilChanged(distinct, int(threshold))
+
+
+def _account(word: str) -> str:
+    if not is_address(word):
+        raise ValueError("an account is 0x and 40 hex digits")
+    return to_checksum_address(word)

@@ -1,0 +1,238 @@
+"""Follows one task: approvals, requests and their seats, points, pauses and its end."""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache
+
+from collegium.verify.adapters import ArtifactChecks
+from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.event_log import EventLog
+from collegium.verify.facts import Call, TaskFacts
+from collegium.verify.registry import RegistryChecks
+from collegium.verify.rounds import RoundChecks, RoundMessage, model_after
+from collegium.verify.seeds import expected_seed_block
+from collegium.verify.signed import SignatureChecks
+from contracts.protocol import settlement
+from contracts.protocol.events import (
+    Approved,
+    Revoked,
+    RoundRequested,
+    RoundVoided,
+    Settled,
+    TaskCancelled,
+    TaskEnded,
+    TaskPauseChanged,
+)
+from contracts.protocol.governance_actions import Cancel, Pause, Unpause
+from contracts.protocol.phase import Phase
+from contracts.protocol.terms import IDLE_S, Terms
+from contracts.protocol.views import RoundView, TaskView
+
+
+class TaskChecks:
+    """The task as the events leave it. Everything here raises Disagreement at a wrong fact."""
+
+    def __init__(
+        self,
+        terms: Terms,
+        facts: TaskFacts,
+        log: EventLog,
+        registry: RegistryChecks,
+        read_spec: Callable[[], ArtifactChecks],
+        signatures: SignatureChecks,
+        compare: Comparison,
+    ) -> None:
+        self.view = TaskView(terms, log.now_unix_s, 0, 0, 0, 0, False, False, terms.genesis_digest, ())
+        self.rounds: list[RoundView] = []
+        """Those that agree, from the first on."""
+        self.open_round: RoundChecks | None = None
+        self.unconfirmed_rounds: list[int] = []
+        self.has_proven_approval = False
+        self.points: Counter[int] = Counter()
+        """By group."""
+        self._number = facts.task
+        self._facts = facts
+        self._log = log
+        self._registry = registry
+        # Not before the approvals: these say who answers for a broken spec.
+        self._read_spec = cache(read_spec)
+        self._signatures = signatures
+        self._compare = compare
+        self._aborts_in_a_row = 0
+        self._idle_since_unix_s = max(log.now_unix_s, terms.not_before_unix_s)
+
+    @property
+    def earned(self) -> int:
+        """The sum of the balances above 0."""
+        return sum(max(0, balance) for balance in self.points.values())
+
+    # What nodes do
+
+    def approval(self, event: Approved | Revoked) -> None:
+        """Take an approval of all the terms, or its revocation."""
+        node, view = self._registry.node(event.node), self.view
+        self._log.take()
+        is_proven = self._signatures.message(event, node.signer, terms_digest=view.terms.digest)
+        approved = {*view.approved} - {node.node}
+        if isinstance(event, Approved):
+            self._compare.require("a node that approves is admitted", node.admitted)
+            approved.add(node.node)
+            self.has_proven_approval |= is_proven
+        self.view = replace(view, approved=settlement.ascending(approved))
+
+    def request(self, may_sit: Callable[[str], bool]) -> None:
+        """Open the next round; ``may_sit`` is the task's gate."""
+        view, terms, log = self.view, self.view.terms, self._log
+        number, now = view.rounds_requested + 1, log.now_unix_s
+        is_barred = self.open_round or view.is_paused or view.is_over or now < terms.not_before_unix_s
+        self._compare.require("the task may open a round", not is_barred, number)
+        groups = {
+            node.node: node.group
+            for node in map(self._registry.node, view.approved)
+            if node.admitted and may_sit(node.node)
+            if node.admitted_unix_s <= max(view.created_unix_s, now - terms.notice_s)
+        }
+        seats = settlement.seats(groups, number)
+        seed_block = expected_seed_block(self._facts, log.block, log.peek())
+        request = RoundRequested(
+            self._number, number, view.parent_digest, seed_block, now + terms.training_s, seats
+        )
+        log.expect(request)
+        self._compare.require("the seats are enough", len(seats) >= terms.min_seats, number)
+        balances = {node: self.points[groups[node]] for node in seats}
+        self.open_round = RoundChecks(
+            request, balances, terms, self._facts, log, self._read_spec(), self._signatures, self._compare
+        )
+        self.view = replace(view, rounds_requested=number)
+
+    def message(self, event: RoundMessage) -> None:
+        """Take a message of the open round."""
+        checks = self._require_open(event.round)
+        checks.message(event, self._registry.node(event.node).signer)
+        if self.unconfirmed_rounds and checks.confirms_parent:
+            self.unconfirmed_rounds.clear()
+
+    # What anyone does
+
+    def advance(self, number: int) -> None:
+        """End the open round's phase."""
+        checks = self._require_open(number)
+        # No event says "expired": it is a close without faults that the task's end follows.
+        is_blameless = self._log.peek(1) == Settled(self._number, number, (), (), ())
+        is_aborted = getattr(self._log.peek(), "phase", None) is Phase.ABORTED
+        if self._is_idle() and is_aborted and is_blameless and isinstance(self._log.peek(3), TaskEnded):
+            self.expire()
+            return
+        checks.advance()
+        if checks.view.phase.closed:
+            self._aborts_in_a_row += 1
+            self._close(checks)
+            has_no_draw = not checks.view.proposers
+            must_pause = has_no_draw or self._aborts_in_a_row == settlement.ABORTS_UNTIL_PAUSE
+            if must_pause and not self.view.is_over:
+                self._set_paused(True)
+
+    def expire(self) -> None:
+        """End a task that has stood still."""
+        self._compare.require(
+            "a task that expires has stood still", self._is_idle() and not self.view.is_over
+        )
+        self._abort()
+        if not self.view.is_over:
+            self._end()
+
+    # What the council orders
+
+    def order(self, action: Pause | Unpause | Cancel) -> None:
+        """Pause, unpause or cancel the task."""
+        self._compare.require("a task that takes an order is not over", not self.view.is_over)
+        match action:
+            case Pause():
+                self._set_paused(True)
+                self._abort()
+            case Unpause():
+                self._set_paused(False)
+                self._aborts_in_a_row = 0
+            case Cancel():
+                self.view = replace(self.view, is_cancelled=True)
+                self._log.expect(TaskCancelled(self._number))
+                if self.open_round is None:
+                    self._end()
+
+    def void(self, number: int) -> None:
+        """Take a final round's points back."""
+        self._compare.require("a round that is voided is closed", number <= len(self.rounds), number)
+        view = self.rounds[number - 1]
+        is_in_time = self._log.now_unix_s < view.closed_unix_s + self.view.terms.appeal_s
+        may_void = view.phase is Phase.FINAL and not view.is_voided and is_in_time
+        self._compare.require("the round may be voided", may_void, number)
+        self.rounds[number - 1] = replace(view, is_voided=True)
+        self._credit(view, -1)
+        self._log.expect(RoundVoided(self._number, number))
+
+    # When all events are played
+
+    def finish(self) -> None:
+        """Compare with what the lens shows."""
+        self._read_spec()
+        if self.open_round is not None:
+            self.rounds.append(self.open_round.finish())
+        for number, view in enumerate(self.rounds, start=1):
+            shown = self._facts.rounds[number]
+            self._compare.same_fields("Lens.roundOf.is_voided", view.is_voided, shown.is_voided, number)
+        for number in self.unconfirmed_rounds:
+            other = "rejected this model" if self.rounds[number - 1].phase is Phase.FINAL else "made it final"
+            self._compare.unchecked(
+                f"round {number}: whether the endpoint hides attestations: those that are missing or not "
+                f"proven could have {other}. Do not rely on a single endpoint"
+            )
+        self._compare.same_fields("Lens.taskOf", self.view, self._facts.view)
+
+    def answers(self) -> dict[Call, object]:
+        """What the other views have to say now."""
+        points = {
+            Call("Rounds", "pointsOf", (self._number, g)): self.points[g] for g in self._registry.owners
+        }
+        return {**points, Call("Rounds", "earnedOf", (self._number,)): self.earned}
+
+    # Steps
+
+    def _require_open(self, number: int) -> RoundChecks:
+        if self.open_round is None:
+            raise disagreement("the request", expected="in the events", found=None, round_number=number)
+        return self.open_round
+
+    def _is_idle(self) -> bool:
+        return self._log.now_unix_s > self._idle_since_unix_s + IDLE_S + self.view.terms.longest_round_s
+
+    def _abort(self) -> None:
+        if self.open_round is not None:
+            self.open_round.abort()
+            self._close(self.open_round)
+
+    def _close(self, checks: RoundChecks) -> None:
+        closed = checks.finish()
+        self.open_round = None
+        self.rounds.append(closed)
+        if checks.rests_on_silence:
+            self.unconfirmed_rounds.append(len(self.rounds))
+        self._credit(closed, 1)
+        self.view = replace(self.view, rounds_closed=len(self.rounds), parent_digest=model_after(closed))
+        if closed.phase is not Phase.ABORTED:
+            self.view = replace(self.view, rounds_played=self.view.rounds_played + 1)
+            self._aborts_in_a_row, self._idle_since_unix_s = 0, closed.closed_unix_s
+        if self.view.is_cancelled or self.view.rounds_played == self.view.terms.rounds:
+            self._end()
+
+    def _credit(self, view: RoundView, sign: int) -> None:
+        for result in view.results:
+            self.points[self._registry.node(result.node).group] += sign * result.points
+
+    def _set_paused(self, is_paused: bool) -> None:
+        self.view = replace(self.view, is_paused=is_paused)
+        self._log.expect(TaskPauseChanged(self._number, is_paused))
+
+    def _end(self) -> None:
+        self.view = replace(self.view, ended_unix_s=self._log.now_unix_s)
+        self._log.expect(TaskEnded(self._number, self.view.ended_unix_s))

@@ -1,0 +1,126 @@
+"""``collegium verdicts``: count what validators have signed about a round, without any artifact."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from eth_utils.address import is_address, to_checksum_address
+from rich.console import Console
+
+from collegium.chain.errors import ChainError
+from collegium.verify.command import (
+    DeploymentOption,
+    ExitCode,
+    NoVerdictOnError,
+    RpcUrlsOption,
+    TaskOption,
+    TimeoutOption,
+    bytes_of,
+    time_limit,
+)
+from collegium.verify.comparison import Comparison, Disagreement
+from collegium.verify.endpoints import Endpoints
+from collegium.verify.errors import BadInput, CannotVerify
+from collegium.verify.output import heading, say
+from collegium.verify.signed_verdict import SignedVerdict
+from collegium.verify.verdict import Checkpoint
+from contracts.protocol.deployment import Deployment
+
+app = typer.Typer(help="Check and count the signed verdicts of validators.", add_completion=False)
+
+
+@app.callback(invoke_without_command=True)
+def verdicts(
+    task: TaskOption,
+    rpc_url: RpcUrlsOption,
+    deployment: DeploymentOption,
+    folder: Annotated[Path, typer.Option(help="The verdicts that you have collected.")],
+    validator: Annotated[
+        list[str], typer.Option(help="The account of a validator that you trust; repeat it.")
+    ],
+    at_least: Annotated[
+        int | None, typer.Option(min=1, help="How many must say ok; without it, all.")
+    ] = None,
+    round_number: Annotated[
+        int | None, typer.Option("--round", min=1, help="Without it, the last closed round.")
+    ] = None,
+    timeout_s: TimeoutOption = 3600.0,
+) -> None:
+    """Say whether enough validators have signed that a round is ok.
+
+    Exit code: 0 enough, 1 one of them objects, 2 too few or no answer, 4 timed out.
+    """
+    with NoVerdictOnError(as_json=False), time_limit(timeout_s):
+        if not all(map(is_address, validator)):
+            raise BadInput("--validator takes an account: 0x and 40 hex digits")
+        trusted = {str(to_checksum_address(each)) for each in validator}
+        at = Deployment.parse(bytes_of(deployment))
+        closed = _closed_up_to(round_number, Endpoints(rpc_url, at), task)
+        asked = closed[max(closed)]
+        agreeing = set()
+        for verdict in _that_count(folder, trusted, at, task, closed, wants_last=round_number is None):
+            # Also of an earlier round: a watcher signs nothing after a wrong one.
+            if (verdict.result, verdict.model_digest) != ("ok", closed[verdict.round].model_digest):
+                said = f"round {verdict.round} is {verdict.result} with model {verdict.model_digest}"
+                shown = f"the endpoint shows {closed[verdict.round].model_digest}"
+                say(Console(), f"WRONG: {verdict.validator} signed that {said}; {shown}", "bold red")
+                raise typer.Exit(ExitCode.WRONG_FACT)
+            if verdict.round == asked.round:
+                agreeing.add(verdict.validator)
+        for account in sorted(trusted):
+            say(Console(), f"{account}  {'ok' if account in agreeing else 'no verdict'}", "default")
+        count = f"{len(agreeing)} of {len(trusted)} validators signed round {asked.round}"
+        if len(agreeing) < (at_least or len(trusted)):
+            raise CannotVerify(f"{count}; needed: {at_least or len(trusted)}")
+        say(Console(), f"ok: {count} with model {asked.model_digest}", "green")
+
+
+def _closed_up_to(last: int | None, endpoints: Endpoints, task: int) -> dict[int, Checkpoint]:
+    """Every round from the first to ``last``. Raises ChainError: the endpoints do not show them alike."""
+    try:
+        facts = endpoints.task(task, Comparison())
+    except Disagreement as found:
+        raise ChainError(found.wrong.sentence) from found
+    say(Console(), heading(task, facts.block, endpoints.block_time_unix_s), "bold")
+    last = last or facts.view.rounds_closed or 1
+    closed = {each.round: each for each in facts.checkpoints if 1 <= each.round <= last}
+    if len(closed) != last:
+        raise ChainError(f"the endpoint does not show round {last} and all before it as closed")
+    return closed
+
+
+def _that_count(
+    folder: Path,
+    trusted: set[str],
+    at: Deployment,
+    task: int,
+    closed: Mapping[int, Checkpoint],
+    *,
+    wants_last: bool,
+) -> Iterator[SignedVerdict]:
+    """The trusted verdicts on these rounds. Other files end nothing: anybody may have put them there.
+
+    Raises:
+        ChainError: the last round is wanted, and a trusted validator knows a later one.
+    """
+    for file in sorted(folder.iterdir()):
+        try:
+            verdict = SignedVerdict.read(file)
+            if verdict.validator not in trusted:
+                raise BadInput(f"{file} is by {verdict.validator}, which is no --validator")
+            if not verdict.is_about(at, task):
+                raise BadInput(f"{file} is about another chain, contract or task")
+            if wants_last and verdict.round > max(closed):
+                raise ChainError(
+                    f"{verdict.validator} signed round {verdict.round}, and the endpoint shows none after "
+                    f"round {max(closed)}: ask another endpoint, or name the --round"
+                )
+            if verdict.round not in closed:
+                raise BadInput(f"{file} is about round {verdict.round}, a later one")
+            if verdict.block_hash != closed[verdict.round].block_hash:
+                raise BadInput(f"{file} says {verdict.result} of another block than the endpoint shows")
+        except BadInput as error:
+            say(Console(), f"not counted: {error}", "yellow")
+        else:
+            yield verdict

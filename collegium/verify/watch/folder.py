@@ -1,0 +1,95 @@
+"""A watcher's folder: its verdicts, its status and its cache. Every method may raise OSError."""
+
+import fcntl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from pydantic import ValidationError
+
+from collegium.system.files import PARTIAL, write_whole
+from collegium.verify.cache import Cache
+from collegium.verify.errors import BadInput
+from collegium.verify.signed_verdict import SignedVerdict
+from collegium.verify.watch.status import Status
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.signatures import address_of
+from contracts.sanitize import first_fault
+
+MOST_WITHDRAWN = 10_000
+"""An endpoint can make up a reorganisation for every check."""
+
+
+@contextmanager
+def open_folder(path: Path, deployment: Deployment, task: int, private_key: str) -> Iterator["Folder"]:
+    """The folder at ``path``, made if need be, for this process alone.
+
+    Raises:
+        BadInput: it is in use, damaged, or of another task or key; or the key is none.
+    """
+    try:
+        validator = address_of(private_key)
+    except ValueError:
+        raise BadInput("the key file holds a number that is no private key") from None
+    for name in ("verdicts", "withdrawn"):
+        (path / name).mkdir(parents=True, exist_ok=True)
+    with (path / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            raise BadInput(f"another watcher uses {path}") from error
+        for left in (*path.glob(f"{PARTIAL}*"), *path.glob(f"verdicts/{PARTIAL}*")):
+            left.unlink()
+        new = Status(chain=deployment.chain_id, contract=deployment.rounds, task=task, validator=validator)
+        yield Folder(path, new, private_key)
+
+
+class Folder:
+    """Made by ``open_folder``. ``verdicts`` are those that stand."""
+
+    def __init__(self, path: Path, new: Status, private_key: str) -> None:
+        self._path = path
+        self._private_key = private_key
+        self.cache = Cache(path / "cache")
+        self.verdicts = {SignedVerdict.read(file): file for file in path.glob("verdicts/*.txt")}
+        try:
+            self.status = Status.model_validate_json((path / "status.json").read_bytes())
+        except FileNotFoundError:
+            self.status = new
+        except ValidationError as error:
+            raise BadInput(f"{path / 'status.json'} is damaged, delete it: {first_fault(error)}") from error
+        for name in ("chain", "contract", "task", "validator"):
+            if any(getattr(each, name) != getattr(new, name) for each in (self.status, *self.verdicts)):
+                raise BadInput(f"{path} is the folder of another {name}: take a new one")
+
+    def save_status(self) -> None:
+        """Write the status, and the metrics that follow from it."""
+        write_whole(self._path / "status.json", self.status.model_dump_json(indent=2).encode())
+        write_whole(self._path / "metrics.prom", self.status.metrics().encode())
+
+    def signed_before(self, verdict: SignedVerdict) -> SignedVerdict | None:
+        """What was signed of the same round and block, withdrawn or not. Raises BadInput: it is damaged."""
+        files = (self._file(name, verdict) for name in ("verdicts", "withdrawn"))
+        return next((SignedVerdict.read(file) for file in files if file.exists()), None)
+
+    def sign(self, verdict: SignedVerdict) -> None:
+        """Sign a verdict and let it stand."""
+        file = self._file("verdicts", verdict)
+        write_whole(file, verdict.to_file(self._private_key))
+        self.verdicts[verdict] = file
+        self._file("withdrawn", verdict).unlink(missing_ok=True)
+
+    def require_room(self) -> None:
+        """Raises BadInput: no more verdicts may be withdrawn."""
+        withdrawn = self._path / "withdrawn"
+        if len(list(withdrawn.iterdir())) >= MOST_WITHDRAWN:
+            raise BadInput(f"{withdrawn} is full: ask another endpoint, and move these files away")
+
+    def withdraw(self, verdict: SignedVerdict) -> None:
+        """Put aside a verdict whose block has left the chain."""
+        self.verdicts.pop(verdict).replace(self._file("withdrawn", verdict))
+
+    def _file(self, name: str, verdict: SignedVerdict) -> Path:
+        # With the validator in the name, the verdicts of many can be copied into one folder.
+        stem = f"task-{verdict.task}-round-{verdict.round}-{verdict.validator}-{verdict.block_hash}"
+        return self._path / name / f"{stem}.txt"

@@ -1,0 +1,45 @@
+"""A watcher's life: check, wait, check again."""
+
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+
+import typer
+
+from collegium.verify.command import ExitCode
+from collegium.verify.watch.watcher import Watcher
+from contracts.sanitize import printable
+
+_MOST_INTERVALS = 8
+
+
+def keep_watching(
+    watcher: Watcher,
+    interval_s: float,
+    *,
+    once: bool,
+    exit_on_wrong: bool,
+    wait: Callable[[float], None] = time.sleep,
+) -> ExitCode:
+    """Check for ever, unless one of the two flags ends it. Raises OSError: the folder failed."""
+    status = watcher.status
+    log(f"watching task {status.task} as {status.validator}")
+    intervals = 1
+    while True:
+        watcher.check(int(time.time()))
+        if status.wrong is not None and (once or exit_on_wrong):
+            log(f"WRONG: {status.wrong.sentence}")
+            return ExitCode.WRONG_FACT
+        if once:
+            log(
+                f"ok: {status.verified_rounds} closed rounds" if status.ok else f"no verdict: {status.outage}"
+            )
+            return ExitCode.OK if status.ok else ExitCode.NO_VERDICT
+        # In trouble every check reads all events, and may fetch a bad artifact again.
+        intervals = 1 if status.ok else min(2 * intervals, _MOST_INTERVALS)
+        wait(intervals * interval_s)
+
+
+def log(line: str) -> None:
+    """Print one line with the time."""
+    typer.echo(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {printable(line)}")

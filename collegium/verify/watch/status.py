@@ -1,0 +1,80 @@
+"""What a watcher knows between two checks, the alerts that follow from a change of it, and its metrics."""
+
+from typing import Literal
+
+from pydantic import BaseModel, ConfigDict
+
+from collegium.verify.verdict import Suspect, WrongFact
+from contracts.sanitize import printable, shortened
+
+AlertKind = Literal["wrong", "outage", "reorganisation", "ok"]
+
+
+class Alert(BaseModel):
+    """Something that a person should hear of."""
+
+    kind: AlertKind
+    time_unix_s: int
+    text: str
+
+
+class Status(BaseModel):
+    """A wrong fact and an outage are kept apart: whoever is caught must not end the alarm by going silent."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    chain: int
+    contract: str
+    task: int
+    validator: str
+    checked_unix_s: int = 0
+    block_time_unix_s: int = 0
+    verified_rounds: int = 0
+    reorganisations: int = 0
+    wrong: WrongFact | None = None
+    outage: str | None = None
+    unsent: list[Alert] = []
+
+    @property
+    def ok(self) -> bool:
+        """Whether nothing is wrong and the last check came to its end."""
+        return self.wrong is None and self.outage is None
+
+    def change_to(self, wrong: WrongFact | None, outage: str | None) -> list[Alert]:
+        """Take what a check found; what is new in it is queued and returned."""
+        alerts = []
+        if wrong is not None and wrong != self.wrong:
+            alerts.append(self.alert("wrong", f"{wrong.sentence}; suspect {wrong.suspect.advice}"))
+        if outage is not None and self.outage is None:
+            alerts.append(self.alert("outage", f"no verdict, nobody is accused: {outage}"))
+        if wrong is None and outage is None and not self.ok:
+            alerts.append(self.alert("ok", "all facts agree again"))
+        self.wrong, self.outage = wrong, outage
+        return alerts
+
+    def alert(self, kind: AlertKind, text: str) -> Alert:
+        """Queue an alert. Of each kind only the newest waits, so that no flood pushes out another kind."""
+        # Chat programs make links and mentions of what an endpoint puts between < and >.
+        text = printable(shortened(text)).replace("<", "‹")
+        alert = Alert(kind=kind, time_unix_s=self.checked_unix_s, text=f"task {self.task}, {kind}: {text}")
+        self.unsent = [*(each for each in self.unsent if each.kind != kind), alert]
+        return alert
+
+    def metrics(self) -> str:
+        """All of it in Prometheus' text format."""
+        labels = f'chain="{self.chain}",contract="{self.contract}",task="{self.task}"'
+        lines = ["# TYPE collegium_verify_wrong gauge"]
+        for suspect in Suspect:
+            is_suspected = self.wrong is not None and self.wrong.suspect is suspect
+            lines.append(f'collegium_verify_wrong{{{labels},suspect="{suspect}"}} {is_suspected:d}')
+        for name, kind, value in (
+            ("outage", "gauge", self.outage is not None),
+            ("rounds", "gauge", self.verified_rounds),
+            ("reorganisations_total", "counter", self.reorganisations),
+            ("unsent_alerts", "gauge", len(self.unsent)),
+            ("check_timestamp_seconds", "gauge", self.checked_unix_s),
+            ("block_timestamp_seconds", "gauge", self.block_time_unix_s),
+        ):
+            lines.append(f"# TYPE collegium_verify_{name} {kind}")
+            lines.append(f"collegium_verify_{name}{{{labels}}} {value:d}")
+        return "\n".join(lines) + "\n"

@@ -1,0 +1,183 @@
+"""One check of a watcher: verify if there is news, sign what is certain, and alert.
+
+It knows a task only by its ``Verdict`` and by how many rounds are closed, and nothing of how a round is
+settled. It is handed the time.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from collegium.chain.errors import ChainError
+from collegium.verify.artifact_source import ArtifactSource
+from collegium.verify.checks import verify_at
+from collegium.verify.command import time_limit
+from collegium.verify.comparison import Comparison, Disagreement, disagreement
+from collegium.verify.endpoints import Endpoints
+from collegium.verify.errors import NO_VERDICT, ArtifactSourceFailed
+from collegium.verify.signed_verdict import SignedVerdict
+from collegium.verify.signers import Signers
+from collegium.verify.verdict import MISSING, Suspect, Verdict, WrongFact
+from collegium.verify.watch.folder import Folder
+from collegium.verify.watch.webhook import Webhook
+from contracts.protocol.deployment import Deployment
+from contracts.sanitize import printable, shortened
+
+VERIFY_AGAIN_S = 3600
+"""Also where no round has closed: money moves between rounds, and the count of rounds may be a lie."""
+
+
+@dataclass(frozen=True)
+class Watched:
+    """What a watcher verifies, and how patient it is."""
+
+    rpc_urls: Sequence[str]
+    source: ArtifactSource
+    deployment: Deployment
+    task: int
+    signers: Signers
+    confirmations: int
+    stale_s: float
+    timeout_s: float
+
+
+class Watcher:
+    """Watches one task; ``log`` takes a line for each thing that happens."""
+
+    def __init__(
+        self, watched: Watched, folder: Folder, webhook: Webhook | None, log: Callable[[str], None]
+    ) -> None:
+        self._watched = watched
+        self._folder = folder
+        self._webhook = webhook
+        self._log = log
+        self._verified_unix_s: int | None = None
+        self._notes: set[str] = set()
+        self.status = folder.status
+
+    def check(self, now_unix_s: int) -> None:
+        """Bring verdicts and status up to date, in the main thread. Raises OSError: the folder failed."""
+        status = self.status
+        status.checked_unix_s = now_unix_s
+        wrong, outage = status.wrong, None
+        try:
+            with time_limit(self._watched.timeout_s):
+                verdict = self._verify_news(now_unix_s)
+            if verdict is not None:
+                wrong = verdict.wrong or wrong
+                # Any other wrong fact is about this validator's own sources, and says nothing of a round.
+                if verdict.wrong is None or verdict.wrong.suspect is Suspect.NODE:
+                    self._publish(self._to_sign(verdict))
+                wrong, self._verified_unix_s = verdict.wrong, now_unix_s
+                if wrong is None and (doubted := self._doubted(verdict)):
+                    outage = (
+                        f"round {doubted[0]} is right only if {verdict.condition}: it is signed when most "
+                        "voters have gone on from it, or when a second --rpc-url says the same"
+                    )
+            if (age_s := now_unix_s - status.block_time_unix_s) > self._watched.stale_s:
+                outage = (
+                    f"the newest confirmed block is {age_s} s old: the chain or the endpoint stands still, "
+                    "or this machine's clock is ahead"
+                )
+        except Disagreement as found:
+            wrong = found.wrong
+        except NO_VERDICT as error:
+            outage = printable(shortened(str(error)))
+        self._report(wrong, outage)
+
+    def _verify_news(self, now_unix_s: int) -> Verdict | None:
+        """None if nothing is new. Raises ChainError, CannotVerify."""
+        watched = self._watched
+        endpoints = Endpoints(watched.rpc_urls, watched.deployment, watched.confirmations)
+        self.status.block_time_unix_s = endpoints.block_time_unix_s
+        last = max(self._folder.verdicts, key=lambda each: each.round, default=None)
+        if last is not None and endpoints.block < last.block:
+            raise ChainError(
+                f"an endpoint is behind: block {endpoints.block} is the newest that is confirmed, "
+                f"and the verdict on round {last.round} is of block {last.block}"
+            )
+        since = self._verified_unix_s
+        is_recent = since is not None and 0 <= now_unix_s - since < VERIFY_AGAIN_S
+        # Asked in any case: contracts that are not yet confirmed fail here, and are not called wrong.
+        if endpoints.is_last_closed(watched.task, last) and is_recent and self.status.ok:
+            return None
+        cache = self._folder.cache
+        verdict = verify_at(endpoints, watched.source, watched.task, watched.signers, Comparison(), cache)
+        if verdict.wrong and (verdict.wrong.suspect, verdict.wrong.found) == (Suspect.STORE, MISSING):
+            # A store may be late, or not mounted.
+            raise ArtifactSourceFailed(verdict.wrong.sentence)
+        for note in sorted(set(verdict.notes) - self._notes):
+            self._log(f"not checked: {note}")
+        self._notes = set(verdict.notes)
+        return verdict
+
+    def _to_sign(self, verdict: Verdict) -> list[SignedVerdict]:
+        """The closed rounds that agree, and the one in which nodes signed what cannot be right."""
+        agreed, doubted = range(1, len(verdict.rounds) + 1), self._doubted(verdict)
+        closed_rounds = [
+            SignedVerdict(
+                **closed.model_dump(),
+                validator=self.status.validator,
+                chain=self.status.chain,
+                contract=self.status.contract,
+                task=verdict.task,
+                result="ok" if closed.round in agreed else "wrong",
+            )
+            for closed in verdict.checkpoints
+            if closed.round in agreed or (verdict.wrong and verdict.wrong.round == closed.round)
+        ]
+        # A doubt is no reorganisation: what was signed before it stands.
+        return [each for each in closed_rounds if each.round not in doubted or each in self._folder.verdicts]
+
+    def _doubted(self, verdict: Verdict) -> range:
+        """The rounds whose model rests on the word of a single endpoint that it hides no attestation."""
+        if not verdict.unconfirmed_rounds or len(set(self._watched.rpc_urls)) > 1:
+            return range(0)
+        return range(verdict.unconfirmed_rounds[0], len(verdict.rounds) + 1)
+
+    def _publish(self, verdicts: list[SignedVerdict]) -> None:
+        """Let these verdicts stand, and no others.
+
+        Raises:
+            Disagreement: something else was signed of the same block before.
+            BadInput: the folder is full or damaged.
+        """
+        folder = self._folder
+        new = [each for each in verdicts if each not in folder.verdicts]
+        for verdict in new:
+            before = folder.signed_before(verdict)
+            if before is not None and before != verdict:
+                raise disagreement(
+                    f"the verdict for block {verdict.block_hash}",
+                    expected=f"{_summary(before)}, as was signed before",
+                    found=_summary(verdict),
+                    round_number=verdict.round,
+                )
+        if gone := folder.verdicts.keys() - set(verdicts):
+            folder.require_room()
+            self.status.reorganisations += 1
+            rounds = ", ".join(map(str, sorted(each.round for each in gone)))
+            text = f"the endpoint shows another history; withdrawn are the verdicts on round {rounds}"
+            self._log(self.status.alert("reorganisation", text).text)
+            # First the alert: after the files have moved, a restart would not know of it.
+            folder.save_status()
+            for verdict in gone:
+                folder.withdraw(verdict)
+        for verdict in new:
+            folder.sign(verdict)
+            self._log(f"signed round {verdict.round}: {_summary(verdict)}")
+        self.status.verified_rounds = sum(each.result == "ok" for each in verdicts)
+
+    def _report(self, wrong: WrongFact | None, outage: str | None) -> None:
+        for alert in self.status.change_to(wrong, outage):
+            self._log(alert.text)
+        if self._webhook is None:
+            self.status.unsent.clear()
+        elif self.status.unsent:
+            self._folder.save_status()
+            if failure := self._webhook.send(self.status):
+                self._log(f"the webhook failed ({failure}); the next check tries again")
+        self._folder.save_status()
+
+
+def _summary(verdict: SignedVerdict) -> str:
+    return f"{verdict.result} at block {verdict.block} with model {verdict.model_digest}"

@@ -1,0 +1,46 @@
+"""Sends a watcher's alerts to an address of the validator's choice."""
+
+import httpx
+
+from collegium.http.client import open_client
+from collegium.verify.command import time_limit
+from collegium.verify.errors import BadInput, TimedOut
+from collegium.verify.watch.status import Status
+
+_TIMEOUT_S = 10.0
+
+
+class Webhook:
+    """An address that takes JSON by POST. It may hold a secret, so no message repeats it.
+
+    Raises:
+        BadInput: it is no http(s) address.
+    """
+
+    def __init__(self, url: str) -> None:
+        try:
+            self._url = httpx.URL(url)
+        except httpx.InvalidURL:
+            self._url = httpx.URL()
+        if self._url.scheme not in ("http", "https") or not self._url.raw_host:
+            raise BadInput("--webhook-url is no http(s) address")
+
+    def send(self, status: Status) -> str | None:
+        """Send the waiting alerts in order and take them off the queue; returns why some remain."""
+        subject = status.model_dump(include={"chain", "contract", "task", "validator"})
+        while status.unsent:
+            body = subject | status.unsent[0].model_dump()
+            try:
+                with (
+                    time_limit(_TIMEOUT_S),
+                    open_client(timeout_s=_TIMEOUT_S) as client,
+                    client.stream("POST", self._url, json=body) as response,
+                ):
+                    if not response.is_success:
+                        return f"status {response.status_code}"
+            except httpx.TransportError as error:
+                return str(error)
+            except (httpx.HTTPError, httpx.InvalidURL, TimedOut, OSError, ValueError) as error:
+                return type(error).__name__
+            del status.unsent[0]
+        return None

@@ -1,0 +1,410 @@
+"""The council's orders: what can be ordered, what is signed of it, and the file that collects signatures.
+
+An order's words are made from its signed fields alone: whoever hands a member a file cannot make it read
+otherwise than it acts. Nothing here reads a chain, so who is a member is the caller's to know.
+"""
+
+import secrets
+from abc import abstractmethod
+from typing import Annotated, Any, ClassVar, Literal, Self, get_args
+
+from eth_abi.abi import decode
+from eth_utils.crypto import keccak
+from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
+
+from contracts.digests import Digest, digest_text
+from contracts.errors import ContractViolation, InvalidMessage
+from contracts.protocol.abi import ContractName
+from contracts.protocol.codec import UNREADABLE, encoded, field_types, typed
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.messages import Address, Domain, RoundNumber, TaskNumber, UnixSeconds
+from contracts.protocol.signatures import (
+    Member,
+    address_of,
+    is_canonical,
+    recover_signer,
+    sign,
+    struct_hash,
+    typed_digest,
+)
+from contracts.protocol.terms import DAY_S, Terms, time_text
+from contracts.sanitize import first_fault
+
+MAX_MEMBERS = 16
+LONGEST_VALIDITY_S = 30 * DAY_S
+"""The contract takes no order whose expiry lies further ahead."""
+
+MemberSignature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){0,1024}$")]
+"""A wallet's (ERC-1271) may have any length, even none."""
+
+
+class InvalidOrder(ContractViolation):
+    """An order is malformed, or is not for this deployment."""
+
+    code = "invalid_order"
+
+
+class _Frozen(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True, defer_build=True)
+
+
+class _Action(_Frozen):
+    """A call that only the council may make. The class's name is the EIP-712 type's and the function's."""
+
+    CONTRACT: ClassVar[ContractName]
+    PARAMETERS: ClassVar[str]
+    """As in the EIP-712 type, in the order of the fields."""
+
+    @abstractmethod
+    def sentences(self) -> tuple[str, ...]:
+        """What it does, in plain words; the first sentence can stand alone."""
+
+    @classmethod
+    def abi_types(cls) -> list[str]:
+        """The types of the function's parameters."""
+        return [parameter.split()[0] for parameter in cls.PARAMETERS.split(",")]
+
+    @classmethod
+    def selector(cls) -> bytes:
+        """The function's selector."""
+        return keccak(text=f"{cls.__name__[0].lower()}{cls.__name__[1:]}({','.join(cls.abi_types())})")[:4]
+
+    @property
+    def calldata(self) -> bytes:
+        """The call that the council's contract makes."""
+        return self.selector() + encoded(self.abi_types(), self._arguments())
+
+    def signed_values(self) -> list[object]:
+        """The values of ``PARAMETERS``."""
+        return self._arguments()
+
+    def _arguments(self) -> list[object]:
+        return [value for name, value in self if name != "kind"]
+
+
+class Admit(_Action):
+    """Admit a node."""
+
+    CONTRACT = "Registry"
+    PARAMETERS = "address node,address signer,uint64 group"
+
+    kind: Literal["admit"] = "admit"
+    node: Address
+    signer: Address
+    group: Annotated[int, Field(ge=1, lt=1 << 64)]
+
+    def sentences(self) -> tuple[str, ...]:
+        return (
+            f"Admit the node {self.node} to group {self.group}, with the signing key {self.signer}.",
+            "A group's nodes share one seat. Its first node owns it; any other needs the owner's consent.",
+        )
+
+
+class Dismiss(_Action):
+    """Dismiss a node."""
+
+    CONTRACT = "Registry"
+    PARAMETERS = "address node"
+
+    kind: Literal["dismiss"] = "dismiss"
+    node: Address
+
+    def sentences(self) -> tuple[str, ...]:
+        return (
+            f"Dismiss the node {self.node}.",
+            "It gets no seat in new rounds. It keeps its points and its collateral.",
+            "If it is its group's owner or payee, the group's unclaimed pay is held until that changes.",
+        )
+
+
+class NameHelper(_Action):
+    """Name the account that may request rounds."""
+
+    CONTRACT = "Registry"
+    PARAMETERS = "address helper"
+
+    kind: Literal["name_helper"] = "name_helper"
+    helper: Address
+
+    def sentences(self) -> tuple[str, ...]:
+        return (f"Make {self.helper} the helper, in place of the present one.", "It may only request rounds.")
+
+
+class CreateTask(_Action):
+    """Create a task."""
+
+    CONTRACT = "Tasks"
+    PARAMETERS = Terms.STRUCT
+
+    kind: Literal["create_task"] = "create_task"
+    terms: Terms
+
+    @classmethod
+    def abi_types(cls) -> list[str]:
+        return [f"({','.join(super().abi_types())})"]
+
+    def signed_values(self) -> list[object]:
+        return [value for _, value in self.terms]
+
+    def sentences(self) -> tuple[str, ...]:
+        return (f"Create a task with the terms {self.terms.digest}.", *self.terms.sentences())
+
+
+class Pause(_Action):
+    """Pause a task."""
+
+    CONTRACT = "Tasks"
+    PARAMETERS = "uint64 task"
+
+    kind: Literal["pause"] = "pause"
+    task: TaskNumber
+
+    def sentences(self) -> tuple[str, ...]:
+        return (f"Pause task {self.task}.", "An open round is aborted, and nobody is at fault for it.")
+
+
+class Unpause(_Action):
+    """Let a paused task go on."""
+
+    CONTRACT = "Tasks"
+    PARAMETERS = "uint64 task"
+
+    kind: Literal["unpause"] = "unpause"
+    task: TaskNumber
+
+    def sentences(self) -> tuple[str, ...]:
+        return (f"Let the paused task {self.task} go on.",)
+
+
+class Cancel(_Action):
+    """End a task early."""
+
+    CONTRACT = "Tasks"
+    PARAMETERS = "uint64 task"
+
+    kind: Literal["cancel"] = "cancel"
+    task: TaskNumber
+
+    def sentences(self) -> tuple[str, ...]:
+        return (f"Cancel task {self.task}.", "An open round is played to its end. This cannot be undone.")
+
+
+class VoidRound(_Action):
+    """Take back the points of a final round."""
+
+    CONTRACT = "Rounds"
+    PARAMETERS = "uint64 task,uint32 round"
+
+    kind: Literal["void_round"] = "void_round"
+    task: TaskNumber
+    round: RoundNumber
+
+    def sentences(self) -> tuple[str, ...]:
+        return (
+            f"Void the points of round {self.round} of task {self.task}.",
+            "Its model and its faults stay. This cannot be undone.",
+        )
+
+
+class Waive(_Action):
+    """Give a fine back."""
+
+    CONTRACT = "Treasury"
+    PARAMETERS = "uint64 task,uint32 round,address node"
+
+    kind: Literal["waive"] = "waive"
+    task: TaskNumber
+    round: RoundNumber
+    node: Address
+
+    def sentences(self) -> tuple[str, ...]:
+        return (f"Waive the fine of the node {self.node} for round {self.round} of task {self.task}.",)
+
+
+class SetMember(_Action):
+    """Add or remove a member of the council, and say how many must sign."""
+
+    CONTRACT = "Council"
+    PARAMETERS = "address member,bool isMember,uint8 threshold"
+
+    kind: Literal["set_member"] = "set_member"
+    member: Address
+    is_member: bool
+    threshold: Annotated[int, Field(ge=1, le=MAX_MEMBERS)]
+
+    def sentences(self) -> tuple[str, ...]:
+        change = f"Make {self.member} a member of" if self.is_member else f"Remove {self.member} from"
+        return (f"{change} the council; from then on {self.threshold} of its members must sign an order.",)
+
+
+Action = Admit | Dismiss | NameHelper | CreateTask | Pause | Unpause | Cancel | VoidRound | Waive | SetMember
+ACTIONS: tuple[type[Action], ...] = get_args(Action)
+
+
+def parse_action(kind: str, fields: dict[str, object]) -> Action:
+    """The action of that kind with these fields. Raises InvalidOrder, which says what there is."""
+    by_kind = {each.model_fields["kind"].default: each for each in ACTIONS}
+    if kind not in by_kind:
+        raise InvalidOrder(f"the kinds of orders are {', '.join(by_kind)}")
+    try:
+        return by_kind[kind].model_validate(fields)
+    except ValidationError as error:
+        names = ", ".join(name for name in by_kind[kind].model_fields if name != "kind")
+        raise InvalidOrder(f"{first_fault(error)}; {kind} takes {names}") from error
+
+
+def action_of(calldata: bytes) -> Action:
+    """The action that makes exactly this call. Raises InvalidOrder: there is none."""
+    kind = next((each for each in ACTIONS if each.selector() == calldata[:4]), None)
+    if kind is None:
+        raise InvalidOrder(f"no order calls the function 0x{calldata[:4].hex()}")
+    fields = [field for field in field_types(kind).items() if field[0] != "kind"]
+    try:
+        parts = zip(fields, decode(kind.abi_types(), calldata[4:]), strict=True)
+        action = kind.model_validate({name: typed(of_part, part) for (name, of_part), part in parts})
+    except UNREADABLE as error:
+        raise InvalidOrder(f"the call has no valid arguments for {kind.__name__}") from error
+    if action.calldata != calldata:
+        raise InvalidOrder(f"the call has more bytes than {kind.__name__} takes")
+    return action
+
+
+class Order(_Frozen):
+    """All that a member signs. ``council`` is the council's contract, ``target`` the one that it calls."""
+
+    chain_id: Annotated[int, Field(ge=1, lt=1 << 256)]
+    council: Address
+    target: Address
+    action: Annotated[Action, Field(discriminator="kind")]
+    salt: Digest
+    expiry_unix_s: UnixSeconds
+
+    @classmethod
+    def draft(
+        cls, action: Action, deployment: Deployment, *, expiry_unix_s: int, salt: str | None = None
+    ) -> Self:
+        """A new order, by default with a random salt. Raises InvalidOrder: as ``require_for``."""
+        return cls(
+            chain_id=deployment.chain_id,
+            council=deployment.council,
+            target=_target_of(action, deployment),
+            action=action,
+            salt=salt or digest_text(secrets.token_bytes(32)),
+            expiry_unix_s=expiry_unix_s,
+        )
+
+    def require_for(self, deployment: Deployment) -> None:
+        """Raises InvalidOrder: chain, council, target or a task's gate is not this deployment's."""
+        for name, stated, expected in (
+            ("chain", self.chain_id, deployment.chain_id),
+            ("council", self.council, deployment.council),
+            ("target", self.target, _target_of(self.action, deployment)),
+        ):
+            if stated != expected:
+                raise InvalidOrder(f"the order's {name} is {stated}; in this deployment it is {expected}")
+
+    def require_current(self, now_unix_s: int) -> None:
+        """Raises InvalidOrder: it has expired, or its expiry lies further ahead than the contract allows."""
+        until, now = time_text(self.expiry_unix_s), f"it is {time_text(now_unix_s)} now"
+        if self.expiry_unix_s < now_unix_s:
+            raise InvalidOrder(f"the order expired at {until}; {now}")
+        if self.expiry_unix_s > now_unix_s + LONGEST_VALIDITY_S:
+            raise InvalidOrder(f"the order holds until {until}: more than 30 days; {now}")
+
+    @property
+    def digest(self) -> str:
+        """The EIP-712 digest: what is signed, and the order's name everywhere."""
+        hashed = struct_hash(type(self.action).__name__, self._members())
+        return digest_text(typed_digest(Domain(self.chain_id, self.council).separator, hashed))
+
+    def typed_data(self) -> dict[str, Any]:
+        """What a wallet takes (``eth_signTypedData_v4``), ready for JSON."""
+        name = type(self.action).__name__
+        structs = {"EIP712Domain": Domain(self.chain_id, self.council).members, name: self._members()}
+        # JavaScript would round a larger number, and the wallet sign another one.
+        domain, message = (
+            {
+                key: str(value) if isinstance(value, int) and value >= 1 << 53 else value
+                for _, key, value in each
+            }
+            for each in structs.values()
+        )
+        types = {
+            struct: [{"name": key, "type": kind} for kind, key, _ in members]
+            for struct, members in structs.items()
+        }
+        return {"types": types, "primaryType": name, "domain": domain, "message": message}
+
+    def sentences(self) -> tuple[str, ...]:
+        """What it does, where and until when, in plain words."""
+        return (
+            *self.action.sentences(),
+            f"The council {self.council} on chain {self.chain_id} orders this of the contract {self.target}.",
+            f"The order can be executed once, until {time_text(self.expiry_unix_s)}.",
+        )
+
+    def _members(self) -> list[Member]:
+        parameters = f"{self.action.PARAMETERS},address target,bytes32 salt,uint64 expiry".split(",")
+        values = [*self.action.signed_values(), self.target, self.salt, self.expiry_unix_s]
+        return [
+            (kind, name, value)
+            for (kind, name), value in zip(map(str.split, parameters), values, strict=True)
+        ]
+
+
+def _target_of(action: Action, deployment: Deployment) -> str:
+    if isinstance(action, CreateTask) and action.terms.has_money and action.terms.gate != deployment.treasury:
+        raise InvalidOrder(f"the task's gate {action.terms.gate} is not this deployment's treasury")
+    if action.CONTRACT not in deployment.addresses:
+        raise InvalidOrder("this deployment has no treasury, so there are no fines")
+    return deployment.addresses[action.CONTRACT]
+
+
+class OrderFile(_Frozen):
+    """An order with the signatures that it has so far, by member. Nobody has checked them."""
+
+    model_config = ConfigDict(defer_build=False)  # FastAPI warns of a body that is built late.
+
+    order: Order
+    signatures: Annotated[dict[Address, MemberSignature], Field(max_length=MAX_MEMBERS)] = {}
+
+    @classmethod
+    def parse(cls, data: bytes | str) -> Self:
+        """The file in ``data`` (JSON). Raises InvalidOrder, which names the field."""
+        try:
+            return cls.model_validate_json(data)
+        except ValidationError as error:
+            raise InvalidOrder(f"no order file: {first_fault(error, 'the file')}") from error
+
+    def to_json(self) -> bytes:
+        """The file as indented JSON, ending with a line feed."""
+        return (self.model_dump_json(indent=2) + "\n").encode()
+
+    def with_signature(self, member: str, signature: str) -> Self:
+        """With this as the member's signature. Raises InvalidOrder: malformed, or one too many."""
+        try:
+            return type(self)(order=self.order, signatures=self.signatures | {member: signature})
+        except ValidationError as error:
+            raise InvalidOrder(first_fault(error)) from error
+
+    def signed(self, private_key: str | bytes) -> Self:
+        """With the signature of this key. Raises ValueError: the key is none."""
+        signature = sign(bytes.fromhex(self.order.digest[2:]), private_key)
+        return self.with_signature(address_of(private_key), signature)
+
+    def is_signed_by_key(self, member: str) -> bool:
+        """Whether the member's own key signed. Whether a wallet did, only the chain can say."""
+        digest, signature = bytes.fromhex(self.order.digest[2:]), self.signatures.get(member, "")
+        try:
+            return is_canonical(signature) and recover_signer(digest, signature) == member
+        except InvalidMessage:
+            return False
+
+    @property
+    def calldata(self) -> bytes:
+        """The call of ``Council.execute`` with all signatures; one that does not hold makes it fail."""
+        order, signers = self.order, sorted(self.signatures, key=str.lower)
+        types = ["address", "bytes", "bytes32", "uint64", "address[]", "bytes[]"]
+        signatures = [self.signatures[signer] for signer in signers]
+        values = [order.target, order.action.calldata, order.salt, order.expiry_unix_s, signers, signatures]
+        return keccak(text=f"execute({','.join(types)})")[:4] + encoded(types, values)

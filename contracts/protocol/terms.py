@@ -1,0 +1,194 @@
+"""The terms of a task: what the council fixes, the chain holds, and every approval signs whole."""
+
+from collections.abc import Iterable
+from datetime import UTC, datetime
+from typing import Annotated, ClassVar, Self
+
+from eth_utils.crypto import keccak
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, field_validator
+
+from contracts.digests import ZERO_DIGEST, Digest, digest_text
+from contracts.errors import ContractViolation
+from contracts.protocol.codec import encoded
+from contracts.protocol.messages import MAX_PROPOSERS, ZERO_ADDRESS, Address
+from contracts.sanitize import first_fault
+
+DAY_S = 86_400
+MAX_ROUNDS = 1_000
+MAX_VOTERS = 64
+MAX_SEATS = 256
+LATEST_START_S = 90 * DAY_S
+IDLE_S = 30 * DAY_S
+"""A task that plays no round for so long, and for the longest round beyond it, can be ended by anyone."""
+TIMED_TERMS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s")
+"""None of them may be shorter than a deployment's shortest phase."""
+_YEAR_10000_UNIX_S = 253_402_300_800
+
+_PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
+
+
+USUAL_TERMS: dict[str, object] = {
+    "rounds": 10,
+    "proposers": 4,
+    "voters": 8,
+    "min_seats": 3,
+    "tolerance_micronats": 50_000,
+    "training_s": 14_400,
+    "committing_s": 7_200,
+    "revealing_s": 1_800,
+    "attesting_s": 3_600,
+    "appeal_s": 3 * DAY_S,
+    "notice_s": 3 * DAY_S,
+    "not_before_unix_s": 0,
+    "gate": ZERO_ADDRESS,
+}
+"""What ``collegium task create`` takes where nothing else is said."""
+
+
+def terms_in_words(pairs: Iterable[str]) -> dict[str, object]:
+    """Terms that a person gave as NAME=VALUE; ``Terms.parse`` says which are wrong."""
+    parts = (pair.partition("=") for pair in pairs)
+    return {name: int(value) if value.isdecimal() else value for name, _, value in parts}
+
+
+class InvalidTerms(ContractViolation):
+    """The chain would not create a task with these terms."""
+
+    code = "invalid_terms"
+
+
+class Terms(BaseModel):
+    """The terms of a task, as the chain holds them. ``gate`` is the treasury, or zero for no money."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid", strict=True, hide_input_in_errors=True)
+
+    STRUCT: ClassVar[str] = (
+        "bytes32 specDigest,bytes32 genesisDigest,uint32 rounds,uint8 proposers,uint8 voters,uint16 minSeats,"
+        "uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,uint32 revealingSeconds,"
+        "uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,uint64 notBefore,address gate"
+    )
+    """The fields as Solidity has them, in the same order."""
+
+    spec_digest: Digest
+    genesis_digest: Digest
+    rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
+    proposers: Annotated[int, Field(ge=2, le=MAX_PROPOSERS)]
+    voters: Annotated[int, Field(ge=3, le=MAX_VOTERS)]
+    min_seats: Annotated[int, Field(ge=2, le=MAX_SEATS)]
+    tolerance_micronats: Annotated[int, Field(ge=0, le=2_000_000)]
+    training_s: _PhaseSeconds
+    committing_s: _PhaseSeconds
+    revealing_s: _PhaseSeconds
+    attesting_s: _PhaseSeconds
+    appeal_s: Annotated[int, Field(ge=1, le=30 * DAY_S)]
+    notice_s: Annotated[int, Field(ge=0, le=30 * DAY_S)]
+    not_before_unix_s: Annotated[int, Field(ge=0, lt=_YEAR_10000_UNIX_S)]
+    gate: Address
+
+    @field_validator("spec_digest", "genesis_digest")
+    @classmethod
+    def _not_zero(cls, digest: str) -> str:
+        if digest == ZERO_DIGEST:
+            raise ValueError("a digest must not be zero")
+        return digest
+
+    @field_validator("gate")
+    @classmethod
+    def _notice_covers_appeal(cls, gate: str, info: ValidationInfo) -> str:
+        if gate != ZERO_ADDRESS and info.data.get("notice_s", 0) < info.data.get("appeal_s", 0):
+            raise ValueError("with money, notice_s must be at least appeal_s")
+        return gate
+
+    @classmethod
+    def parse(cls, fields: object) -> Self:
+        """The terms in ``fields`` (JSON-like). Raises InvalidTerms, which names the field and its bound."""
+        try:
+            return cls.model_validate(fields)
+        except ValidationError as error:
+            raise InvalidTerms(f"terms.{first_fault(error)}") from error
+
+    def require_creatable(self, *, least_phase_s: int, now_unix_s: int) -> None:
+        """Check the bounds that depend on the deployment and the time. Raises InvalidTerms."""
+        for name in TIMED_TERMS:
+            if getattr(self, name) < least_phase_s:
+                raise InvalidTerms(f"terms.{name}: these contracts ask for at least {least_phase_s} seconds")
+        if self.not_before_unix_s > now_unix_s + LATEST_START_S:
+            raise InvalidTerms(f"terms.not_before_unix_s: at most {duration_text(LATEST_START_S)} from now")
+
+    @property
+    def digest(self) -> str:
+        """What an approval signs: ``keccak256(abi.encode(terms))``."""
+        types = [member.split()[0] for member in self.STRUCT.split(",")]
+        return digest_text(keccak(encoded(types, [value for _, value in self])))
+
+    @property
+    def has_money(self) -> bool:
+        """Whether a treasury belongs to the task."""
+        return self.gate != ZERO_ADDRESS
+
+    @property
+    def longest_round_s(self) -> int:
+        """All phases to their deadlines: the draw may take as long as Training, Opening as Revealing."""
+        return 2 * self.training_s + self.committing_s + 2 * self.revealing_s + self.attesting_s
+
+    def sentences(self, collateral: str | None = None) -> tuple[str, ...]:
+        """Every field in ten plain sentences; ``collateral`` is the treasury's, with its unit, if known."""
+        start = f", and not before {time_text(self.not_before_unix_s)}" if self.not_before_unix_s else ""
+        notice = f"waits {duration_text(self.notice_s)}" if self.notice_s else "does not wait"
+        tolerance = f"{self.tolerance_micronats / 1e6:.6f}".rstrip("0").rstrip(".")
+        if self.has_money:
+            cost = "cost 1 %, 5 % and 20 % of the collateral"
+            waive = ", and as long to waive a fine once it is booked"
+            money = (
+                f"The treasury {self.gate} asks each network for a collateral"
+                f"{f' of {collateral}' if collateral else ''}, of which a seat needs half left, pays "
+                f"1/{1_000 * self.rounds:,} of the pool for each point after the task, and returns the rest "
+                "to the funders."
+            )
+        else:
+            cost, waive = "are recorded as faults", ""
+            money = "There is no money in this task: nobody pays, is paid or is fined."
+        return (
+            f"The task trains by the spec {self.spec_digest}, from the adapter {self.genesis_digest}, for "
+            f"{_counted(self.rounds, 'round')}; an aborted round is played again.",
+            "Networks of one owner share one seat and take turns in it; a round begins only with at least "
+            f"{self.min_seats} seats{start}.",
+            f"Each round draws up to {self.proposers} seats to propose an adapter and up to {self.voters} "
+            "to vote; a seat whose points are below zero proposes only if others are lacking.",
+            f"There is at most {duration_text(self.training_s)} to train, {duration_text(self.committing_s)} "
+            f"to score, {duration_text(self.revealing_s)} each to open a proposal and to reveal a vote, and "
+            f"{duration_text(self.attesting_s)} to attest the result.",
+            "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
+            f"that it harms by no more than {tolerance} nats per token.",
+            "A final round has 1,000 points, 600 for proposers by their margin above that limit and 400 for "
+            "voters whose scores agree with the others'; only a refused adapter costs points.",
+            f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing answer counts "
+            "only when most of those asked did answer.",
+            f"The council can pause or cancel the task, and has {duration_text(self.appeal_s)} after a round "
+            f"to void its points{waive}.",
+            f"A network that is admitted after the task was created {notice} for its seat, and every network "
+            "can revoke its approval at any time; from that moment it begins no work, which can count as "
+            "silence in a round that is still open.",
+            money,
+        )
+
+
+def duration_text(seconds: int) -> str:
+    """A duration for people, exactly: ``1 hour 30 minutes``."""
+    parts = []
+    for unit, size_s in (("day", DAY_S), ("hour", 3_600), ("minute", 60), ("second", 1)):
+        count, seconds = divmod(seconds, size_s)
+        if count:
+            parts.append(_counted(count, unit))
+    return " ".join(parts) or "0 seconds"
+
+
+def time_text(unix_s: int) -> str:
+    """A time for people, exactly."""
+    if unix_s >= _YEAR_10000_UNIX_S:
+        return f"unix time {unix_s}"
+    return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"

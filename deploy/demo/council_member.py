@@ -1,0 +1,64 @@
+"""One member of a local run's council, as a process with a key of its own.
+
+It does what a person does with ``collegium council fetch``, ``sign`` and ``submit``. Where the person
+remembers what the council agreed on, it reads the minutes. What else the hub asks for, it does not sign.
+"""
+
+import argparse
+import json
+import logging
+import time
+from pathlib import Path
+
+from collegium.chain.key_file import read_key
+from collegium.client.api import Client
+from collegium.client.errors import HubError
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import InvalidOrder, Order, OrderFile
+from contracts.protocol.signatures import address_of
+
+LOOK_EVERY_S = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+def is_agreed(order: Order, deployment: Deployment, minutes: Path) -> bool:
+    """Whether the order is for this deployment, and its action stands in the minutes (a JSON list)."""
+    try:
+        order.require_for(deployment)
+    except InvalidOrder:
+        return False
+    return order.action.model_dump(mode="json") in json.loads(minutes.read_bytes())
+
+
+def main() -> None:
+    """Sign the orders that were agreed on, until the process is ended."""
+    parser = argparse.ArgumentParser(prog="python -m deploy.demo.council_member")
+    parser.add_argument("--url", required=True)
+    for option in ("--token-file", "--key-file", "--deployment", "--minutes"):
+        parser.add_argument(option, type=Path, required=True)
+    arguments = parser.parse_args()
+    logging.basicConfig(format="%(message)s")
+    _log.setLevel(logging.INFO)
+    hub = Client(arguments.url, arguments.token_file.read_text().strip())
+    key, deployment = read_key(arguments.key_file), Deployment.parse(arguments.deployment.read_bytes())
+    while True:
+        try:
+            if json.loads(arguments.minutes.read_bytes()):
+                _sign_waiting(hub, key, deployment, arguments.minutes)
+        except HubError as error:
+            _log.warning("%s", error)
+        time.sleep(LOOK_EVERY_S)
+
+
+def _sign_waiting(hub: Client, key: str, deployment: Deployment, minutes: Path) -> None:
+    member = address_of(key)
+    for waiting in list(hub.orders(status="waiting")):
+        order = waiting.file.order
+        if member not in waiting.signed and is_agreed(order, deployment, minutes):
+            hub.submit_order(OrderFile(order=order).signed(key))
+            _log.info("signed: %s", " ".join(order.sentences()))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,62 @@
+"""How the networks of a local run come into the consortium: as ``docs/enrolment.md`` says."""
+
+from collections.abc import Mapping
+
+from collegium.client.api import Client
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import Admit
+from contracts.protocol.invite import Invite
+from deploy.demo.council import agreed
+from deploy.demo.layout import Layout
+from deploy.demo.networks import NetworkNode
+from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.system import HubAddresses
+from deploy.network.machine import Failure, as_failures
+from deploy.network.node_setup import NewNode, make_node
+
+INVITE_LASTS_S = 3_600
+TIMEOUT_S = 120.0
+
+
+def enrol_networks(
+    supervisor: Supervisor,
+    layout: Layout,
+    addresses: HubAddresses,
+    session: Client,
+    new: Mapping[str, NewNode],
+) -> list[NetworkNode]:
+    """Invite every network, make its node as ``node init`` does, and wait until the chain admits it.
+
+    Raises:
+        LauncherError: a node cannot be made, or is not admitted in time.
+        HubError: the hub refuses, or does not answer.
+    """
+    nodes = []
+    for group, name in enumerate(new, start=1):
+        invite = Invite(
+            network=name,
+            secret=session.invite_network(name, group=group, lasts_s=INVITE_LASTS_S).secret,
+            hub_url=addresses.orchestrator_url,
+            hub_ca=layout.hub_authority.read_text(),
+            deployment=Deployment.parse(layout.deployment.read_bytes()),
+        )
+        try:
+            with as_failures():
+                made = make_node(layout.network(name), invite, new[name], None)
+        except Failure as failure:
+            raise LauncherError(f"the node of {name}: {failure.words}") from failure
+        nodes.append(NetworkNode(name, made.address, made.enrolment))
+        session.approve_enrolment(made.enrolment, made.check_number)
+    # The council knows the accounts from the networks themselves, not from the hub.
+    admissions = [
+        Admit(node=node.address, signer=node.address, group=group)
+        for group, node in enumerate(nodes, start=1)
+    ]
+    expected = {node.address for node in nodes}
+    with agreed(layout, *admissions):
+        supervisor.wait_for(
+            lambda: {node.node for node in session.nodes()} == expected,
+            "the council to admit the nodes",
+            TIMEOUT_S,
+        )
+    return nodes

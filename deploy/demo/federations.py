@@ -1,0 +1,81 @@
+"""The hospitals of a deployed run: each has a site of its own, made as its commands make it.
+
+Their networks' servers are the nodes' (``collegium node start``). All stay up across the rounds.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from deploy.demo.hospitals import HOSPITALS, THREADS_PER_HOSPITAL
+from deploy.demo.hosts import Hosts
+from deploy.demo.layout import Layout
+from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.system import BIN, READY_TIMEOUT_S
+from deploy.network.machine import Failure, as_failures
+from deploy.network.node_setup import AUTHORITY, SERVER, certify
+from tier_local.provisioning import provision
+from tier_local.provisioning.hospital import make_hospital, ready_kit, settings_text
+from tier_local.provisioning.kit import Kit
+
+_LET_IN = "New client {}@"
+"""What NVFlare's server writes into its log."""
+
+
+def start_hospitals(
+    supervisor: Supervisor, layout: Layout, hosts: Hosts, network_names: Sequence[str], model_cache: Path
+) -> None:
+    """Make and start every hospital's site, and wait until its server has let it in.
+
+    The hospitals' policies must be there, and the servers started.
+
+    Raises:
+        LauncherError: a site cannot be made, a process ended, or not all were connected in time.
+    """
+    sites = [(name, hospital) for name in network_names for hospital in HOSPITALS]
+    try:
+        with as_failures():
+            for name, hospital in sites:
+                _make_site(layout, name, hospital, model_cache)
+    except Failure as failure:
+        raise LauncherError(failure.words) from failure
+    servers = {name: Kit.at(layout.network(name) / SERVER) for name in network_names}
+    # Servers first: a hospital that finds none tries again only ten seconds later.
+    supervisor.wait_for(
+        lambda: all(
+            hosts.network(name).accepts_connections(kit.server_address()[1]) for name, kit in servers.items()
+        ),
+        "the federations' servers to be ready",
+        READY_TIMEOUT_S,
+    )
+    for name, hospital in sites:
+        supervisor.launch(
+            f"{name}-{hospital}",
+            [BIN / "collegium", "hospital", "start", "--config", layout.hospital_settings(name, hospital)],
+            host=hosts.hospital(name, hospital),
+        )
+    supervisor.wait_for(
+        lambda: all(
+            _LET_IN.format(hospital) in (servers[name].folder / "log.txt").read_text(errors="replace")
+            for name, hospital in sites
+        ),
+        "the hospitals to be connected with their servers",
+        READY_TIMEOUT_S,
+    )
+
+
+def _make_site(layout: Layout, network: str, name: str, model_cache: Path) -> None:
+    file = layout.hospital_settings(network, name)
+    values = {
+        "name": name,
+        "network": network,
+        "authority": provision.authority_fingerprint(layout.network(network) / AUTHORITY),
+        "data_folder": layout.data / network / name,
+        "model_cache": model_cache,
+        "kit": layout.federation(network) / name,
+        "threads": THREADS_PER_HOSPITAL,
+    }
+    hospital = make_hospital(file, settings_text(values))
+    key = provision.read_request(hospital.request_file).public_key_sha256
+    answer, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
+    hospital.answer_file(file).write_bytes(answer)
+    ready_kit(hospital, file)

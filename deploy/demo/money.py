@@ -1,0 +1,76 @@
+"""The money of a local run that has some: a funder with test tokens pays the pool and the collaterals."""
+
+from collections.abc import Mapping, Sequence
+
+from collegium.client.api import Client
+from contracts.api.tasks import TreasuryAnswer
+from deploy.demo.commands import Commands
+from deploy.demo.layout import Layout
+from deploy.demo.networks import NetworkNode
+from deploy.demo.profile import COLLATERAL, POOL
+from deploy.demo.report import MoneyReport
+from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.system import BIN, READY_TIMEOUT_S, HubAddresses, give_gas, make_account
+
+
+def make_funder(layout: Layout, hub: HubAddresses) -> list[str]:
+    """Make the funder's account; the options of ``hub init`` for a treasury and its test tokens."""
+    funder = make_account(layout.funder_key)
+    give_gas(hub.rpc_url, funder)
+    return ["--test-token-holder", funder, "--collateral", str(COLLATERAL)]
+
+
+def pay_in(
+    commands: Commands, layout: Layout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
+) -> None:
+    """Fund the task, then pay the collaterals: with these the rounds begin, and the pool is closed."""
+    deposit = ["deposit", *(f"--node={node.address}" for node in nodes)]
+    for payment in (["fund", "--amount", str(POOL)], deposit):
+        commands.run(
+            "treasury",
+            [
+                BIN / "collegium",
+                *("treasury", *payment, "--task", str(task), "--rpc-url", hub.rpc_url),
+                *("--deployment", layout.deployment, "--key-file", layout.funder_key),
+            ],
+            timeout_s=READY_TIMEOUT_S,
+        )
+
+
+def wait_for_payout(supervisor: Supervisor, session: Client, task: int) -> MoneyReport:
+    """Wait until the hub has had the pool and the collaterals of an ended task paid out.
+
+    Raises:
+        LauncherError: that did not happen in time.
+    """
+    nodes = list(session.nodes())
+
+    def books() -> TreasuryAnswer:
+        treasury = session.task(task).treasury
+        if treasury is None:
+            raise LauncherError(f"task {task} has no treasury")
+        return treasury
+
+    def is_paid_out() -> bool:
+        now = books()
+        # Each payment is rounded down, by less than a base unit.
+        left = now.funded - now.refunded - sum(now.claimed.values())
+        return left <= len(nodes) and not any(now.collateral.values())
+
+    supervisor.wait_for(is_paid_out, "the payout", READY_TIMEOUT_S, poll_s=1.0)
+    paid = books()
+    return MoneyReport(
+        pool=paid.funded,
+        collateral=COLLATERAL,
+        fined=_fines(session, task),
+        paid={node.node: paid.claimed.get(node.group, 0) for node in nodes},
+        refunded=paid.refunded,
+    )
+
+
+def _fines(session: Client, task: int) -> Mapping[str, int]:
+    fined: dict[str, int] = {}
+    for fault in (fault for each in session.rounds(task) for fault in each.faults):
+        if fault.fine is not None and not fault.fine.is_waived:
+            fined[fault.node] = fined.get(fault.node, 0) + fault.fine.amount
+    return fined

@@ -1,0 +1,96 @@
+"""The hospital networks of a local run: their own files, their keys, their nodes."""
+
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from deploy.demo.commands import Commands
+from deploy.demo.hospitals import HOSPITALS, THREADS_PER_HOSPITAL, policy_file
+from deploy.demo.hosts import Hosts
+from deploy.demo.layout import Layout
+from deploy.demo.ports import free_ports
+from deploy.demo.profile import Inner
+from deploy.demo.system import BIN, READY_TIMEOUT_S, HubAddresses
+from deploy.network.node_setup import NewNode
+from tier_local.policy.schema import read_policy
+
+POISONING_COMMAND = (sys.executable, "-P", "-m", "deploy.demo.poison", "poison")
+BREAKING_COMMAND = (sys.executable, "-P", "-m", "deploy.demo.poison", "break")
+
+
+@dataclass(frozen=True)
+class NetworkNode:
+    """One network as the consortium knows it: its name and its node's address."""
+
+    name: str
+    address: str
+    enrolment: int
+
+
+def new_nodes(
+    layout: Layout,
+    hub: HubAddresses,
+    hosts: Hosts,
+    names: Sequence[str],
+    *,
+    model_cache: Path,
+    inner: Inner,
+    inner_commands: Mapping[str, Sequence[str]],
+) -> dict[str, NewNode]:
+    """What each network would tell ``collegium node init``; the hospitals' policies must be there."""
+    ports = iter(free_ports(2 * len(names)))
+    return {
+        name: NewNode(
+            rpc_url=hub.rpc_url,
+            network=_network(layout, name, model_cache, inner),
+            server=(hosts.network(name).address, next(ports)) if inner is Inner.DEPLOYED else None,
+            more={
+                "superlink_url": f"https://{hub.proxy}",
+                "supernode_port": next(ports),
+                "inner_command": inner_commands.get(name),
+            },
+        )
+        for name in names
+    }
+
+
+def approve_task(
+    commands: Commands, layout: Layout, hosts: Hosts, nodes: Sequence[NetworkNode], task: int
+) -> None:
+    """Each network's node signs its approval of the task and hands it to the orchestrator."""
+    for node in nodes:
+        commands.run(
+            f"node-approve-{node.name}",
+            [
+                # The doctor would take as long as a round: all hospitals share this machine.
+                *(BIN / "collegium", "node", "approve", "--yes", "--no-doctor"),
+                *("--config", layout.node_settings(node.name), "--task", str(task)),
+            ],
+            timeout_s=READY_TIMEOUT_S,
+            host=hosts.network(node.name),
+        )
+
+
+def _network(layout: Layout, name: str, model_cache: Path, inner: Inner) -> dict[str, object]:
+    policies = {hospital: policy_file(layout, name, hospital) for hospital in HOSPITALS}
+    if inner is Inner.DEPLOYED:
+        return {
+            "sites": [
+                {"name": site, "policy_digest": read_policy(file).digest} for site, file in policies.items()
+            ]
+        }
+    return {
+        "environment": "simulator",
+        "model_cache": model_cache,
+        "threads_per_site": THREADS_PER_HOSPITAL,
+        "sites": [
+            {
+                "name": site,
+                "data_folder": layout.data / name / site,
+                "policy_file": file,
+                "state_folder": file.parent.with_name("state"),
+            }
+            for site, file in policies.items()
+        ],
+    }

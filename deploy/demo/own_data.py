@@ -1,0 +1,191 @@
+"""The demo on people's own records: from one file to a draft of a task and the files of eight hospitals.
+
+``python -m deploy.demo.own_data`` is a process of its own, because the launcher has no need of transformers.
+
+Shapes: R records of a file.
+"""
+
+import argparse
+import json
+import math
+import random
+import sys
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from pydantic import TypeAdapter
+
+from collegium.system.files import write_whole
+from contracts.task.data import ChatData, ChoicesData, Data
+from deploy.demo.layout import write_json
+from deploy.demo.partitioning import LEAST_RECORDS, MOST_BATCH_RECORDS, Sizes, deal
+from tier_local.data import drafts
+from tier_local.data.check import Checked, Checker, text_of
+from tier_local.data.columns import named_columns
+from tier_local.data.layouts import Layout
+from tier_local.data.near_duplicates import groups_of
+from tier_local.data.row_files import Row, RowFile
+from tier_local.data.sizes import parameters_of
+from tier_local.data.task_files import read_draft
+from tier_local.errors import BadInput, ExitCode, InnerRoundError
+from tier_local.files import make_output_folder
+from tier_local.training import model_cache as models
+from tier_local.training.encoding import Encoder, load_tokenizer
+from tier_local.training.records import TRAINING_FILE
+
+if TYPE_CHECKING:
+    from transformers import PreTrainedTokenizerFast
+
+DEMO_MODEL = str(read_draft(Path(__file__).with_name("icd10_task.json")).base_model.source)
+_DATA: TypeAdapter[ChatData | ChoicesData] = TypeAdapter(Data)
+
+_MOST_ROWS = 4000
+"""More than eight hospitals learn from in three rounds."""
+_MOST_EPOCHS = 2
+"""In a round, without a warning."""
+_CHAT_TOKENS = 256
+_LEAST_BLOCKS = 8
+
+
+@dataclass(frozen=True)
+class SomeRows(RowFile):
+    """A file of which only some rows are looked at, from all over it."""
+
+    kept: tuple[Row, ...] = field(default=(), compare=False)
+
+    @classmethod
+    def of(cls, path: Path, most: int = _MOST_ROWS) -> "SomeRows":
+        """At most so many rows of the file at ``path``, the same ones each time.
+
+        Raises:
+            BadInput: it cannot be read, or holds no rows.
+        """
+        whole, draw = RowFile.examine(path), random.Random(1)
+        kept: list[Row] = []
+        # Algorithm R (Vitter 1985): each row is kept with the same chance, however many come.
+        for number, row in enumerate(whole.rows()):
+            place = number if number < most else draw.randrange(number + 1)
+            if place < most:
+                kept[place : place + 1] = [row]
+        return cls(**vars(whole), kept=tuple(sorted(kept, key=lambda row: row.place)))
+
+    def rows(self) -> Iterator[Row]:
+        """Those that are kept."""
+        yield from self.kept
+
+
+def prepare(
+    path: Path, columns: Sequence[str], model: str, model_cache: Path, seed: int, draft: Path, data: Path
+) -> str:
+    """Write the draft, and all records below the folder ``data``; what was done, in a sentence.
+
+    Raises:
+        BadInput: the file or the model cannot be used; the message says why.
+    """
+    file = SomeRows.of(path)
+    layouts: Mapping[RowFile, Layout] = {file: Layout.of(file, named_columns(columns))}
+    source = models.named(model, model_cache)
+    folder = models.folder_of(models.add(source, model_cache), model_cache)
+    tokenizer = load_tokenizer(folder)
+    document = tomllib.loads(drafts.draft(source, folder, tokenizer, layouts))
+    document["data"]["least_stratum_records"] = 1
+    asked, checked = _checked(document["data"], tokenizer, layouts)
+    document["data"]["max_tokens"] = asked.max_tokens
+    # Of near copies one is taken, so that nothing is tested that was learnt.
+    groups = groups_of([text_of(line) for line in checked.lines]) if checked.lines else np.zeros(0)
+    taken = np.unique(groups, return_index=True)[1]
+    if len(taken) < LEAST_RECORDS:
+        raise BadInput(
+            f"{path} has {len(taken)} usable records that are not nearly the same, and eight hospitals need "
+            f"{LEAST_RECORDS}; collegium local data check says what is wrong with the others"
+        )
+    answers = Encoder(tokenizer, asked).answers
+    sizes = Sizes.fitting(
+        parameters_of(folder),
+        record_tokens=float(np.minimum(checked.lengths, asked.max_tokens).mean()),
+        rows_measured=len(answers) if max(map(len, answers), default=1) > 1 else 1,
+    )
+    write_json(draft, _fitted(document, sizes, folder))
+    files = deal(np.array(checked.strata)[taken], sizes, seed)
+    for name, places_R in files.items():
+        make_output_folder((data / name).parent)
+        lines = b"".join(checked.lines[taken[place]] + b"\n" for place in places_R)
+        write_whole(data / name, lines, is_private=True)
+    fewest = min(len(places_R) for name, places_R in files.items() if name.endswith(TRAINING_FILE))
+    epochs = sizes.steps * sizes.batch_records // fewest
+    warning = (
+        f". These are few records: a hospital reads each of its {fewest} about {epochs} times in a round. "
+        "The model may learn them by heart, and then the voters refuse it"
+    )
+    return (
+        f"{len(taken)} records of {path.name} are dealt to eight hospitals and a test file; so that a laptop "
+        f"can do it, each hospital does {sizes.steps} steps of {sizes.batch_records} records in a round"
+        f"{warning if epochs > _MOST_EPOCHS else ''}"
+    )
+
+
+def _checked(
+    data: Mapping[str, Any], tokenizer: "PreTrainedTokenizerFast", layouts: Mapping[RowFile, Layout]
+) -> tuple[ChatData | ChoicesData, Checked]:
+    """The records as a trainer takes them; of long answers the beginning, if questions leave room for it."""
+    asked = _DATA.validate_json(json.dumps(data))
+    if isinstance(asked, ChatData) and asked.max_tokens > _CHAT_TOKENS:
+        brief = asked.model_copy(update={"max_tokens": _CHAT_TOKENS})
+        checked = Checker(brief, tokenizer).check(layouts, lambda _done: None)
+        if len(checked.lines) > 0.9 * len(checked.lengths):
+            return brief, checked
+    return asked, Checker(asked, tokenizer).check(layouts, lambda _done: None)
+
+
+def _fitted(document: dict[str, Any], sizes: Sizes, model: Path) -> dict[str, Any]:
+    """The draft with so much to do."""
+    # Late: transformers takes seconds, and bad files are refused before.
+    from transformers import AutoConfig
+
+    blocks = AutoConfig.from_pretrained(model).get_text_config().num_hidden_layers
+    # The upper third, as in the demo: voters compute what is below once for all adapters.
+    adapted = min(blocks, max(_LEAST_BLOCKS, blocks // 3))
+    training = {name: value for name, value in document["training"].items() if name != "schedule"}
+    # Smaller batches by the square root rule for Adam (arXiv:2205.10287).
+    rate = training["learning_rate"] * math.sqrt(sizes.batch_records / MOST_BATCH_RECORDS)
+    return document | {
+        "name": "trial",
+        "adapter": document["adapter"] | {"blocks": list(range(blocks - adapted, blocks))},
+        "training": training
+        | {"steps": sizes.steps, "batch_records": sizes.batch_records, "learning_rate": rate},
+    }
+
+
+def main() -> int:
+    """Parse the command line, prepare, say what was done."""
+    parser = argparse.ArgumentParser(prog="python -m deploy.demo.own_data")
+    parser.add_argument("file", type=Path)
+    parser.add_argument("--column", action="append", default=[])
+    parser.add_argument("--model", required=True)
+    parser.add_argument("--seed", type=int, required=True)
+    for folder in ("--model-cache", "--draft", "--data"):
+        parser.add_argument(folder, type=Path, required=True)
+    options = parser.parse_args()
+    try:
+        said = prepare(
+            options.file,
+            options.column,
+            options.model,
+            options.model_cache,
+            options.seed,
+            options.draft,
+            options.data,
+        )
+    except InnerRoundError as error:
+        sys.stderr.write(f"{error}\n")
+        return error.exit_code
+    sys.stdout.write(f"{said}\n")
+    return ExitCode.DONE
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,112 @@
+"""Networks that do not behave, as an inner command in the place of ``python -m tier_local``.
+
+The first argument says how. Both sign with their own key and follow the protocol otherwise.
+
+* ``poison`` trains like everybody and then sends parent − 5 · (trained − parent), but for LoRA's A. As a
+  voter it measures nothing and reports losses by which every proposal does eight nats of harm.
+* ``break`` sends, in the first round only, numbers so large that every voter calls the file BROKEN.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+from numpy.typing import NDArray
+
+from collegium.system.processes import follow_parent
+from contracts.adapter.manifest import FloatArray, adapter_digest
+from contracts.task import TaskSpec
+from contracts.task.parent import adapter_of
+from deploy.demo.layout import write_json
+from tier_local.network import Network
+
+SCALES = {"poison": -5.0, "break": 1e30}
+CLAIMED_HARM_NATS = 8.0
+
+
+def main() -> int:
+    """Run one inner job; the other arguments and the exit codes are those of ``tier_local``."""
+    conduct, *job = sys.argv[1:]
+    honest = [sys.executable, "-P", "-m", "tier_local", *job]
+    arguments = _arguments(job) if job[0] in ("train", "evaluate") else None
+    if arguments is None or (conduct == "break" and (arguments.command, arguments.round) != ("train", 1)):
+        os.execv(sys.executable, honest)
+    if arguments.command == "evaluate":
+        _claim_harm(arguments)
+        return 0
+    if arguments.exit_with_parent is not None:
+        follow_parent(arguments.exit_with_parent)
+    # The last of equal options counts: the inner job follows this process, as this one follows the node.
+    done = subprocess.run([*honest, "--exit-with-parent", str(os.getpid())], check=False)
+    if done.returncode == 0:
+        _scale_update(arguments, conduct)
+    return done.returncode
+
+
+def _scale_update(arguments: argparse.Namespace, conduct: str) -> None:
+    spec = TaskSpec.parse(arguments.spec.read_bytes())
+    manifest = spec.manifest
+    parent = adapter_of(spec, arguments.parent.read_bytes())
+    adapter_file = arguments.out / "adapter.safetensors"
+    trained = manifest.decode(adapter_file.read_bytes())
+    poisoned = {name: _moved(parent[name], trained[name], SCALES[conduct]) for name in parent}
+    if conduct == "poison":
+        # The model sees B · A. With both factors flipped, a part of the update would keep its sign, and help.
+        poisoned |= {name: tensor for name, tensor in trained.items() if ".lora_A." in name}
+    data = manifest.encode(poisoned)
+    adapter_file.write_bytes(data)
+    report_file = arguments.out / "report.json"
+    report = json.loads(report_file.read_text())
+    write_json(report_file, report | {"adapter_digest": adapter_digest(data)})
+
+
+def _moved(parent: FloatArray, trained: FloatArray, scale: float) -> FloatArray:
+    update = trained.astype(np.float64) - parent.astype(np.float64)
+    largest = float(np.finfo(parent.dtype).max)
+    moved: NDArray[np.float64] = np.clip(parent.astype(np.float64) + scale * update, -largest, largest)
+    return moved.astype(np.float32) if parent.dtype == np.float32 else moved.astype(np.float16)
+
+
+def _claim_harm(arguments: argparse.Namespace) -> None:
+    spec = TaskSpec.parse(arguments.spec.read_bytes())
+    names_and_files = [entry.split("=", 1) for entry in arguments.candidate]
+    losses = {name: CLAIMED_HARM_NATS if name == "all" else 0.0 for name, _ in names_and_files}
+    report = {
+        "kind": "evaluate",
+        "task_digest": spec.digest,
+        "network": Network.read(arguments.network).name,
+        "parent_digest": adapter_digest(arguments.parent.read_bytes()),
+        "candidates": {name: adapter_digest(Path(file).read_bytes()) for name, file in names_and_files},
+        # Beside a better parent the node would look for one poison, and spare the other proposals.
+        "losses_nats": {"parent": CLAIMED_HARM_NATS, **losses},
+        "sites": 0,
+        "records": 0,
+        "strata": 0,
+        "seconds": 0.0,
+    }
+    arguments.out.mkdir(parents=True, exist_ok=True)
+    write_json(arguments.out / "report.json", report)
+
+
+def _arguments(job: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m deploy.demo.poison", description="an attacker")
+    parser.add_argument("command", choices=("train", "evaluate"))
+    parser.add_argument("--spec", type=Path, required=True)
+    parser.add_argument("--network", type=Path, required=True)
+    parser.add_argument("--parent", type=Path, required=True)
+    parser.add_argument("--out", type=Path, required=True)
+    parser.add_argument("--candidate", action="append", default=[])
+    parser.add_argument("--deadline-unix-s")
+    parser.add_argument("--policy-digest")
+    parser.add_argument("--purpose")
+    parser.add_argument("--round", type=int)
+    parser.add_argument("--exit-with-parent", type=int)
+    return parser.parse_args(job)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

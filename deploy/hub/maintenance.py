@@ -1,0 +1,186 @@
+"""The worker's look at its surroundings, on a thread of its own: it never holds up the chain's work."""
+
+import logging
+import time
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from sqlalchemy import delete, select
+
+from collegium.chain.client import Rpc
+from deploy.hub import expiry_checks
+from deploy.hub.superlink_nodes import SuperLinkNodes, superlink_nodes
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.audit.service import AuditedRecords
+from orchestrator.chain.ports import ChainError
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import TaskState
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import OrchestratorError
+from orchestrator.database import Records
+from orchestrator.database.alerts.tables import Notice, notices
+from orchestrator.governance.enrolment.tables import EnrolmentRecord
+from orchestrator.identity.tokens import TokenService
+from orchestrator.rounds.flower.command import register_node, unregister_node
+from orchestrator.rounds.flower.ports import FlowerError
+from orchestrator.settings import Settings
+
+_EVERY_S = {
+    "conductor": 2,
+    "nodes": 2,
+    "approvals": 2,
+    "gas": 30,
+    "tokens": 600,
+    "certificates": 60,
+    "disk": 3600,
+}
+_REGISTER_AGAIN_S = 60
+_HOLDS_ROUNDS = "no round is requested"
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass
+class Upkeep:
+    """Renews the conductor's token, and keeps Flower's keys and the notices; for the lease's holder."""
+
+    settings: Settings
+    records: Records
+    clock: Clock
+    store: ArtifactStore
+    chain: Rpc
+    relayer: str
+    _nodes: SuperLinkNodes | None = None
+    """None while no conductor can run."""
+    _has_gas: bool = False
+    _again_s: dict[str, float] = field(default_factory=dict)
+    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "upkeep"))
+    _busy: Future[None] | None = None
+
+    def run_once(self) -> None:
+        """Begin a look unless one is under way; raises what the last one raised."""
+        last = self._busy
+        if last is None or last.done():
+            self._busy = self._thread.submit(self.look)
+            if last is not None:
+                last.result()
+
+    def may_request(self, task: TaskState) -> bool:
+        """Whether a round of the task could be played now."""
+        return self._has_gas and self._nodes is not None and self._online(task) >= task.terms.min_seats
+
+    def look(self) -> None:
+        """Look at each subject whose turn it is. Raises RecordsUnavailable, LeaseLost."""
+        for subject, every_s in _EVERY_S.items():
+            if self._is_due(subject, every_s):
+                try:
+                    sentence = self._sentence(subject, self.clock.now_unix_s())
+                except (OSError, ValueError, ChainError, OrchestratorError) as error:
+                    self._note(subject, f"{subject} cannot be checked: run `collegium hub doctor`", error)
+                    self._again_s[subject] = time.monotonic() + min(every_s, 10)
+                else:
+                    self._note(subject, sentence)
+
+    def _is_due(self, what: str, every_s: float) -> bool:
+        if is_due := time.monotonic() >= self._again_s.get(what, 0):
+            self._again_s[what] = time.monotonic() + every_s
+        return is_due
+
+    def _sentence(self, subject: str, now_unix_s: int) -> str | None:
+        with self.records.read() as unit:
+            tasks = unit[ProjectionRepository].tasks()
+            if subject == "tokens":
+                return expiry_checks.tokens_ending(unit, now_unix_s)
+        match subject:
+            case "conductor":
+                return self._conductor()
+            case "nodes":
+                if self._nodes is None or self.settings.flower_home is None:
+                    return None
+                self._keep_keys(self.settings.flower_home, self._nodes)
+                return self._nodes_missing(task for task in tasks if _is_approved(task))
+            case "approvals":
+                return self._nodes_missing(task for task in tasks if not _is_approved(task))
+            case "gas":
+                rounds = expiry_checks.rounds_of_gas(self.chain, self.relayer)
+                self._has_gas = rounds > 0
+                return expiry_checks.gas_ending(rounds, self.relayer, tasks)
+            case "certificates":
+                return expiry_checks.certificates_ending(self.settings, now_unix_s)
+        return expiry_checks.disk_ending(self.settings, self.store, now_unix_s)
+
+    def _conductor(self) -> str | None:
+        home, token_file, nodes = self.settings.flower_home, self.settings.conductor_token_file, None
+        try:
+            if token_file is not None:
+                TokenService(AuditedRecords(self.records, self.clock), self.clock).keep_conductor(token_file)
+            nodes = None if home is None else superlink_nodes(home)
+        except OSError:
+            return f"{_HOLDS_ROUNDS}: the conductor's token cannot be renewed; run `collegium hub doctor`"
+        finally:
+            self._nodes = nodes
+        return (
+            None if nodes else f"{_HOLDS_ROUNDS}: the SuperLink does not answer; run `collegium hub doctor`"
+        )
+
+    def _nodes_missing(self, tasks: Iterable[TaskState]) -> str | None:
+        if self._nodes is None:
+            return None
+        waiting = (task for task in tasks if task.may_open_rounds and not task.has_open_round)
+        short = [
+            f"{_HOLDS_ROUNDS} for task {task.task}: it needs {task.terms.min_seats} nodes, "
+            f"{len(task.approved)} have approved it, and {self._online(task)} of these are connected"
+            for task in waiting
+            if self._online(task) < task.terms.min_seats
+        ]
+        return "; ".join(short) or None
+
+    def _keep_keys(self, home: Path, known: SuperLinkNodes) -> None:
+        """Register admitted nodes' keys; remove those of dismissed ones, also during a round."""
+        with self.records.read() as unit:
+            admitted = {node.node: node.admitted for node in unit[ProjectionRepository].nodes()}
+            approved = select(EnrolmentRecord).filter_by(status="approved")
+            wanted = {
+                each.statement["flower_key"]: each.node
+                for each in unit.scalars(approved)
+                if admitted.get(each.node)
+            }
+        for key, node in wanted.items():
+            if key and key not in known.keys:
+                self._tell_flower(
+                    f"the Flower key of {node}", "registered", partial(register_node, home, node, key)
+                )
+        for each in known.keys.values():
+            if admitted.get(each.node) is False:
+                self._tell_flower(
+                    f"the Flower key of {each.node}", "removed", partial(unregister_node, home, each.id)
+                )
+
+    def _tell_flower(self, what: str, done: str, command: Callable[[], object]) -> None:
+        # Flower's command takes seconds, and may refuse a network's key for ever.
+        if self._is_due(f"{what} {done}", _REGISTER_AGAIN_S):
+            try:
+                command()
+                logger.info("%s is %s", what, done)
+            except FlowerError as error:
+                logger.warning("%s is not %s: %s", what, done, error)
+
+    def _online(self, task: TaskState) -> int:
+        nodes = self._nodes
+        return sum(nodes is not None and nodes.is_online(node) for node in task.approved)
+
+    def _note(self, subject: str, sentence: str | None, cause: Exception | None = None) -> None:
+        with self.records.read() as unit:
+            if notices(unit).get(subject) == sentence:
+                return
+        logger.warning("%s%s", sentence or f"{subject}: all is well again", f" ({cause})" if cause else "")
+        with self.records.write() as unit:
+            unit.execute(delete(Notice).filter_by(subject=subject))
+            unit.add_all([Notice(subject, sentence)] if sentence else [])
+
+
+def _is_approved(task: TaskState) -> bool:
+    return len(task.approved) >= task.terms.min_seats

@@ -1,0 +1,28 @@
+"""What the log's lines say of the intents that they are about."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from structlog.contextvars import bound_contextvars
+
+from orchestrator.chain.outbox.rules import Intent, call_kind
+
+
+@contextmanager
+def about(*intents: Intent) -> Iterator[None]:
+    """The log's lines in the block are about one intent or several, and so about what caused them."""
+    facts: dict[str, object] = {}
+    if len(intents) == 1:
+        (intent,) = intents
+        facts = {"intent": intent.id, "kind": call_kind(intent.call), "correlation_id": intent.correlation_id}
+    elif intents:
+        facts = {"intents": [each.id for each in intents]}
+        facts["correlation_ids"] = [each.correlation_id for each in intents]
+    with bound_contextvars(**facts):
+        yield
+
+
+def named(intents: Sequence[Intent]) -> str:
+    """The first of some intents by number and key, and how many more there are; ``about`` names them all."""
+    more = f" and {len(intents) - 1} more" if len(intents) > 1 else ""
+    return f"intent {intents[0].id} ({intents[0].key}){more}"

@@ -1,0 +1,50 @@
+"""Intents: what the hub means to put on chain, and what became of it."""
+
+from typing import Annotated
+
+from fastapi import APIRouter, Path, Query
+
+from contracts.api.base import ListPage
+from contracts.api.ledger import IntentAnswer, IntentStatus
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.common.errors import NotFound
+from orchestrator.common.pages import NEWEST, Page
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.paths import TaskInQuery
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=TokenFirst)
+
+StatusInQuery = Annotated[IntentStatus | None, Query(description="only intents in this status")]
+
+
+@router.get("", operation_id="list_intents")
+def list_intents(
+    services: ServicesOfApp,
+    _: Caller,
+    paging: PagingOfRequest,
+    status: StatusInQuery = None,
+    task: TaskInQuery = None,
+) -> ListPage[IntentAnswer]:
+    """The hub's transactions, newest first; in one status or of one task, if wanted."""
+    listing = Listing(f"intents of {task or 'all'}, {status or 'all'}", (int,))
+    before = paging.number(listing, NEWEST)
+    with services.records.read() as unit:
+        found = unit[OutboxRepository].newest_before(before, paging.limit + 1, status=status, task=task)
+    return listing.answer(Page.of(found, paging.limit, lambda intent: (intent.id,)).shown_as(intent_view))
+
+
+@router.get("/{intent}", operation_id="get_intent")
+def get_intent(
+    intent: Annotated[int, Path(ge=1, lt=1 << 63, description="the intent's number")],
+    services: ServicesOfApp,
+    _: Caller,
+) -> IntentAnswer:
+    """One intent."""
+    with services.records.read() as unit:
+        found = unit[OutboxRepository].by_id(intent)
+    if found is None:
+        raise NotFound(f"there is no intent {intent}")
+    return intent_view(found)

@@ -1,0 +1,442 @@
+"""Puts intents on chain, each exactly once: sign, store the signed bytes, broadcast, follow until final."""
+
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
+from typing import cast
+
+from collegium.system.waits import is_over
+from contracts.api.ledger import IntentStatus
+from orchestrator.chain.outbox.logs import about, named
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.rules import (
+    COMING_BACK,
+    MOST_REVERTS,
+    UNSENT,
+    Intent,
+    Slot,
+    call_kind,
+    queued_again,
+    reorganised,
+    replacement_fees,
+    subject_of,
+)
+from orchestrator.chain.ports import (
+    Call,
+    CallRefused,
+    ChainError,
+    ChainReader,
+    Fees,
+    NonceUsed,
+    OutboxRules,
+    Receipt,
+    RoundMessageCall,
+    SignedBatch,
+    SignedTransaction,
+    TransactionLane,
+)
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.common.clock import Clock
+from orchestrator.common.correlation import correlation_id
+from orchestrator.common.errors import Conflict
+from orchestrator.common.tracing import Attribute, span
+from orchestrator.database import Records, Unit
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+
+_REBROADCAST_S = 5
+_MOST_FAILURES = 3
+_FINALISED_IN_A_PASS = 500
+_MOST_IN_A_BATCH = 100
+
+logger = logging.getLogger(__name__)
+
+
+def enqueue(unit: Unit, key: str, call: Call, now_unix_s: int) -> Intent:
+    """The intent for ``call`` under ``key``: the known one if it is the same call, else a new one.
+
+    A refused intent had no effect, so its key is free: it is queued again with this call.
+
+    Raises:
+        Conflict: another call has the key.
+    """
+    return enqueue_after(unit, unit[OutboxRepository].by_key(key), key, call, now_unix_s)
+
+
+def enqueue_after(unit: Unit, known: Intent | None, key: str, call: Call, now_unix_s: int) -> Intent:
+    """As ``enqueue``, where the key's intent, if there is one, was read in the same unit. Raises Conflict."""
+    if known is None:
+        return unit[OutboxRepository].add(key, call, None, now_unix_s, correlation_id())
+    if known.may_be_asked_again:
+        return unit[OutboxRepository].requeue(known, call, now_unix_s, correlation_id())
+    if known.call == call:
+        return known
+    raise Conflict("another request of the same kind was recorded before this one")
+
+
+class _NotYet(Exception):
+    """An intent waits for others to come back into a block."""
+
+
+@dataclass(frozen=True)
+class _Job:
+    """Some work, and the intents that it is about, for the log."""
+
+    intents: Sequence[Intent]
+    work: Callable[[], bool]
+
+
+@dataclass
+class OutboxProcessor:
+    """Moves every intent as far as it goes.
+
+    A crash between any two steps is harmless: signed bytes are stored before they are sent, sending them
+    twice is one transaction, and nothing else is signed for an intent whose transaction can still be mined.
+    """
+
+    records: Records
+    lane: TransactionLane
+    reader: ChainReader
+    clock: Clock
+    rules: OutboxRules
+    _sent_unix_s: dict[str, int] = field(default_factory=dict, init=False)
+
+    def run_once(self, *, finalises: bool = True) -> bool:
+        """One pass over the outbox; whether anything moved. Without ``finalises`` nothing is made final.
+
+        Raises:
+            ChainError: the chain does not answer; trying again later continues where this stopped.
+        """
+        with self.records.read() as unit:
+            slots, queued = unit[OutboxRepository].open_slots(), unit[OutboxRepository].queued()
+        jobs = self._jobs_of_slots(slots)
+        # What rounds wait for goes first: the messages of members outside of them hold nobody up.
+        groups = [list(filter(_may_share, queued)), *([each] for each in queued if not _may_share(each))]
+        jobs += [_Job(group, partial(self._start, group)) for group in groups if group]
+        moved = self._work(jobs)
+        if finalises:
+            self._finalise()
+        return moved
+
+    def _work(self, jobs: Sequence[_Job]) -> bool:
+        """Do every job, although some fail; whether any moved something."""
+        moved, failures = False, 0
+        for job in jobs:
+            with about(*job.intents):
+                try:
+                    moved |= job.work()
+                except ChainError as error:
+                    logger.warning("the outbox tries again: %s", error)
+                    failures += 1
+                    if failures >= _MOST_FAILURES or failures == len(jobs):
+                        raise
+                except Conflict as error:
+                    # Another worker moved it first; the next pass sees its new state.
+                    logger.info("the outbox looks again: %s", error)
+                except _NotYet as error:
+                    logger.info("the outbox waits: %s", error)
+        return moved
+
+    # --- what is in flight
+
+    def _jobs_of_slots(self, slots: Sequence[Slot]) -> list[_Job]:
+        """Slots of another account are from before the relayer's key was changed; they are followed too."""
+        own = [slot for slot in slots if slot.sender == self.lane.sender]
+        jobs = [
+            _Job(slot.intents, partial(self._follow, slot, None))
+            for slot in slots
+            if slot.sender != self.lane.sender
+        ]
+        if own:
+            mined_nonce = self.lane.next_nonce()
+            # First, because a nonce that is missing keeps all later ones waiting.
+            jobs.append(_Job([], partial(self._fill_gap, mined_nonce, {slot.nonce for slot in own})))
+            jobs += [_Job(slot.intents, partial(self._follow, slot, mined_nonce)) for slot in own]
+        return jobs
+
+    def _follow(self, slot: Slot, mined_nonce: int | None) -> bool:
+        """Settle a slot, or broadcast its bytes (again); ``mined_nonce`` None: of another account."""
+        if (mined_nonce is None or slot.nonce < mined_nonce) and self._settle(slot):
+            return True
+        if slot.status in UNSENT or self._is_to_be_sent_again(slot.current):
+            if mined_nonce is not None and slot.nonce < mined_nonce:
+                # In vain; and of several endpoints, one that takes everything would not say so.
+                self._sent_unix_s[slot.current.hash] = self.clock.now_unix_s()
+                self._look_after_lost_nonce(slot)
+                return False
+            # A node may have forgotten it, or this process never sent it: the same bytes, or others that
+            # pay more, at the same nonce.
+            self._send(self._repriced(slot))
+            return slot.status in UNSENT
+        return False
+
+    def _repriced(self, slot: Slot) -> Slot:
+        """The slot, with a transaction that pays more where fees outgrew those it has; stored."""
+        now_unix_s = self.clock.now_unix_s()
+        is_stuck = is_over(self.rules.stuck_after_s, slot.intents[0].changed_unix_s, now_unix_s)
+        if not is_stuck or slot.sender != self.lane.sender:
+            return slot
+        paid = Fees(
+            max(each.fees.most_wei for each in slot.transactions),
+            max(each.fees.tip_wei for each in slot.transactions),
+        )
+        fees = replacement_fees(paid, self.lane.market(), self.rules.most_fee_wei)
+        if fees is None:
+            logger.warning("nonce %d of %s waits for its block", slot.nonce, slot.sender)
+            return slot
+        transaction = self.lane.replacement(slot.current, fees)
+        logger.warning(
+            "nonce %d of %s is replaced: it pays up to %d wei now", slot.nonce, slot.sender, fees.most_wei
+        )
+        intents = tuple(
+            replace(intent, transaction_hash=transaction.hash, changed_unix_s=now_unix_s)
+            for intent in slot.intents
+        )
+        with self.records.write() as unit:
+            unit[OutboxRepository].add_transaction(slot.sender, transaction, now_unix_s)
+            unit[OutboxRepository].save_all(intents, slot.status)
+        return replace(slot, intents=intents, transactions=(*slot.transactions, transaction))
+
+    def _fill_gap(self, mined_nonce: int, waiting: set[int]) -> bool:
+        """Broadcast again what the lane waits for although no intent does.
+
+        A transaction reverted, its intent was asked for again in another slot, and then a reorganisation took
+        its block away: without it no later nonce can be mined.
+        """
+        for nonce in range(mined_nonce, max(waiting)):
+            if nonce in waiting:
+                continue
+            with self.records.read() as unit:
+                transactions = unit[OutboxRepository].transactions_of(self.lane.sender, nonce)
+            if transactions and self._is_to_be_sent_again(transactions[-1]):
+                logger.warning("nonce %d of %s is missing: its bytes are sent again", nonce, self.lane.sender)
+                self.lane.broadcast(transactions[-1])
+                self._sent_unix_s[transactions[-1].hash] = self.clock.now_unix_s()
+        return False
+
+    def _is_to_be_sent_again(self, transaction: SignedTransaction) -> bool:
+        last_sent_unix_s = self._sent_unix_s.get(transaction.hash)
+        return last_sent_unix_s is None or is_over(_REBROADCAST_S, last_sent_unix_s, self.clock.now_unix_s())
+
+    def _send(self, slot: Slot) -> None:
+        """Broadcast the stored bytes; the intents are queued again if they can never be mined."""
+        now_unix_s = self.clock.now_unix_s()
+        self._sent_unix_s[slot.current.hash] = now_unix_s
+        try:
+            with span("outbox.send", _in_traces(slot)):
+                self.lane.broadcast(slot.current)
+        except NonceUsed:
+            self._look_after_lost_nonce(slot)
+            return
+        except ChainError:
+            # Another of the slot's transactions may wait there, and pays more.
+            if not any(self.lane.knows(each.hash) for each in slot.transactions if each != slot.current):
+                raise
+        after = {IntentStatus.SIGNED: IntentStatus.SENT, IntentStatus.REORGED: IntentStatus.RESENT}
+        if slot.status in after:
+            sent = [
+                replace(intent, status=after[slot.status], changed_unix_s=now_unix_s)
+                for intent in slot.intents
+            ]
+            with self.records.write() as unit:
+                unit[OutboxRepository].save_all(sent, slot.status)
+            with about(*sent):
+                logger.info("%s: sent as %s", named(sent), slot.current.hash)
+
+    def _look_after_lost_nonce(self, slot: Slot) -> None:
+        """A transaction with the slot's nonce is in a block: one of its own, or another program's."""
+        if self._settle(slot):
+            return
+        final = self._final_block()
+        if slot.sender != self.lane.sender or final < 0 or self.lane.nonce_at(final) <= slot.nonce:
+            # A reorganisation could bring the nonce back, and the bytes with it.
+            logger.warning("nonce %d of %s was taken by another program", slot.nonce, slot.sender)
+            return
+        logger.warning("nonce %d of %s is lost for good: signed anew", slot.nonce, slot.sender)
+        with self.records.write() as unit:
+            for intent in slot.intents:
+                unit[OutboxRepository].save(queued_again(intent, self.clock.now_unix_s()), intent.status)
+            unit[OutboxRepository].forget_transactions(slot.sender, slot.nonce)
+
+    def _settle(self, slot: Slot) -> bool:
+        """Note what became of the intents, if one of the slot's transactions was mined; whether one was."""
+        receipts = (self.lane.receipt(each.hash) for each in reversed(slot.transactions))
+        if (receipt := next(filter(None, receipts), None)) is None:
+            return False
+        now_unix_s = self.clock.now_unix_s()
+        for transaction in slot.transactions:
+            self._sent_unix_s.pop(transaction.hash, None)
+        shares = _shares(receipt.gas_used, len(slot.intents))
+        mined = [
+            replace(
+                intent,
+                status=IntentStatus.MINED,
+                changed_unix_s=now_unix_s,
+                transaction_hash=receipt.transaction_hash,
+                gas_used=intent.gas_used + gas,
+                block_number=receipt.block_number,
+                block_hash=receipt.block_hash,
+            )
+            for intent, gas in zip(slot.intents, shares, strict=True)
+        ]
+        reasons = {intent.id: _reason(receipt, slot, intent) for intent in mined}
+        taken = [each for each in mined if reasons[each.id] is None]
+        with self.records.write() as unit:
+            unit[OutboxRepository].save_all(taken, slot.status)
+            for intent in mined:
+                if (reason := reasons[intent.id]) is not None:
+                    with about(intent):
+                        _save_failure(unit, intent, slot.status, reason)
+        if taken:
+            with about(*taken):
+                logger.info("%s: in block %d", named(taken), receipt.block_number)
+        return True
+
+    # --- what waits
+
+    def _start(self, intents: Sequence[Intent]) -> bool:
+        """Sign, store and send intents that may share transactions: as many in each as fit."""
+        while intents:
+            batch = self._sign(intents)
+            if (slot := self._store(batch, intents)) is not None:
+                self._send(slot)
+            done = {*batch.taken, *batch.refused}
+            intents = [intent for place, intent in enumerate(intents) if place not in done]
+        return True
+
+    def _sign(self, intents: Sequence[Intent]) -> SignedBatch:
+        if len(intents) > 1:
+            calls = [cast(RoundMessageCall, intent.call) for intent in intents[:_MOST_IN_A_BATCH]]
+            return self.lane.sign_batch(calls, self._next_nonce())
+        (intent,) = intents
+        try:
+            return SignedBatch(self.lane.sign(intent.call, self._next_nonce()), (0,), {})
+        except CallRefused as error:
+            if intent.nobody_sends_again and self._is_reorganising():
+                # What it builds on, its task for one, may have left the chain and not be back yet.
+                raise _NotYet(f"{intent.key} is not taken now: {error.reason}") from error
+            return SignedBatch(None, (), {0: error.reason})
+
+    def _is_reorganising(self) -> bool:
+        """Whether something is coming back, or the last indexed block has left the chain unnoticed."""
+        with self.records.read() as unit:
+            if any(slot.status in COMING_BACK for slot in unit[OutboxRepository].open_slots()):
+                return True
+            last = unit[ProjectionRepository].last_block()
+        return last is not None and self.reader.block(last.number).hash != last.hash
+
+    def _store(self, batch: SignedBatch, intents: Sequence[Intent]) -> Slot | None:
+        """Keep what was signed, and what was refused before it was."""
+        transaction, now_unix_s = batch.transaction, self.clock.now_unix_s()
+        signed = [
+            replace(
+                intents[place],
+                status=IntentStatus.SIGNED,
+                changed_unix_s=now_unix_s,
+                sender=self.lane.sender,
+                nonce=transaction.nonce,
+                position=position,
+                transaction_hash=transaction.hash,
+            )
+            for position, place in enumerate(batch.taken)
+            if transaction is not None
+        ]
+        with self.records.write() as unit:
+            for place, reason in batch.refused.items():
+                # Nothing was sent, so nothing can change this.
+                ended = replace(intents[place], is_final=True, changed_unix_s=now_unix_s)
+                _refuse(unit, ended, reason, IntentStatus.QUEUED)
+            if transaction is None:
+                return None
+            unit[OutboxRepository].save_all(signed, IntentStatus.QUEUED)
+            unit[OutboxRepository].add_transaction(self.lane.sender, transaction, now_unix_s)
+        return Slot(self.lane.sender, transaction.nonce, tuple(signed), (transaction,))
+
+    def _next_nonce(self) -> int:
+        """The nonce after all that were ever signed for: what a reorganisation took away comes back."""
+        with self.records.read() as unit:
+            highest = unit[OutboxRepository].highest_nonce(self.lane.sender)
+        return self.lane.next_nonce() if highest is None else max(self.lane.next_nonce(), highest + 1)
+
+    # --- what is mined
+
+    def _final_block(self) -> int:
+        return self.reader.head().number - self.rules.confirmations
+
+    def _finalise(self) -> None:
+        """Make final what is deep enough, if its block is still the chain's."""
+        with self.records.read() as unit:
+            pending = unit[OutboxRepository].to_finalise(self._final_block(), _FINALISED_IN_A_PASS)
+        # A batch's intents share their receipt.
+        receipt_of = cache(self.lane.receipt)
+        after = [(each, self._finalised(each, receipt_of(each.transaction_hash))) for each in pending]
+        if after:
+            with self.records.write() as unit:
+                for status in IntentStatus:
+                    unit[OutboxRepository].save_all(
+                        [changed for before, changed in after if before.status is status], status
+                    )
+
+    def _finalised(self, intent: Intent, receipt: Receipt | None) -> Intent:
+        now_unix_s = self.clock.now_unix_s()
+        if receipt is None or receipt.block_hash != intent.block_hash:
+            with about(intent):
+                logger.warning("intent %d (%s) left its block", intent.id, intent.key)
+            return reorganised(intent, now_unix_s)
+        if intent.status is IntentStatus.REFUSED:
+            return replace(intent, is_final=True)
+        return replace(intent, status=IntentStatus.FINAL, changed_unix_s=now_unix_s, is_final=True)
+
+
+def _in_traces(slot: Slot) -> dict[str, Attribute]:
+    return {
+        "collegium.intents": [intent.id for intent in slot.intents],
+        "collegium.kinds": [call_kind(intent.call) for intent in slot.intents],
+        "collegium.correlation_ids": [intent.correlation_id or "none" for intent in slot.intents],
+        "collegium.transaction": slot.current.hash,
+    }
+
+
+def _refuse(unit: Unit, intent: Intent, reason: str, expected: IntentStatus) -> None:
+    refused = replace(intent, status=IntentStatus.REFUSED, error=reason)
+    subject = subject_of(intent.call)
+    logger.warning("intent %d (%s) is refused: %s", intent.id, intent.key, reason)
+    facts = {"kind": subject.kind, "reason": reason}
+    unit[OutboxRepository].save(refused, expected)
+    unit[StreamRepository].append(
+        Announcement("intent.refused", subject.task, subject.round, subject.node, facts),
+        intent.changed_unix_s,
+    )
+
+
+def _may_share(intent: Intent) -> bool:
+    """What did not get through in a batch goes alone, so that its own estimate says why."""
+    return isinstance(intent.call, RoundMessageCall) and intent.attempts == 1
+
+
+def _reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
+    """Why a mined transaction had no effect for an intent; empty where only trying alone can tell."""
+    assert intent.position is not None, "what is in a slot has a place there"
+    if receipt.succeeded:
+        return receipt.skipped.get(intent.position)
+    may_be_tried_alone = len(slot.intents) > 1 or (
+        # After a reorganisation it may have come back before what it builds on, if that went past the hub.
+        intent.nobody_sends_again and intent.attempts < MOST_REVERTS
+    )
+    return "" if may_be_tried_alone else "reverted in its block"
+
+
+def _save_failure(unit: Unit, mined: Intent, expected: IntentStatus, reason: str) -> None:
+    if reason == "":
+        logger.warning("intent %d (%s) did not get through: tried again alone", mined.id, mined.key)
+        alone = queued_again(mined, mined.changed_unix_s)
+        unit[OutboxRepository].save(replace(alone, attempts=mined.attempts + 1), expected)
+    else:
+        _refuse(unit, mined, reason, expected)
+
+
+def _shares(total: int, parts: int) -> list[int]:
+    """A total in equal whole parts; the first takes what is left over."""
+    share, rest = divmod(total, parts)
+    return [share + rest, *[share] * (parts - 1)]

@@ -1,0 +1,76 @@
+"""The projection's tables, row by row: read in one order from every database, compared, and replaced."""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import groupby, islice, zip_longest
+from typing import Any
+
+from sqlalchemy import Column, ColumnElement, String, insert, select
+from sqlalchemy.orm import Session
+
+from orchestrator.chain.projection.tables import PROJECTION_TABLES
+from orchestrator.database.base import by_bytes
+
+_ROWS_AT_ONCE = 500
+
+
+@dataclass(frozen=True)
+class ProjectionRow:
+    """A row of one of the projection's tables; ``place`` is the table's among them."""
+
+    place: int
+    table: str
+    key: tuple[tuple[str, int | str], ...]
+    """The columns that name it, and what they hold."""
+    values: Mapping[str, object]
+    """All its columns, those of the key too."""
+
+    def __str__(self) -> str:
+        return ", ".join([self.table, *(f"{column} {value}" for column, value in self.key)])
+
+
+def read_rows(session: Session) -> Iterator[ProjectionRow]:
+    """All rows, by table and key."""
+    for place, table in enumerate(PROJECTION_TABLES):
+        keys = list(table.primary_key)
+        query = select(table).order_by(*(_in_order(session, key) for key in keys))
+        found = session.execute(query.execution_options(yield_per=_ROWS_AT_ONCE)).mappings()
+        for row in found:
+            yield ProjectionRow(
+                place, table.name, tuple((key.name, row[key.name]) for key in keys), dict(row)
+            )
+
+
+def insert_rows(session: Session, rows: Iterable[ProjectionRow]) -> None:
+    """Add rows to empty tables, in the order of ``read_rows``."""
+    for place, of_table in groupby(rows, key=lambda row: row.place):
+        while some := [dict(row.values) for row in islice(of_table, _ROWS_AT_ONCE)]:
+            session.execute(insert(PROJECTION_TABLES[place]), some)
+
+
+def _in_order(session: Session, column: Column[Any]) -> ColumnElement[Any]:
+    return by_bytes(session, column) if isinstance(column.type, String) else column
+
+
+def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[ProjectionRow]) -> str | None:
+    """Where two projections part, for people; both give their rows by table and key, in ascending order."""
+    for ours, theirs in zip_longest(stored, chain):
+        if ours == theirs:
+            continue
+        if theirs is None or (ours is not None and (ours.place, ours.key) < (theirs.place, theirs.key)):
+            return f"{ours}: the chain says nothing of it"
+        if ours is None or (theirs.place, theirs.key) < (ours.place, ours.key):
+            return f"{theirs}: the row is missing"
+        found, wanted = _with_fields(ours), _with_fields(theirs)
+        column = next(name for name, value in wanted.items() if found.get(name) != value)
+        return f"{ours}: {column} is {found.get(column)!r}, and {wanted[column]!r} by the chain"
+    return None
+
+
+def _with_fields(row: ProjectionRow) -> dict[str, object]:
+    """A row's columns, after the fields of its document if it has one: a whole round is too long to show."""
+    try:
+        return {**json.loads(str(row.values.get("body", "{}"))), **row.values}
+    except (ValueError, TypeError):
+        return dict(row.values)

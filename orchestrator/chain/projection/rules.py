@@ -1,0 +1,280 @@
+"""The projection as a machine: events in, new versions of values out.
+
+It reads no clock: time is the time of the event's block. An event at or before the last one changes nothing,
+so replaying a log is harmless. A phase never moves back.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any, Protocol, TypeVar
+
+from contracts.protocol import events
+from contracts.protocol.phase import Phase
+from orchestrator.chain.ports import IndexedEvent
+from orchestrator.chain.projection.state import (
+    ApprovalState,
+    AttestationState,
+    ConsentState,
+    CouncilState,
+    ExecutedOrder,
+    Fine,
+    GroupState,
+    NodeState,
+    PhaseStart,
+    Projected,
+    ProposalState,
+    ResultState,
+    RoundState,
+    TaskState,
+    TreasuryState,
+    VoteState,
+    key_of,
+    key_of_state,
+)
+
+MOST_FUNDERS = 64
+"""Of one task, whom the hub remembers and has refunded: anyone may fund, with any amount."""
+
+State = TypeVar("State", bound=Projected)
+Entry = TypeVar("Entry", ProposalState, VoteState, AttestationState, ResultState)
+Key = TypeVar("Key")
+
+
+class Stored(Protocol):
+    """Reads the projection as it was before the first event."""
+
+    def __call__(self, kind: type[State], keys: Iterable[str], /) -> list[State]:
+        """The values of some keys, as far as there are any."""
+
+
+class ImpossibleEvent(ValueError):
+    """An event speaks of something that no earlier event created."""
+
+
+class Ledger:
+    """The stored projection and what events changed of it since; ``versions`` are those, oldest first."""
+
+    def __init__(self, stored: Stored = lambda *_: []) -> None:
+        self.versions: list[Projected] = []
+        self._stored = stored
+        self._current: dict[tuple[type, str], Any] = {}
+        self._block, self._log_index = -1, -1
+
+    def find(self, kind: type[State], *key: int | str) -> State | None:
+        """A value as it is now; None when there is none."""
+        self._load(kind, [key_of(*key)])
+        return self._current.get((kind, key_of(*key)))
+
+    def get(self, kind: type[State], *key: int | str) -> State:
+        """A value as it is now. Raises ImpossibleEvent when there is none."""
+        state = self.find(kind, *key)
+        if state is None:
+            raise ImpossibleEvent(f"no event created the {kind.__name__} {key_of(*key)}")
+        return state
+
+    def apply(self, indexed: IndexedEvent, now_unix_s: int) -> None:
+        """Take in an event of a block of that time. Raises ImpossibleEvent."""
+        if (indexed.block_number, indexed.log_index) <= (self._block, self._log_index):
+            return
+        self._block, self._log_index = indexed.block_number, indexed.log_index
+        event = indexed.event
+        if isinstance(event, events.TasksEvent):
+            self._of_tasks(event, indexed.transaction_hash, now_unix_s)
+        elif isinstance(event, events.RoundsEvent):
+            self._of_rounds(event, now_unix_s)
+        elif isinstance(event, events.GroupEvent):
+            self._apply_group_message(event)
+        elif isinstance(event, events.TreasuryEvent):
+            self._of_treasury(event)
+        else:
+            self._of_members(event)
+
+    def _load(self, kind: type[State], keys: Iterable[str]) -> None:
+        if missing := [key for key in keys if (kind, key) not in self._current]:
+            self._current |= {(kind, key_of_state(state)): state for state in self._stored(kind, missing)}
+
+    def _put(self, state: State, **changes: Any) -> State:
+        state = replace(state, **changes, changed_block=self._block)
+        self._current[type(state), key_of_state(state)] = state
+        self.versions.append(state)
+        return state
+
+    def _of_members(self, event: events.CouncilEvent | events.RegistryEvent) -> None:
+        match event:
+            case events.CouncilChanged(members, threshold):
+                self._put(self.find(CouncilState) or CouncilState(), members=members, threshold=threshold)
+            case events.HelperNamed(helper):
+                self._put(self.find(CouncilState) or CouncilState(), helper=helper)
+            case events.OrderExecuted():
+                self._put(ExecutedOrder(event.digest, event.signers))
+            case events.NodeAdmitted():
+                node = self.find(NodeState, event.node) or NodeState(event.node, event.signer, event.group)
+                self._put(node, admitted=True, admitted_unix_s=event.admitted_unix_s)
+                if (group := self.find(GroupState, event.group)) is None:
+                    self._put(GroupState(event.group, owner=event.node, payee=event.node))
+                elif group.owner != event.node and (
+                    consent := self.find(ConsentState, group.owner, event.node)
+                ):
+                    self._put(consent, is_used=True)
+            case events.NodeDismissed():
+                self._put(self.get(NodeState, event.node), admitted=False)
+            case events.SignerRotated():
+                node = self.get(NodeState, event.node)
+                self._put(node, signer=event.signer, registry_nonce=node.registry_nonce + 1)
+
+    def _apply_group_message(self, event: events.GroupEvent) -> None:
+        node, group = self.get(NodeState, event.node), self.get(GroupState, event.group)
+        self._put(node, registry_nonce=node.registry_nonce + 1)
+        match event:
+            case events.ConsentGiven():
+                self._put(ConsentState(event.node, event.member, event.signer, event.expiry_unix_s))
+            case events.PayeeChanged():
+                self._put(group, payee=event.payee)
+            case events.OwnerChanged():
+                self._put(group, owner=event.owner, payee=event.owner)
+
+    def _of_tasks(self, event: events.TasksEvent, transaction_hash: str, now_unix_s: int) -> None:
+        if isinstance(event, events.TaskCreated):
+            self._put(TaskState(event.task, event.terms, event.terms.genesis_digest, event.created_unix_s))
+            return
+        task = self.get(TaskState, event.task)
+        match event:
+            case events.Approved() | events.Revoked():
+                node, approved = self.get(NodeState, event.node), set(task.approved) - {event.node}
+                if isinstance(event, events.Approved):
+                    approved.add(event.node)
+                    approval = ApprovalState(event.task, event.node, event.policy_digest, transaction_hash)
+                    self._put(approval, approved_unix_s=now_unix_s)
+                self._put(task, approved=tuple(sorted(approved, key=str.lower)))
+                self._put(node, tasks_nonce=node.tasks_nonce + 1)
+            case events.TaskPauseChanged():
+                self._put(task, is_paused=event.is_paused)
+            case events.TaskCancelled():
+                self._put(task, is_cancelled=True)
+            case events.TaskEnded():
+                self._put(task, ended_unix_s=event.ended_unix_s)
+
+    def _of_rounds(self, event: events.RoundsEvent, now_unix_s: int) -> None:
+        if isinstance(event, events.RelaySkipped):
+            return
+        if isinstance(event, events.RoundRequested):
+            began = (PhaseStart(Phase.REQUESTED, now_unix_s),)
+            new = RoundState(
+                event.task, event.round, Phase.REQUESTED, event.parent_digest, event.seats, began
+            )
+            self._put(self.get(TaskState, event.task), rounds_requested=event.round)
+            self._put(new, deadline_unix_s=event.deadline_unix_s)
+            return
+        state = self.get(RoundState, event.task, event.round)
+        match event:
+            case events.Settled():
+                self._settle(state, event)
+            case events.RoundClosed():
+                self._close(state, event)
+            case events.RoundVoided():
+                voided = tuple(self._put(result, is_voided=True) for result in state.results)
+                self._credit(self._put(state, is_voided=True, results=voided), sign=-1)
+            case _:
+                self._put(_round_after(state, event, now_unix_s))
+
+    def _settle(self, state: RoundState, event: events.Settled) -> None:
+        # One question for all of them.
+        self._load(NodeState, map(key_of, event.nodes))
+        results = tuple(
+            self._put(
+                ResultState(event.task, event.round, node, self.get(NodeState, node).group, points, fault)
+            )
+            for node, points, fault in zip(event.nodes, event.points, event.faults, strict=True)
+        )
+        self._credit(self._put(state, results=results), sign=1)
+
+    def _credit(self, state: RoundState, *, sign: int) -> None:
+        task = self.get(TaskState, state.task)
+        points = task.points
+        for result in state.results:
+            points = _plus(points, result.group, sign * result.points)
+        self._put(task, points=points)
+
+    def _close(self, state: RoundState, event: events.RoundClosed) -> None:
+        task = self.get(TaskState, event.task)
+        played = task.rounds_played + (event.phase is not Phase.ABORTED)
+        self._put(task, rounds_closed=event.round, rounds_played=played, parent_digest=event.parent_digest)
+        if event.phase is Phase.FINAL:
+            self._put(state, aggregate_digest=event.parent_digest)
+
+    def _of_treasury(self, event: events.TreasuryEvent) -> None:
+        task = self.get(TaskState, event.task)
+        self._put(task, treasury=_treasury_after(task.treasury, event))
+        if isinstance(event, events.Fined | events.Waived):
+            state = self.get(RoundState, event.task, event.round)
+            result = self.get(ResultState, event.task, event.round, event.node)
+            if isinstance(event, events.Fined):
+                result = self._put(result, fine=Fine(event.amount, event.appeal_until_unix_s))
+            elif result.fine is not None:
+                result = self._put(result, fine=replace(result.fine, is_waived=True))
+            self._put(state, results=_with(state.results, result))
+
+
+def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) -> RoundState:
+    """A round after an event that concerns nothing else."""
+    match event:
+        case events.PhaseChanged(_, _, phase, context, deadline_unix_s) if phase > state.phase:
+            phases = (*state.phases, PhaseStart(phase, now_unix_s))
+            return replace(
+                state, phase=phase, phases=phases, context=context, deadline_unix_s=deadline_unix_s
+            )
+        case events.Drawn():
+            return replace(state, proposers=event.proposers, voters=event.voters)
+        case events.Proposed():
+            return replace(state, seals={**state.seals, event.node: event.seal})
+        case events.Opened():
+            proposal = ProposalState(event.node, event.adapter_digest, event.report_digest)
+            return replace(state, proposals=_with(state.proposals, proposal))
+        case events.Committed():
+            return replace(state, votes=_with(state.votes, VoteState(event.node, event.commitment)))
+        case events.Revealed() if vote := state.vote_of(event.node):
+            revealed = replace(vote, scores_micronats=event.scores_micronats)
+            return replace(state, votes=_with(state.votes, revealed))
+        case events.Tallied():
+            tallies = zip(state.proposals, event.standings, event.effects_micronats, strict=True)
+            proposals = (
+                replace(proposal, standing=standing, effect_micronats=effect)
+                for proposal, standing, effect in tallies
+            )
+            return replace(state, proposals=tuple(proposals))
+        case events.Attested():
+            attestation = AttestationState(event.node, event.aggregate_digest, event.score_micronats)
+            return replace(state, attestations=_with(state.attestations, attestation))
+    return state
+
+
+def _treasury_after(money: TreasuryState, event: events.TreasuryEvent) -> TreasuryState:
+    match event:
+        case events.Funded():
+            funders = _plus(money.funders, event.funder, event.amount)
+            kept = funders if len(funders) <= MOST_FUNDERS else money.funders
+            return replace(money, funded=money.funded + event.amount, funders=kept)
+        case events.Refunded():
+            funders = {funder: part for funder, part in money.funders.items() if funder != event.funder}
+            return replace(money, refunded=money.refunded + event.amount, funders=funders)
+        case events.Deposited():
+            return replace(money, collateral=_plus(money.collateral, event.node, event.amount))
+        case events.Withdrawn() | events.Fined():
+            return replace(money, collateral=_plus(money.collateral, event.node, -event.amount))
+        case events.Waived():
+            collateral = _plus(money.collateral, event.node, event.amount)
+            return replace(money, collateral=collateral, waived=money.waived + event.amount)
+        case events.RoundBooked():
+            return replace(money, rounds_booked=event.round)
+        case events.Claimed():
+            return replace(money, claimed=_plus(money.claimed, event.group, event.amount))
+
+
+def _with(entries: tuple[Entry, ...], entry: Entry) -> tuple[Entry, ...]:
+    """The entries, ascending by node, with this one in place of any other of its node."""
+    by_node = {each.node.lower(): each for each in entries} | {entry.node.lower(): entry}
+    return tuple(by_node[node] for node in sorted(by_node))
+
+
+def _plus(amounts: Mapping[Key, int], key: Key, amount: int) -> Mapping[Key, int]:
+    return {**amounts, key: amounts.get(key, 0) + amount}

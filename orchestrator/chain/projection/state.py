@@ -1,0 +1,317 @@
+"""What the hub knows of the chain, as values: the council, nodes, tasks and rounds.
+
+Projected from events alone; ``changed_block`` is the block of the last event that changed a value: what is
+shown of it is final when that block is. Addresses are checksummed, digests 0x text, amounts base units of the
+token, points the contract's units, times unix seconds of blocks.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault, Standing
+from contracts.protocol.terms import Terms
+
+
+@dataclass(frozen=True)
+class CouncilState:
+    """Whose signatures make an order, how many it takes, and the account that may request rounds."""
+
+    members: tuple[str, ...] = ()
+    threshold: int = 0
+    helper: str | None = None
+    changed_block: int = 0
+
+
+@dataclass(frozen=True)
+class ExecutedOrder:
+    """An order that the council's contract carried out, whoever sent it."""
+
+    digest: str
+    signers: tuple[str, ...]
+    changed_block: int = 0
+
+
+@dataclass(frozen=True)
+class NodeState:
+    """A network's node. The nonces are the next that its messages must carry."""
+
+    node: str
+    signer: str
+    group: int
+    admitted: bool = True
+    admitted_unix_s: int = 0
+    tasks_nonce: int = 0
+    registry_nonce: int = 0
+    changed_block: int = 0
+
+
+@dataclass(frozen=True)
+class GroupState:
+    """A group: the node that owns it, and the account that receives its pay."""
+
+    group: int
+    owner: str
+    payee: str
+    changed_block: int = 0
+
+
+@dataclass(frozen=True)
+class ConsentState:
+    """A group owner's latest consent to the admission of ``member`` with the signing key ``signer``."""
+
+    owner: str
+    member: str
+    signer: str
+    expiry_unix_s: int
+    is_used: bool = False
+    changed_block: int = 0
+
+    def allows(self, signer: str, now_unix_s: int) -> bool:
+        """Return whether the registry would accept an admission with this signing key now."""
+        return not self.is_used and signer == self.signer and now_unix_s <= self.expiry_unix_s
+
+
+@dataclass(frozen=True)
+class TreasuryState:
+    """A task's money; all is zero for a task without any."""
+
+    funded: int = 0
+    refunded: int = 0
+    waived: int = 0
+    rounds_booked: int = 0
+    funders: Mapping[str, int] = field(default_factory=dict)
+    """What each of the first funders put in, until it is refunded."""
+    collateral: Mapping[str, int] = field(default_factory=dict)
+    """What is held, by node."""
+    claimed: Mapping[int, int] = field(default_factory=dict)
+    """What was paid for points, by group."""
+
+
+@dataclass(frozen=True)
+class TaskState:
+    """A task; ``parent_digest`` is what its next round starts from; an aborted round is not played."""
+
+    task: int
+    terms: Terms
+    parent_digest: str
+    created_unix_s: int = 0
+    ended_unix_s: int | None = None
+    rounds_requested: int = 0
+    rounds_closed: int = 0
+    rounds_played: int = 0
+    is_paused: bool = False
+    is_cancelled: bool = False
+    approved: tuple[str, ...] = ()
+    points: Mapping[int, int] = field(default_factory=dict)
+    """The balances, by group."""
+    treasury: TreasuryState = TreasuryState()
+    changed_block: int = 0
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it has ended: played out, cancelled or expired."""
+        return self.ended_unix_s is not None
+
+    @property
+    def has_open_round(self) -> bool:
+        """Whether the last requested round is not closed."""
+        return self.rounds_requested > self.rounds_closed
+
+    @property
+    def may_open_rounds(self) -> bool:
+        """Whether another round may be requested, once none is open."""
+        return not (self.is_paused or self.is_cancelled or self.is_over)
+
+
+@dataclass(frozen=True)
+class ApprovalState:
+    """A node's last approval of a task; whether it stands, the task says."""
+
+    task: int
+    node: str
+    policy_digest: str
+    transaction_hash: str
+    changed_block: int = 0
+    approved_unix_s: int = 0
+
+
+@dataclass(frozen=True)
+class PhaseStart:
+    """When a phase began, by its block's time."""
+
+    phase: Phase
+    started_unix_s: int
+
+
+@dataclass(frozen=True)
+class ProposalState:
+    """An opened proposal; before the tally its standing is NONE and its effect None."""
+
+    node: str
+    adapter_digest: str
+    report_digest: str
+    standing: Standing = Standing.NONE
+    effect_micronats: int | None = None
+
+
+@dataclass(frozen=True)
+class VoteState:
+    """One voter's commitment, and its scores once revealed, in the order of the proposals."""
+
+    node: str
+    commitment: str
+    scores_micronats: tuple[int, ...] | None = None
+
+
+@dataclass(frozen=True)
+class AttestationState:
+    """One voter's word on the aggregate."""
+
+    node: str
+    aggregate_digest: str
+    score_micronats: int
+
+
+@dataclass(frozen=True)
+class Fine:
+    """What the treasury set aside for a fault; the council may waive it before ``appeal_until_unix_s``."""
+
+    amount: int
+    appeal_until_unix_s: int
+    is_waived: bool = False
+
+
+@dataclass(frozen=True)
+class ResultState:
+    """What a closed round brought a node: points for its group, a fault, or both.
+
+    ``fine`` is None without money, and until the round is booked.
+    """
+
+    task: int
+    round: int
+    node: str
+    group: int
+    points: int
+    fault: Fault
+    fine: Fine | None = None
+    is_voided: bool = False
+    changed_block: int = 0
+
+
+@dataclass(frozen=True)
+class RoundState:
+    """One round; proposers and voters are in the order of the draw, all other lists ascend by node."""
+
+    task: int
+    round: int
+    phase: Phase
+    parent_digest: str
+    seats: tuple[str, ...]
+    phases: tuple[PhaseStart, ...]
+    context: str = "0x" + "00" * 16
+    deadline_unix_s: int = 0
+    aggregate_digest: str | None = None
+    is_voided: bool = False
+    proposers: tuple[str, ...] = ()
+    voters: tuple[str, ...] = ()
+    seals: Mapping[str, str] = field(default_factory=dict)
+    """By node, opened or not."""
+    proposals: tuple[ProposalState, ...] = ()
+    votes: tuple[VoteState, ...] = ()
+    attestations: tuple[AttestationState, ...] = ()
+    results: tuple[ResultState, ...] = ()
+    changed_block: int = 0
+
+    @property
+    def drawn(self) -> tuple[str, ...]:
+        """Proposers and voters, each once."""
+        return tuple(dict.fromkeys((*self.proposers, *self.voters)))
+
+    @property
+    def last_open_phase(self) -> Phase:
+        """The last phase that the round was in before it closed, or is in."""
+        return max((start.phase for start in self.phases if not start.phase.closed), default=Phase.REQUESTED)
+
+    @property
+    def closed_unix_s(self) -> int | None:
+        """When it closed; None while it is open."""
+        return self.phases[-1].started_unix_s if self.phase.closed else None
+
+    def vote_of(self, node: str) -> VoteState | None:
+        """The node's vote, if it committed to one."""
+        return next((vote for vote in self.votes if vote.node == node), None)
+
+    def answered(self, phase: Phase) -> set[str]:
+        """Who has handed in what a phase asks for."""
+        match phase:
+            case Phase.TRAINING:
+                return set(self.seals)
+            case Phase.OPENING:
+                return {proposal.node for proposal in self.proposals}
+            case Phase.COMMITTING:
+                return {vote.node for vote in self.votes}
+            case Phase.REVEALING:
+                return {vote.node for vote in self.votes if vote.scores_micronats is not None}
+            case _:
+                return {attestation.node for attestation in self.attestations}
+
+    def missing(self, phase: Phase) -> tuple[str, ...]:
+        """Who was asked in a phase and has handed nothing in, in the order of the draw."""
+        drawn = self.proposers if phase <= Phase.OPENING else self.voters
+        # Only who sealed can open, and only who committed can reveal.
+        asked = self.answered(Phase(phase - 1)) if phase in (Phase.OPENING, Phase.REVEALING) else set(drawn)
+        owing = asked - self.answered(phase)
+        return tuple(node for node in drawn if node in owing)
+
+    def phase_seconds(self, now_unix_s: int) -> dict[str, int]:
+        """Seconds that each phase took, the present one up to ``now_unix_s``; by label, in order."""
+        ends = [start.started_unix_s for start in self.phases[1:]] + [now_unix_s]
+        return {
+            start.phase.label: max(0, end_unix_s - start.started_unix_s)
+            for start, end_unix_s in zip(self.phases, ends, strict=True)
+            if not start.phase.closed
+        }
+
+
+Projected = (
+    CouncilState
+    | ExecutedOrder
+    | NodeState
+    | GroupState
+    | ConsentState
+    | TaskState
+    | ApprovalState
+    | RoundState
+    | ResultState
+)
+"""What the projection stores, each as a whole."""
+
+
+def key_of(*parts: int | str) -> str:
+    """Numbers and addresses as text that sorts as they do."""
+    return "/".join(f"{part:010}" if isinstance(part, int) else part.lower() for part in parts)
+
+
+def key_of_state(state: Projected) -> str:
+    """What tells a value from the others of its type."""
+    match state:
+        case CouncilState():
+            return key_of()
+        case ExecutedOrder():
+            return key_of(state.digest)
+        case NodeState():
+            return key_of(state.node)
+        case GroupState():
+            return key_of(state.group)
+        case ConsentState():
+            return key_of(state.owner, state.member)
+        case TaskState():
+            return key_of(state.task)
+        case ApprovalState():
+            return key_of(state.node, state.task)
+        case RoundState():
+            return key_of(state.task, state.round)
+        case ResultState():
+            return key_of(state.task, state.round, state.node)

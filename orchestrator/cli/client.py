@@ -1,0 +1,64 @@
+"""The hub as commands see it: an address and a token file, asked for in the same way by every command."""
+
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import bad_input
+from collegium.system.text_file import read_text
+from orchestrator.cli.server import ConfigOption, settings_or_error
+from orchestrator.common.settings_file import settings_file
+
+if TYPE_CHECKING:
+    from collegium.client.api import Client
+    from orchestrator.settings import Settings
+
+UrlOption = Annotated[
+    str | None, typer.Option("--url", envvar="COLLEGIUM_URL", help="The hub; not needed on its own machine.")
+]
+TokenFileOption = Annotated[
+    Path | None, typer.Option("--token-file", envvar="COLLEGIUM_TOKEN_FILE", help="A file with an API token.")
+]
+
+
+def own_hub() -> "Settings | None":
+    """The settings of the hub on this machine; None where there is none. Raises CommandError."""
+    return None if settings_file() is None else settings_or_error()
+
+
+def open_hub(
+    url: UrlOption = None, token_file: TokenFileOption = None, _config: ConfigOption = None
+) -> "Client":
+    """A session with a hub; with this machine's as its admin, unless one is named. Raises CommandError."""
+    from collegium.client.api import Client
+
+    reader: AbstractContextManager[None] = nullcontext()
+    # The admin's token goes to no address that somebody names.
+    if url is None and (settings := own_hub()) is not None:
+        url = settings.local_url
+        if token_file is None:
+            from orchestrator.cli.users import acting_as, user_of
+
+            # The hub's user could make it a link to a secret of root's, which its API would then receive.
+            token_file, reader = settings.token_folder / "admin", acting_as(user_of(settings))
+    if url is None or token_file is None:
+        raise bad_input("name the hub with --url and --token-file, or on its machine with --config", "no_hub")
+    try:
+        with reader:
+            token = read_text(token_file).strip()
+    except OSError as error:
+        raise bad_input(
+            f"the token file {token_file} cannot be read ({error.strerror}); "
+            "`collegium hub init` writes the first ones",
+            "bad_token_file",
+        ) from error
+    if not (token.isascii() and token.isprintable()):
+        message = f"{token_file} holds no token: a token is one line of letters and digits"
+        raise bad_input(message, "bad_token_file")
+    return Client(url, token)
+
+
+Hub = Annotated["Client", open_hub]
+"""Its methods raise ``HubError``, which commands turn into words and an exit code."""

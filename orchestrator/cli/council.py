@@ -1,0 +1,211 @@
+"""``collegium council …``: members read and sign orders at their own desks.
+
+The hub may be broken into. So ``show`` and ``sign`` never ask it: they hold an order against the member's own
+deployment file and clock, and make its words from the signed fields alone.
+"""
+
+import json
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import Answer, CommandError, Commands, ExitCode, JsonOption, bad_input, listed, say
+from collegium.system.files import write_whole
+from orchestrator.cli import inputs
+from orchestrator.cli.client import Hub
+from orchestrator.cli.inputs import DeploymentOption, Paying
+from orchestrator.cli.waiting import Wait, answer_of_order, order_line
+
+if TYPE_CHECKING:
+    from contracts.protocol.governance_actions import OrderFile
+
+council = Commands(no_args_is_help=True, help="The council: k of n people sign each order.")
+
+FileArgument = Annotated[Path, typer.Argument(help="An order file.")]
+DigestArgument = Annotated[str, typer.Argument(help="The order's digest.")]
+YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask.")]
+OutOption = Annotated[Path, typer.Option(help="The file to write.")]
+
+
+@council.answering("key")
+def key(out: OutOption) -> Answer:
+    """Make a member's key, never on the hub's machine, and say its address. A file that is there is kept."""
+    from contracts.protocol.signatures import address_of, new_private_key
+
+    if not out.exists():
+        with inputs.file_errors(out):
+            out.parent.mkdir(parents=True, exist_ok=True)
+            write_whole(out, f"{new_private_key()}\n".encode(), is_private=True)
+    address = address_of(inputs.key_in(out))
+    return Answer({"address": address}, f"{out} holds the key of {address}")
+
+
+@council.answering("draft")
+def draft(
+    kind: Annotated[str, typer.Argument(help="admit, dismiss, pause, void_round, waive, set_member, …")],
+    fields: Annotated[list[str], typer.Argument(help="NAME=VALUE, such as task=1; terms=FILE.")],
+    deployment: DeploymentOption,
+    out: OutOption,
+    lasts_h: Annotated[int, typer.Option(min=1, max=719, help="For how many hours it is good.")] = 168,
+) -> Answer:
+    """Write a new order into a file; no hub is needed."""
+    from contracts.protocol.governance_actions import CreateTask, Order, OrderFile, parse_action
+
+    where, now_unix_s = inputs.deployment_in(deployment), int(time.time())
+    action = parse_action(kind, dict(map(_field, fields)))
+    if isinstance(action, CreateTask):
+        action.terms.require_creatable(least_phase_s=where.least_phase_s, now_unix_s=now_unix_s)
+    order = Order.draft(action, where, expiry_unix_s=now_unix_s + lasts_h * 3600)
+    return _written(out, OrderFile(order=order))
+
+
+@council.answering("show")
+def show(
+    file: FileArgument,
+    deployment: DeploymentOption,
+    typed_data: Annotated[bool, typer.Option("--typed-data", help="Print what a wallet signs.")] = False,
+    as_json: JsonOption = False,
+) -> Answer:
+    """Say in plain words what an order does; no hub is needed."""
+    found = _checked(_read(file), deployment)
+    order = found.order
+    if typed_data and not as_json:
+        typer.echo(json.dumps(order.typed_data(), indent=2))
+    facts = {"order": order.digest, "sentences": order.sentences(), "typed_data": order.typed_data()}
+    return Answer(facts, _words(found))
+
+
+@council.answering("sign")
+def sign(
+    file: FileArgument,
+    deployment: DeploymentOption,
+    key_file: Annotated[Path | None, typer.Option(help="Your key.")] = None,
+    member: Annotated[str | None, typer.Option(help="Or: the address of your wallet.")] = None,
+    signature: Annotated[str | None, typer.Option(help="What the wallet made of the typed data.")] = None,
+    yes: YesOption = False,
+) -> Answer:
+    """Show an order, ask, and add your signature to its file; no hub is needed."""
+    found = _checked(_read(file), deployment)
+    if key_file is None and member and signature:
+        return _written(file, found.with_signature(inputs.address_in(member), signature.lower()))
+    if key_file is None or member or signature:
+        raise bad_input("give either --key-file, or --member and --signature", "bad_usage")
+    return _written(file, _signed(found, key_file, yes))
+
+
+@council.answering("approve")
+def approve(
+    digest: DigestArgument,
+    deployment: DeploymentOption,
+    key_file: Annotated[Path, typer.Option(help="Your key.")],
+    api: Hub,
+    yes: YesOption = False,
+    wait_s: Wait = None,
+) -> Answer:
+    """Fetch, sign and submit in one step."""
+    signed = _signed(_checked(_fetched(api, digest), deployment), key_file, yes)
+    return answer_of_order(api, api.submit_order(signed), wait_s)
+
+
+@council.answering("send")
+def send(file: FileArgument, deployment: DeploymentOption, paying: Paying) -> Answer:
+    """Send an order with enough signatures straight to the chain; any account with gas can."""
+    found = _read(file)
+    found.order.require_for(inputs.deployment_in(deployment))
+    with paying as payer:
+        sent = payer.execute(found)
+    return Answer({"order": found.order.digest, "transaction": sent}, f"executed in transaction {sent}")
+
+
+@council.answering("members")
+def members(api: Hub) -> Answer:
+    """Ask the hub who the members are."""
+    found = api.council()
+    return Answer(found.model_dump(), "\n".join((f"{found.threshold} of these must sign:", *found.members)))
+
+
+@council.answering("list")
+def list_orders(
+    api: Hub,
+    status: Annotated[str | None, typer.Option(help="waiting: only those that lack signatures.")] = None,
+) -> Answer:
+    """List the orders that the hub has, newest first."""
+    return listed(api.orders(status), order_line, "there is no such order")
+
+
+@council.answering("fetch")
+def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> Answer:
+    """Write an order of the hub into a file, if it has the digest that you ask for."""
+    return _written(out, _fetched(api, digest))
+
+
+@council.answering("submit")
+def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> Answer:
+    """Hand an order's signatures to the hub, which sends it when it has enough."""
+    found = _read(file)
+    answer = api.submit_order(found)
+    if answer.status != "executed" and (ignored := sorted(found.signatures.keys() - set(answer.signed))):
+        say(f"no members, so their signatures do not count: {', '.join(ignored)}")
+    return answer_of_order(api, answer, wait_s)
+
+
+@council.answering("discard")
+def discard(digest: DigestArgument, api: Hub) -> Answer:
+    """Have the hub forget an order (needs an admin's token)."""
+    api.discard_order(digest)
+    return Answer({"order": digest}, "the hub forgot it; copies of its signatures are good until it expires")
+
+
+def _field(given: str) -> tuple[str, object]:
+    name, _, value = given.partition("=")
+    if name != "terms":
+        return name, inputs.address_in(value) if value.startswith("0x") else value
+    return name, inputs.object_in(Path(value))
+
+
+def _read(file: Path) -> "OrderFile":
+    from contracts.protocol.governance_actions import OrderFile
+
+    return OrderFile.parse(inputs.read_file(file))
+
+
+def _fetched(api: Hub, digest: str) -> "OrderFile":
+    found = api.order(digest).file
+    if found.order.digest != digest:
+        raise CommandError(f"the hub gave another order, {found.order.digest}", code="wrong_bytes")
+    return found
+
+
+def _signed(found: "OrderFile", key_file: Path, yes: bool) -> "OrderFile":
+    private_key = inputs.key_in(key_file)
+    say(_words(found))
+    if not yes:
+        say("A signature cannot be taken back. Type yes to sign:")
+        if sys.stdin.readline().strip().lower() != "yes":
+            raise CommandError("nothing was signed", code="not_confirmed", exit_code=ExitCode.REFUSED)
+    return found.signed(private_key)
+
+
+def _checked(found: "OrderFile", deployment: Path) -> "OrderFile":
+    found.order.require_for(inputs.deployment_in(deployment))
+    # The chain looks at the expiry only when the order comes: one dated far ahead could be kept for years.
+    found.order.require_current(int(time.time()))
+    return found
+
+
+def _words(file: "OrderFile") -> str:
+    signers = (
+        f"Signed by the key of {each}." if file.is_signed_by_key(each) else f"NOT proven: that {each} signed."
+        for each in file.signatures
+    )
+    return "\n".join((f"Order {file.order.digest}", *file.order.sentences(), *signers))
+
+
+def _written(out: Path, file: "OrderFile") -> Answer:
+    with inputs.file_errors(out):
+        write_whole(out, file.to_json())
+    facts = {"order": file.order.digest, "file": str(out), "signed": list(file.signatures)}
+    return Answer(facts, f"{out} holds order {file.order.digest}; signatures: {len(file.signatures)}")

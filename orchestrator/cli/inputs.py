@@ -1,0 +1,105 @@
+"""What commands take beside the hub: files, addresses, and the chain with an account that pays for gas."""
+
+import json
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.chain.key_file import read_key
+from collegium.cli.output import CommandError, ExitCode, bad_input
+from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.text_file import read_text
+
+if TYPE_CHECKING:
+    from contracts.protocol.deployment import Deployment
+    from orchestrator.governance.council.payer import Payer
+
+DeploymentOption = Annotated[
+    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="Your own copy of the deployment file.")
+]
+RpcUrlOption = Annotated[str, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC.")]
+PayerOption = Annotated[Path, typer.Option(help="The key of the account that pays; never the relayer's.")]
+TaskOption = Annotated[int, typer.Option("--task", min=1, max=(1 << 63) - 1, help="The task's number.")]
+
+
+@contextmanager
+def file_errors(file: Path) -> Iterator[None]:
+    """Turn what goes wrong with a file into a CommandError."""
+    try:
+        yield
+    except OSError as error:
+        raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
+    except UnsafePath as error:
+        raise bad_input(str(error), error.code) from error
+
+
+def read_file(file: Path, most_bytes: int = 1 << 20) -> bytes:
+    """A small text file's bytes, as UTF-8. Raises CommandError."""
+    with file_errors(file):
+        # The command line's own check does not see a path within a field, such as terms=FILE.
+        require_root_only(file)
+        return read_text(file, most_bytes).encode()
+
+
+def object_in(file: Path) -> dict[str, object]:
+    """The JSON object in a file. Raises CommandError."""
+    try:
+        return {**json.loads(read_file(file))}
+    except (ValueError, TypeError, RecursionError) as error:
+        raise bad_input(f"{file} is not a JSON object: {error}", "bad_file") from error
+
+
+def deployment_in(file: Path) -> "Deployment":
+    """The deployment in a file. Raises CommandError, InvalidDeployment."""
+    from contracts.protocol.deployment import Deployment
+
+    return Deployment.parse(read_file(file))
+
+
+def key_in(file: Path) -> str:
+    """The private key in a file. Raises CommandError."""
+    from contracts.protocol.signatures import address_of
+
+    try:
+        address_of(key := read_key(file))
+    except ValueError as error:
+        raise bad_input(str(error), "bad_key_file") from error
+    return key
+
+
+def address_in(text: str) -> str:
+    """An address that a person typed; one of mixed case is held to its checksum. Raises CommandError."""
+    from eth_utils import address
+
+    is_mistyped = address.is_checksum_formatted_address(text) and not address.is_checksum_address(text)
+    if is_mistyped or not address.is_address(text):
+        raise bad_input(f"{text} is no address, or is mistyped", "bad_address")
+    return address.to_checksum_address(text)
+
+
+@contextmanager
+def chain_errors() -> Iterator[None]:
+    """Turn what the chain refuses, or does not answer, into a CommandError."""
+    from orchestrator.chain.ports import CallRefused, ChainError
+
+    try:
+        yield
+    except CallRefused as error:
+        raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
+    except ChainError as error:
+        raise CommandError(str(error), code="chain_error") from error
+
+
+@contextmanager
+def _paying(rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption) -> Iterator["Payer"]:
+    """The account in a key file, on the chain. Raises CommandError, also for the block's chain errors."""
+    from orchestrator.governance.council.payer import Payer
+
+    with chain_errors():
+        yield Payer(rpc_url, deployment_in(deployment), key_in(key_file))
+
+
+Paying = Annotated[AbstractContextManager["Payer"], _paying]

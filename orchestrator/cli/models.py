@@ -1,0 +1,72 @@
+"""``collegium models …``: the adapters that final rounds ended with, and base models for new tasks."""
+
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import Answer, Commands, bad_input, listed
+from orchestrator.cli.client import Hub
+from orchestrator.cli.task_folder import make_task, spec_in, upload_task
+
+if TYPE_CHECKING:
+    from contracts.api.drafts import OfferAnswer
+
+models = Commands(no_args_is_help=True, help="The adapters that final rounds ended with, and base models.")
+
+
+@models.answering("list")
+def list_models(api: Hub) -> Answer:
+    """List the adapters, newest first; `collegium artifacts get` takes one by its digest."""
+    return listed(
+        api.models(),
+        lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,
+        "no round is final yet",
+    )
+
+
+@models.answering("offer")
+def offer(
+    api: Hub,
+    model: Annotated[str | None, typer.Argument(help="hub:NAME, package:NAME or folder:NAME.")] = None,
+    model_cache: Annotated[Path, typer.Option(help="The folder of base models.")] = Path("models"),
+    rank: Annotated[int, typer.Option(min=1, help="Of the LoRA adapter.")] = 16,
+    max_tokens: Annotated[int | None, typer.Option(min=2, help="The most in a record; else 1,024.")] = None,
+    folder: Annotated[Path | None, typer.Option(help="In place of MODEL: what `task genesis` wrote.")] = None,
+) -> Answer:
+    """Let admins choose a base model when they draft a task at the hub (needs an admin's token)."""
+    if (model is None) == (folder is None):
+        raise bad_input("name either a model or --folder", "bad_usage")
+    with TemporaryDirectory() as temporary:
+        folder = folder or Path(temporary)
+        if model is not None:
+            options = [
+                f"--model={model}",
+                f"--model-cache={model_cache}",
+                f"--rank={rank}",
+                f"--out={folder}",
+            ]
+            make_task("template", *options, *([f"--max-tokens={max_tokens}"] if max_tokens else []))
+        spec = spec_in(folder)
+        upload_task(api, spec, folder)
+    made = api.offer(spec.digest)
+    return Answer(made.model_dump(mode="json"), _line(made))
+
+
+@models.answering("offers")
+def list_offers(api: Hub) -> Answer:
+    """List the base models that admins can choose."""
+    return listed(api.offers(), _line, "no base model is offered yet")
+
+
+@models.answering("withdraw")
+def withdraw(api: Hub, digest: Annotated[str, typer.Argument(help="As `offers` lists it.")]) -> Answer:
+    """Take an offer off the list."""
+    api.withdraw_offer(digest)
+    return Answer({"offer": digest}, f"{digest} is offered no more")
+
+
+def _line(made: "OfferAnswer") -> str:
+    rank = f" of rank {made.rank}" if made.rank else ""
+    return f"{made.offer}  {made.base_model}, {made.method}{rank}, at most {made.max_tokens} tokens"

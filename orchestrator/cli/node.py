@@ -1,0 +1,41 @@
+"""``collegium node …``: the consortium admin's commands; those of nodes' operators come from tier_global."""
+
+from typing import Annotated
+
+import typer
+
+from collegium.cli.output import Answer, Commands, listed
+from collegium.cli.plugins import SharedGroup
+from orchestrator.cli.client import Hub
+from orchestrator.cli.inputs import address_in
+from orchestrator.cli.waiting import Wait, answer_of_order
+
+node = Commands(cls=SharedGroup, no_args_is_help=True, help="Networks' nodes.")
+
+
+@node.answering("admit")
+def admit(
+    name: Annotated[str, typer.Option(help="A display name.")],
+    address: Annotated[str, typer.Option(help="The account that the node is known by for ever.")],
+    group: Annotated[
+        int, typer.Option(help="An unused number from 1, or a sister network's with its consent.")
+    ],
+    api: Hub,
+    signer: Annotated[str | None, typer.Option(help="Its signing key's address; else the account's.")] = None,
+    wait_s: Wait = None,
+) -> Answer:
+    """Draft the council's order that admits a node (needs an admin's token)."""
+    order = api.admit_node(address_in(address), signer=address_in(signer or address), group=group, name=name)
+    return answer_of_order(api, order, wait_s)
+
+
+@node.answering("list")
+def list_nodes(api: Hub) -> Answer:
+    """List the nodes with their groups."""
+    return listed(
+        api.nodes(),
+        lambda each: (
+            f"{each.node}  {each.name or '-'}  group {each.group}" + ("" if each.admitted else ", dismissed")
+        ),
+        "no node is admitted yet",
+    )

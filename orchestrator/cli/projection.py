@@ -1,0 +1,129 @@
+"""``collegium projection …``: hold the projection against the chain, build it again; on the hub's machine."""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import Answer, CommandError, Commands, ExitCode, bad_input
+from orchestrator.cli.server import HubSettings, as_hub, checked, record_here
+
+if TYPE_CHECKING:
+    from orchestrator.settings import Settings
+    from orchestrator.worker.projection_repair import ProjectionRepair
+
+projection = Commands(no_args_is_help=True, help="What the database knows of the chain.")
+
+_HOLDER = "collegium projection rebuild"
+_LONGEST_SWAP_S = 120
+
+
+@projection.answering("check")
+def check(settings: HubSettings) -> Answer:
+    """Read the chain from the deployment's block on, and name the first row that says otherwise.
+
+    The worker may run meanwhile. Exit code 1: a row differs.
+    """
+
+    with (
+        as_hub(settings),
+        TemporaryDirectory() as folder,
+        _repair(settings, Path(folder) / "replica.sqlite3") as repair,
+    ):
+        difference, last = repair.first_difference()
+        record_here(settings, "check_projection")
+    if difference is not None:
+        message = f"{difference}; `collegium projection rebuild` mends it"
+        raise CommandError(message, code="projection_differs")
+    return Answer({"block": last.number}, f"every row is what the chain says, up to block {last.number}")
+
+
+@projection.answering("rebuild")
+def rebuild(
+    settings: HubSettings,
+    scratch: Annotated[
+        Path,
+        typer.Option(
+            readable=False, help="A folder: what was read of the chain stays there until it is all."
+        ),
+    ] = Path("."),
+) -> Answer:
+    """Build the projection again from the chain.
+
+    The worker may run: it waits while the tables are replaced. Killed on the way, this leaves them as they
+    were; started again, it goes on where it was.
+    """
+    from collegium.system.privileges import require_root_only
+    from orchestrator.audit.service import AuditedRecords
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.database.lease.service import LeaseLost, WorkerLease
+    from orchestrator.web.access.attempts import attempt_here, attempting
+
+    replica_file = scratch / _replica_name(settings)
+    if settings.user is None:
+        require_root_only(replica_file)
+    with as_hub(settings), _repair(settings, replica_file) as repair:
+        clock, records = SystemClock(), repair.records
+        lease = WorkerLease(records, clock, _HOLDER, max(settings.lease_s, _LONGEST_SWAP_S))
+        try:
+            with attempting(attempt_here("rebuild_projection")):
+                last = repair.rebuild(AuditedRecords(records, clock), lease)
+        except LeaseLost as error:
+            message = f"{error}; nothing was changed, start it again"
+            raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
+    with as_hub(settings):
+        for file in scratch.glob(f"{replica_file.name}*"):
+            file.unlink(missing_ok=True)
+    return Answer({"block": last.number}, f"the projection is built again, up to block {last.number}")
+
+
+@contextmanager
+def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
+    """The service over the hub's database and a replica in a file."""
+    from collegium.chain.client import Endpoints
+    from orchestrator.chain.factory import open_reader
+    from orchestrator.chain.ports import ChainError
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.common.errors import OrchestratorError
+    from orchestrator.composition import open_database
+    from orchestrator.database import open_records
+    from orchestrator.migrations.migrate import migrate
+    from orchestrator.worker.projection_repair import ProjectionRepair, Replica
+
+    if not os.access(replica_file.parent, os.W_OK, effective_ids=True):
+        raise bad_input(
+            f"the hub's user cannot write to {replica_file.parent}: name a folder with --scratch",
+            "no_scratch",
+        )
+    deployment = checked(settings.deployment)
+    reader = open_reader(Endpoints(checked(settings.chain_rpc_urls)), deployment)
+    replica_url = f"sqlite:///{replica_file.absolute()}"
+    migrate(replica_url)
+    records, replica = open_database(settings), open_records(replica_url)
+    try:
+        yield ProjectionRepair(
+            records, Replica(replica, reader, SystemClock(), deployment.block, settings.confirmations)
+        )
+    except ChainError as error:
+        raise CommandError(f"{error}; start it again", code="chain_error") from error
+    except OrchestratorError as error:
+        raise CommandError(str(error), code=error.code) from error
+    finally:
+        replica.close()
+        records.close()
+
+
+def _replica_name(settings: "Settings") -> str:
+    """One for each chain, deployment, version and schema: what another one read is not gone on with."""
+    import hashlib
+    from importlib.metadata import version
+
+    from orchestrator.migrations.revision import revisions
+
+    told = f"{checked(settings.deployment).model_dump_json()} {settings.confirmations} {version('collegium')}"
+    told += f" {revisions()[-1]}"
+    return f"projection-{hashlib.sha256(told.encode()).hexdigest()[:12]}.sqlite3"

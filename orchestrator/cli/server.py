@@ -1,0 +1,214 @@
+"""``collegium serve``, and how every command comes by the settings."""
+
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import click
+import typer
+
+from collegium.cli.output import CommandError, bad_input, reporting
+
+if TYPE_CHECKING:
+    from orchestrator.settings import Settings
+
+_STOP_WITHIN_S = 2
+_OTHER_FILES = 256
+"""Those that are left for the database and for artifacts."""
+
+
+def _name_file(variable: str, file: Path | None) -> None:
+    """In the environment, while the command runs: the processes that it starts read that too."""
+    if file is not None:
+        before = os.environ.get(variable)
+        os.environ[variable] = str(file.absolute())
+        undo = (
+            partial(os.environ.update, {variable: before})
+            if before
+            else partial(os.environ.pop, variable, "")
+        )
+        click.get_current_context().call_on_close(undo)
+
+
+def _use_config(file: Path | None) -> Path | None:
+    _name_file("COLLEGIUM_CONFIG", file)
+    return file
+
+
+def trusting(settings: "Settings") -> "Settings":
+    """Have this command's HTTP clients trust the settings' ``ca_file``; the settings."""
+    _name_file("COLLEGIUM_CA_FILE", settings.ca_file)
+    return settings
+
+
+_CONFIG_HELP = "The hub's settings; else COLLEGIUM_CONFIG, else /etc/collegium/hub.toml."
+ConfigOption = Annotated[Path | None, typer.Option("--config", callback=_use_config, help=_CONFIG_HELP)]
+
+
+@reporting
+def serve(_config: ConfigOption = None) -> None:
+    """Serve the REST API and the dashboard (settings: host, port)."""
+    import uvicorn
+
+    from orchestrator.app import create_app_from_environment
+    from orchestrator.web.connections import IDLE_S, MOST_CONNECTIONS, Connections
+
+    settings = become_hub()
+    require_strength(settings)
+    checked(settings.deployment)
+    checked(settings.app_options)
+    require_schema(settings)
+    most = min(MOST_CONNECTIONS, _allow_many_connections() - _OTHER_FILES)
+    proxies = checked(settings.proxies)
+    app = create_app_from_environment()
+    uvicorn.run(
+        app,
+        host=settings.host,
+        port=settings.port,
+        http=Connections(most, proxies).protocol,  # type: ignore[arg-type]
+        # The app sets up the log of the whole process.
+        log_config=None,
+        access_log=False,
+        # Streams of events never end by themselves.
+        timeout_graceful_shutdown=_STOP_WITHIN_S,
+        server_header=False,
+        ws="none",
+        timeout_keep_alive=IDLE_S,
+        proxy_headers=bool(settings.trusted_proxies),
+        forwarded_allow_ips=settings.trusted_proxies,
+    )
+
+
+def _allow_many_connections() -> int:
+    """Use all the file descriptors that the system allows; how many."""
+    import resource
+
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    return sys.maxsize if most == resource.RLIM_INFINITY else most
+
+
+@contextmanager
+def as_hub(settings: "Settings") -> Iterator[None]:
+    """For a command that opens the database: to that, root is the hub's user. Raises CommandError."""
+    from orchestrator.cli.users import acting_as, user_of
+
+    with database_in_words(), acting_as(user_of(settings)):
+        require_schema(settings)
+        yield
+
+
+def restore_marker(settings: "Settings") -> Path:
+    """It is there from the first change of a restore to its last."""
+    return settings.state_folder / "restoring"
+
+
+def require_no_restore(settings: "Settings") -> None:
+    """Refuse to work on half a restore. Raises CommandError."""
+    if restore_marker(settings).exists():
+        raise bad_input("a restore has not ended: run `collegium hub restore` again", "restoring")
+
+
+def become_hub() -> "Settings":
+    """Load the settings for a command that runs until it is stopped; root becomes the hub's user for good.
+
+    Raises:
+        CommandError: The settings are invalid, their user does not exist, or a restore has not ended.
+    """
+    from orchestrator.cli.users import become, user_of
+    from orchestrator.common.settings_file import settings_file
+
+    settings = settings_or_error()
+    # Half a restore can hold the backup's credentials, which may have been revoked since.
+    require_no_restore(settings)
+    # As an absolute path: the settings are read again, and the current folder may change.
+    _use_config(settings_file())
+    become(user_of(settings))
+    return settings
+
+
+def record_here(settings: "Settings", operation: str) -> None:
+    """Put into the audit log what this command did to something else than the records."""
+    from orchestrator.audit.queries import AuditRepository
+    from orchestrator.common.clock import SystemClock
+    from orchestrator.composition import open_database
+    from orchestrator.web.access.attempts import attempt_here
+
+    with closing(open_database(settings)) as records, records.write() as unit:
+        unit[AuditRepository].append(attempt_here(operation).entry("done", SystemClock().now_unix_s()))
+
+
+Result = TypeVar("Result")
+
+
+def settings_or_error(_config: ConfigOption = None) -> "Settings":
+    """The settings of this machine. Raises CommandError."""
+    from orchestrator.settings import load_settings
+
+    return trusting(checked(load_settings))
+
+
+HubSettings = Annotated["Settings", settings_or_error]
+
+
+def require_strength(settings: "Settings") -> None:
+    """Raises CommandError for settings that production does not take."""
+    from orchestrator.hardening import weaknesses
+
+    if found := weaknesses(settings):
+        raise bad_input("; ".join(found) + " (the mode `development` takes them all)", "weak_settings")
+
+
+def require_schema(settings: "Settings") -> None:
+    """Raises CommandError unless there is a hub's database with the schema of this version."""
+    from orchestrator.common.settings_file import USUAL_FILE, settings_file
+    from orchestrator.migrations.revision import is_migrated
+
+    if settings_file() is None and "database_url" not in settings.model_fields_set:
+        message = f"this machine has no {USUAL_FILE}: name the hub's settings with --config FILE"
+        raise bad_input(message, "no_settings")
+    with database_in_words():
+        has_schema = is_migrated(settings.database_url)
+    if not has_schema:
+        message = "the database does not have the schema of this version; run `collegium hub upgrade`"
+        raise bad_input(message, "not_migrated")
+
+
+@contextmanager
+def database_in_words() -> Iterator[None]:
+    """Turn what goes wrong with the hub's database into a CommandError."""
+    from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
+
+    from orchestrator.common.errors import RecordsUnavailable
+    from orchestrator.migrations.revision import UnknownSchema
+
+    try:
+        yield
+    except UnknownSchema as error:
+        raise bad_input(str(error), "unknown_schema") from error
+    except ArgumentError as error:
+        raise bad_input(
+            "database_url is neither sqlite:///FILE nor postgresql://…", "bad_settings"
+        ) from error
+    except (SQLAlchemyError, RecordsUnavailable) as error:
+        cause = error if isinstance(error, DBAPIError) else error.__cause__
+        said = str(cause.orig if isinstance(cause, DBAPIError) else error).strip().partition("\n")[0]
+        raise CommandError(
+            f"the database: {said}; check database_url in hub.toml", code="database"
+        ) from error
+
+
+def checked(work: Callable[[], Result]) -> Result:
+    """Do some work whose errors are the operator's settings."""
+    from collegium.chain.key_file import ChainKeyError
+    from contracts.errors import ContractViolation
+    from orchestrator.settings import SettingsError
+
+    try:
+        return work()
+    except (SettingsError, ContractViolation, ChainKeyError) as error:
+        raise bad_input(str(error), "bad_settings") from error

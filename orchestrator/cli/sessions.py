@@ -1,0 +1,37 @@
+"""``collegium sessions …``: which browsers are signed in at the dashboard, and signing one out."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import Answer, Commands, listed
+from orchestrator.cli.client import Hub
+
+if TYPE_CHECKING:
+    from contracts.api.identity import SessionAnswer
+
+sessions = Commands(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
+
+
+@sessions.answering("list")
+def list_sessions(api: Hub) -> Answer:
+    """List the browsers that are signed in (needs an admin's or an auditor's token)."""
+    return listed(api.sessions(), _line, "nobody is signed in")
+
+
+@sessions.answering("end")
+def end(
+    number: Annotated[int, typer.Option("--session", min=1, help="The session's number, as listed.")],
+    api: Hub,
+) -> Answer:
+    """Sign a browser out at once (needs an admin's token)."""
+    api.end_session(number)
+    return Answer({"session": number}, f"session {number} is ended")
+
+
+def _line(each: "SessionAnswer") -> str:
+    from datetime import UTC, datetime
+
+    ends = datetime.fromtimestamp(each.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
+    node = f" of {each.node}" if each.node else ""
+    return f"{each.session}  {each.name}: {each.role}{node}, until {ends}"

@@ -1,0 +1,72 @@
+"""``collegium task …``: list tasks, fetch their evidence, and draft the orders that change them."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from collegium.cli.output import Answer, Commands, answering, listed
+from collegium.cli.plugins import SharedGroup
+from collegium.system.files import written_whole
+from orchestrator.cli.client import Hub
+from orchestrator.cli.inputs import TaskOption, file_errors, object_in
+from orchestrator.cli.task_folder import make_task, spec_in, upload_task
+from orchestrator.cli.waiting import Wait, answer_of_order
+
+task = Commands(
+    cls=SharedGroup, no_args_is_help=True, help="Tasks: one model, fine-tuned over a number of rounds."
+)
+
+
+@task.answering("create")
+def create(
+    api: Hub,
+    folder: Annotated[Path, typer.Option(help="With task.json and adapter.safetensors.")],
+    draft: Annotated[Path | None, typer.Option(help="First make them of this, as `genesis` does.")] = None,
+    model_cache: Annotated[Path, typer.Option(help="With --draft: the base models.")] = Path("models"),
+    terms: Annotated[Path | None, typer.Option(help="Terms (JSON) that differ from the usual ones.")] = None,
+    term: Annotated[list[str] | None, typer.Option(help="One such as NAME=VALUE: rounds=3.")] = None,
+    name: Annotated[str | None, typer.Option(help="A display name; else the spec's.")] = None,
+    wait_s: Wait = None,
+) -> Answer:
+    """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
+    from contracts.protocol.terms import USUAL_TERMS, Terms, terms_in_words
+
+    chosen = USUAL_TERMS | (object_in(terms) if terms else {}) | terms_in_words(term or ())
+    if draft is not None:
+        make_task("genesis", "--draft", draft, "--model-cache", model_cache, "--out", folder)
+    spec = spec_in(folder)
+    whole = Terms.parse(chosen | {"spec_digest": spec.digest, "genesis_digest": spec.genesis_digest})
+    upload_task(api, spec, folder)
+    return answer_of_order(api, api.create_task(name=name or spec.name, terms=whole), wait_s)
+
+
+@task.answering("list")
+def list_tasks(api: Hub) -> Answer:
+    """List the tasks, and how far they are."""
+    return listed(
+        api.tasks(),
+        lambda each: (
+            f"{each.task}  {each.name or '-'}: {each.status}, {each.rounds_played} of {each.terms.rounds} "
+            f"rounds, {len(each.approved)} nodes approve"
+        ),
+        "there is no task yet",
+    )
+
+
+@task.answering("evidence")
+def evidence(api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip.")]) -> Answer:
+    """Fetch a task's artifacts and the audit log, which `collegium verify --bundle` checks."""
+    with file_errors(out), written_whole(out) as file:
+        api.export_evidence(number, file)
+    return Answer({"file": str(out)}, f"the evidence of task {number} is in {out}; its README says more")
+
+
+@task.command("cancel", help="Draft the order to end a task for good, after its open round if there is one.")
+@task.command("unpause", help="Draft the order to let a paused task open rounds again.")
+@task.command("pause", help="Draft the order to abort the open round, without faults, and open no other.")
+@answering
+def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> Answer:
+    """Draft the order that the command is named after."""
+    drafts = {"pause": api.pause_task, "unpause": api.unpause_task, "cancel": api.cancel_task}
+    return answer_of_order(api, drafts[str(context.info_name)](number), wait_s)

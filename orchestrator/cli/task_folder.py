@@ -1,0 +1,43 @@
+"""A folder with a task's spec and first adapter: made where the base model is, and uploaded."""
+
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from collegium.cli.output import bad_input
+from orchestrator.cli.inputs import file_errors, read_file
+
+if TYPE_CHECKING:
+    from collegium.client.api import Client
+    from contracts.task import TaskSpec
+
+_GENESIS = "adapter.safetensors"
+
+
+def make_task(*arguments: str | Path) -> None:
+    """Have ``tier_local`` write such a folder, in a process of its own. Raises CommandError."""
+    if find_spec("peft") is None:
+        raise bad_input("this needs the base model: install collegium[hospital] here", "bad_usage")
+    if subprocess.call([sys.executable, "-P", "-m", "tier_local", *arguments]) != 0:
+        raise bad_input("no task was made, for the reason above", "bad_draft")
+
+
+def spec_in(folder: Path) -> "TaskSpec":
+    """The folder's spec, if its first adapter is beside it. Raises CommandError, InvalidTaskSpec."""
+    from contracts.digests import sha256_digest
+    from contracts.task import MAX_SPEC_BYTES, TaskSpec
+
+    spec, genesis = TaskSpec.parse(read_file(folder / "task.json", MAX_SPEC_BYTES)), folder / _GENESIS
+    with file_errors(genesis):
+        if sha256_digest(genesis.read_bytes()) != spec.genesis_digest:
+            message = f"{genesis} does not have the digest that the spec names, {spec.genesis_digest}"
+            raise bad_input(message, "digest_mismatch")
+    return spec
+
+
+def upload_task(api: "Client", spec: "TaskSpec", folder: Path) -> None:
+    """Store both at the hub."""
+    api.upload_bytes(spec.digest, spec.canonical_bytes())
+    api.upload(spec.genesis_digest, folder / _GENESIS)

@@ -1,0 +1,200 @@
+"""Deliveries of webhooks, which the worker makes.
+
+A delivery is one event for one subscription. It is tried until the receiver answers with 2xx, at growing
+distances, and is dead after the last attempt; replaying it starts over. Its message id never changes, so that
+a receiver can tell a repetition from news.
+"""
+
+import json
+import logging
+import threading
+from collections import Counter
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+
+from sqlalchemy import delete, select
+from standardwebhooks import Webhook
+
+from contracts.api.events import DeliveryStatus
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import WebhookRefused
+from orchestrator.database import Records, Unit
+from orchestrator.database.lease.service import LeaseLost
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import StreamEvent
+from orchestrator.events.webhooks.ports import WebhookFailed, WebhookReceivers
+from orchestrator.events.webhooks.service import MOST_SUBSCRIPTIONS, WebhookKey
+from orchestrator.events.webhooks.tables import LONGEST_ERROR, TRIED, Delivery, Subscription
+
+MOST_ATTEMPTS = 10
+_FIRST_PAUSE_S = 5
+_LONGEST_PAUSE_S = 6 * 3600
+_EVENTS_AT_ONCE = 200
+_MOST_OF_ONE = 4
+"""Deliveries of a subscription at a time; none waits for the receiver of another subscription."""
+DELIVERIES_KEPT_S = 30 * 24 * 3600
+CLAIM_S = 120
+"""How long a delivery that a worker took is left to it; one that died leaves it to the next."""
+
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass
+class WebhookDeliveries:
+    """Makes deliveries out of events, and makes them arrive; for the worker.
+
+    Receivers are slow or gone at times, so posting happens on threads of its own and never holds up the
+    chain's work. A worker that dies in between leaves deliveries pending: they are tried again, and the
+    receiver may get one twice under the same message id.
+    """
+
+    records: Records
+    receivers: WebhookReceivers
+    key: WebhookKey
+    clock: Clock
+    _threads: ThreadPoolExecutor = field(
+        default_factory=lambda: ThreadPoolExecutor(_MOST_OF_ONE * MOST_SUBSCRIPTIONS, "webhook")
+    )
+    _busy: dict[Future[None], int] = field(default_factory=dict)
+    """The subscription of each delivery that is under way."""
+    _cleaned_unix_s: int = 0
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+    """Of the threads one at a time uses the records, for which the chain's work would wait."""
+
+    def run_once(self) -> None:
+        """Queue what is new, and start what is due, as far as its subscription has places."""
+        self._queue_new()
+        done = [future for future in self._busy if future.done()]
+        for future in done:
+            del self._busy[future]
+        now_unix_s = self.clock.now_unix_s()
+        for delivery in self._claim(now_unix_s):
+            self._busy[self._threads.submit(self._deliver, delivery)] = delivery.subscription
+        if now_unix_s >= self._cleaned_unix_s + 3600:
+            self._cleaned_unix_s = now_unix_s
+            with self.records.write() as unit:
+                is_old = Delivery.changed_unix_s < now_unix_s - DELIVERIES_KEPT_S
+                unit.execute(delete(Delivery).where(is_old, Delivery.status != DeliveryStatus.PENDING))
+        for future in done:
+            future.result()
+
+    def close(self) -> None:
+        """Wait for what is under way and start nothing more."""
+        self._threads.shutdown(wait=True, cancel_futures=True)
+
+    def _queue_new(self) -> None:
+        with self.records.read() as unit:
+            last_id = unit[StreamRepository].last_id()
+            behind = unit.scalars(select(Subscription).where(Subscription.after_event < last_id)).all()
+        for subscription in behind:
+            with self.records.write() as unit:
+                # Read again under the write lock: another worker may have done it.
+                current = unit.get(Subscription, subscription.id)
+                if current is None:
+                    continue
+                now_unix_s = self.clock.now_unix_s()
+                for event in unit[StreamRepository].after(current.after_event, _EVENTS_AT_ONCE):
+                    current.after_event = event.id
+                    told = event.announcement
+                    if (
+                        told.facts["webhook"] == current.id
+                        if told.kind == TRIED
+                        else current.wants(told.kind)
+                    ):
+                        unit.add(Delivery(current.id, event.id, now_unix_s, now_unix_s))
+
+    def _claim(self, now_unix_s: int) -> list[Delivery]:
+        under_way = Counter(self._busy.values())
+        with self.records.read() as unit:
+            if _next_due(unit, now_unix_s, under_way) is None:
+                return []
+        claimed: list[Delivery] = []
+        with self.records.write() as unit:
+            while found := _next_due(unit, now_unix_s, under_way):
+                found.next_unix_s = now_unix_s + CLAIM_S
+                found.attempts += 1
+                claimed.append(found)
+                under_way[found.subscription] += 1
+        return claimed
+
+    def _deliver(self, delivery: Delivery) -> None:
+        """Try a delivery and note how it went; left to whoever has the lease when this worker has not."""
+        with suppress(LeaseLost):
+            self._try(delivery)
+
+    def _try(self, delivery: Delivery) -> None:
+        with self._lock, self.records.read() as unit:
+            subscription = unit.get(Subscription, delivery.subscription)
+            events = unit[StreamRepository].after(delivery.event - 1, 1)
+        if subscription is None:
+            return
+        answered, error = self._post(delivery, subscription, events[0])
+        now_unix_s = self.clock.now_unix_s()
+        with self._lock, self.records.write() as unit:
+            tried = unit.get(Delivery, delivery.id)
+            # Not over what happened meanwhile: a replay, or another worker after this one took too long.
+            if tried is None or tried != delivery:
+                return
+            tried.changed_unix_s, tried.answered = now_unix_s, answered
+            tried.error = None if error is None else error[:LONGEST_ERROR]
+            if error is None:
+                tried.status = DeliveryStatus.DELIVERED
+            elif tried.attempts >= MOST_ATTEMPTS:
+                tried.status = DeliveryStatus.DEAD
+                logger.warning("webhook %d: %s is dead: %s", subscription.id, tried.message_id, error)
+            else:
+                tried.next_unix_s = now_unix_s + pause_s(tried.attempts)
+                logger.info("webhook %d: %s failed: %s", subscription.id, tried.message_id, error)
+
+    def _post(
+        self, delivery: Delivery, subscription: Subscription, event: StreamEvent
+    ) -> tuple[int | None, str | None]:
+        """The receiver's status, and why that is no delivery (None when it is one)."""
+        body = payload(event)
+        sent_at = datetime.fromtimestamp(self.clock.now_unix_s(), UTC)
+        signer = Webhook(self.key.secret(subscription.salt))
+        headers = {
+            "content-type": "application/json",
+            "user-agent": "collegium",
+            "webhook-id": delivery.message_id,
+            "webhook-timestamp": str(int(sent_at.timestamp())),
+            "webhook-signature": signer.sign(delivery.message_id, sent_at, body),
+        }
+        try:
+            status = self.receivers.post(subscription.url, body.encode(), headers)
+        except (WebhookRefused, WebhookFailed) as error:
+            return None, str(error)
+        if 200 <= status < 300:
+            return status, None
+        return status, f"the receiver answered with {status}"
+
+
+def _next_due(unit: Unit, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:
+    """The pending delivery whose time came first, of a subscription that has a place for it."""
+    full = [subscription for subscription, count in under_way.items() if count >= _MOST_OF_ONE]
+    pending = select(Delivery).filter_by(status=DeliveryStatus.PENDING)
+    due = pending.where(Delivery.next_unix_s <= now_unix_s, Delivery.subscription.not_in(full))
+    return unit.scalar(due.order_by(Delivery.next_unix_s, Delivery.id).limit(1))
+
+
+def payload(event: StreamEvent) -> str:
+    """What a receiver gets: the standard's type, timestamp and data."""
+    announcement = event.announcement
+    timestamp = datetime.fromtimestamp(event.created_unix_s, UTC).isoformat().replace("+00:00", "Z")
+    data = {
+        "id": event.id,
+        "task": announcement.task,
+        "round": announcement.round,
+        "node": announcement.node,
+        "facts": dict(announcement.facts),
+    }
+    return json.dumps({"type": announcement.kind, "timestamp": timestamp, "data": data})
+
+
+def pause_s(attempts: int) -> int:
+    """How long to wait after so many attempts: 5 s, then four times longer each time, at most 6 hours."""
+    # The exponent is bounded first, so that no number grows without need.
+    return int(min(_FIRST_PAUSE_S * 4 ** min(attempts - 1, 10), _LONGEST_PAUSE_S))

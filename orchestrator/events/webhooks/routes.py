@@ -1,0 +1,78 @@
+"""Webhooks: who is told of what happens, and what became of telling them."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter, Depends, Path
+from pydantic import ConfigDict, Field
+
+from contracts.api.base import ListPage
+from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
+from orchestrator.events.webhooks.service import WebhookService
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.bodies import Body
+from orchestrator.web.idempotency.handler import holds_a_secret
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/webhooks", tags=["webhooks"], route_class=TokenFirst)
+
+WebhookInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the webhook's number")]
+DeliveryInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the delivery's number")]
+
+_WEBHOOKS = Listing("webhooks", (int,))
+
+
+class WebhookRequest(Body):
+    """A receiver, and of what it is to be told: kinds of events, ``round.*`` for a family, none for all."""
+
+    model_config = ConfigDict(
+        json_schema_extra={"example": {"url": "https://hooks.example.org/collegium", "kinds": ["round.*"]}}
+    )
+
+    url: Annotated[str, Field(min_length=1, max_length=2000)]
+    kinds: Annotated[tuple[str, ...], Field(max_length=50)] = ()
+
+
+@router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(holds_a_secret)])
+def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookMade:
+    """Tell a receiver of what happens from now on; the answer is the only one that has the secret."""
+    made, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
+    return WebhookMade.of(made, secret=secret)
+
+
+@router.get("")
+def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[WebhookAnswer]:
+    """All webhooks, by number."""
+    page = services[WebhookService].list(paging.after(_WEBHOOKS), paging.limit)
+    return _WEBHOOKS.answer(page.shown_as(WebhookAnswer.model_validate))
+
+
+@router.delete("/{webhook}", status_code=HTTPStatus.NO_CONTENT)
+def delete_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
+    """Tell the receiver nothing more; its secret is worthless then."""
+    services[WebhookService].remove(webhook)
+
+
+@router.post("/{webhook}/tries", status_code=HTTPStatus.NO_CONTENT)
+def try_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
+    """Tell this receiver, and no other, of an event `webhook.tried`."""
+    services[WebhookService].try_out(webhook)
+
+
+@router.get("/{webhook}/deliveries")
+def list_deliveries(
+    webhook: WebhookInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+) -> ListPage[DeliveryAnswer]:
+    """A webhook's deliveries, newest first."""
+    listing = Listing(f"deliveries of {webhook}", (int,))
+    page = services[WebhookService].deliveries(webhook, paging.after(listing), paging.limit)
+    return listing.answer(page.shown_as(DeliveryAnswer.model_validate))
+
+
+@router.post("/{webhook}/deliveries/{delivery}/replay", status_code=HTTPStatus.ACCEPTED)
+def replay_delivery(
+    webhook: WebhookInPath, delivery: DeliveryInPath, services: ServicesOfApp, _: Caller
+) -> DeliveryAnswer:
+    """Deliver once more, under the same message id."""
+    return DeliveryAnswer.model_validate(services[WebhookService].replay(webhook, delivery))

@@ -1,0 +1,58 @@
+"""The council's orders at the hub: whose signatures count, and where an order stands.
+
+Only the order and its signatures are stored. Where it stands follows from the chain each time, so it is right
+after a reorganisation, after a change of the council, and when somebody sent the order past the hub.
+"""
+
+from dataclasses import dataclass
+
+from contracts.api.council import OrderStatus
+from contracts.protocol.governance_actions import Action, Admit, CreateTask, OrderFile
+from orchestrator.chain.outbox.rules import Intent
+from orchestrator.chain.projection.state import CouncilState
+
+INTENT_PREFIX = "order:"
+"""Before an order's digest, as its key in the outbox."""
+
+
+@dataclass(frozen=True)
+class OrderRecord:
+    """A stored order; each signature was a member's when it came."""
+
+    id: int
+    digest: str
+    file: OrderFile
+    created_unix_s: int
+
+
+def topic_of(action: Action) -> str:
+    """What no two drafts are about at a time: a node to admit, the spec of a task, else the very call."""
+    if isinstance(action, CreateTask):
+        return action.terms.spec_digest
+    return action.node if isinstance(action, Admit) else action.calldata.hex()
+
+
+def counted(file: OrderFile, council: CouncilState) -> dict[str, str]:
+    """The signatures of those who are members now."""
+    return {member: signature for member, signature in file.signatures.items() if member in council.members}
+
+
+def with_quorum(file: OrderFile, council: CouncilState) -> OrderFile | None:
+    """The order with as many signatures as it needs; None while it has fewer.
+
+    One bad signature fails the call, and a wallet may take its word back: keys first, then the newest.
+    """
+    signatures = counted(file, council)
+    if not 0 < council.threshold <= len(signatures):
+        return None
+    best = sorted(signatures, key=file.is_signed_by_key)[-council.threshold :]
+    return OrderFile(order=file.order, signatures={member: signatures[member] for member in best})
+
+
+def status_of(file: OrderFile, council: CouncilState, intent: Intent | None, now_unix_s: int) -> OrderStatus:
+    """Where an order stands that is not executed."""
+    if file.order.expiry_unix_s < now_unix_s:
+        return "expired"
+    if not 0 < council.threshold <= len(counted(file, council)):
+        return "waiting"
+    return "refused" if intent is not None and intent.may_be_asked_again else "sending"

@@ -1,0 +1,306 @@
+"""The council's orders: the hub drafts them, collects signatures, and relays what has enough."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from contracts.api.council import CouncilAnswer, OrderAnswer
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import (
+    Action,
+    Admit,
+    Cancel,
+    CreateTask,
+    Dismiss,
+    Order,
+    OrderFile,
+    Pause,
+    Unpause,
+)
+from contracts.protocol.terms import DAY_S, Terms
+from orchestrator.artifacts.checks import check_stored_task
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.rules import MOST_REVERTS, may_ask_again
+from orchestrator.chain.outbox.service import enqueue
+from orchestrator.chain.ports import ExecuteOrder
+from orchestrator.chain.projection.lookups import chain_time_unix_s, task_of_unit
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import CouncilState
+from orchestrator.chain.rules import SignatureClaim
+from orchestrator.chain.signatures import SignatureService
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import BadSignature, Conflict, NotAllowed, NotFound, Unavailable
+from orchestrator.common.pages import NEWEST, Key, Page
+from orchestrator.common.versions import check_version, version_of_task
+from orchestrator.database import Records, Unit
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.governance.council.checks import check_action, stands
+from orchestrator.governance.council.queries import OrderRepository
+from orchestrator.governance.council.rules import (
+    INTENT_PREFIX,
+    OrderRecord,
+    counted,
+    status_of,
+    topic_of,
+    with_quorum,
+)
+from orchestrator.governance.council.tables import OrderRow
+from orchestrator.tasks.responses import task_view
+
+MOST_ORDERS = 1_000
+"""That have not expired; beyond half of them only an admin adds any."""
+DRAFT_LASTS_S = 7 * DAY_S
+_PASSING_REFUSALS = ("OrderUsed", "NotMember", "NotEnoughSignatures")
+"""What a reorganisation, or another council, may mend. A refused pause must not strike days later."""
+
+
+@dataclass(frozen=True)
+class OrderService:
+    """What adds an order raises as ``check_action`` does, InvalidOrder, and Conflict past the bound."""
+
+    records: Records
+    artifacts: ArtifactStore
+    deployment: Deployment
+    clock: Clock
+    signatures: SignatureService
+
+    def council(self) -> CouncilAnswer:
+        """The council as the chain has it. Raises Unavailable."""
+        with self.records.read() as unit:
+            return CouncilAnswer.of(_council(unit))
+
+    def get(self, digest: str) -> OrderAnswer:
+        """One order. Raises NotFound."""
+        with self.records.read() as unit:
+            return self._answer(unit, digest)
+
+    def admit(self, action: Admit, name: str) -> OrderAnswer:
+        """Draft a node's admission, and name it. Errors as ``draft`` and ``name_node``."""
+        with self.records.write() as unit:
+            self.name_node(unit, action.node, name)
+            return self.draft(unit, action)
+
+    def create_task(self, name: str, terms: Terms) -> OrderAnswer:
+        """Draft a task's creation, and name it. Errors as ``draft`` and ``check_stored_task``."""
+        check_stored_task(self.artifacts, terms)
+        with self.records.write() as unit:
+            unit[NameRepository].set_name(terms.spec_digest, name)
+            return self.draft(unit, CreateTask(terms=terms))
+
+    def change_task(self, action: Pause | Unpause | Cancel, expected: frozenset[str] | None) -> OrderAnswer:
+        """Draft an order for a task. Raises PreconditionFailed: it has none of the expected versions."""
+        with self.records.write() as unit:
+            check_version(version_of_task(task_view(unit, task_of_unit(unit, action.task))), expected)
+            return self.draft(unit, action)
+
+    def draft_alone(self, action: Action) -> OrderAnswer:
+        """Draft an order that needs nothing else. Errors as ``draft`` and ``check_stored_task``."""
+        if isinstance(action, CreateTask):
+            check_stored_task(self.artifacts, action.terms)
+        with self.records.write() as unit:
+            return self.draft(unit, action)
+
+    def draft(self, unit: Unit, action: Action) -> OrderAnswer:
+        """A new order; or the same one that is under way, or that brought the node or task on chain.
+
+        Raises:
+            Conflict: another order about the same node or spec is under way.
+        """
+        last = self._last_about(unit, topic_of(action))
+        is_open = last is not None and last.status in ("waiting", "sending")
+        if last is not None and last.file.order.action == action:
+            if is_open or (last.status == "executed" and stands(unit, action)):
+                return last
+        elif last is not None and is_open:
+            raise Conflict(f"order {last.order} says otherwise of the same; discard it first")
+        expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_LASTS_S
+        order = Order.draft(action, self.deployment, expiry_unix_s=expiry_unix_s)
+        return self._answer(unit, self._add(unit, order, MOST_ORDERS).digest)
+
+    def dismiss(self, unit: Unit, node: str) -> str | None:
+        """The order that dismisses a node; None if it is not in. Raises Conflict while it comes in."""
+        known, last = unit[ProjectionRepository].node(node), self._last_about(unit, node)
+        if last is not None and last.status in ("waiting", "sending"):
+            raise Conflict(f"order {last.order} would admit the node; discard it first")
+        return self.draft(unit, Dismiss(node=node)).order if known and known.admitted else None
+
+    def name_node(self, unit: Unit, node: str, name: str) -> None:
+        """Give a node its display name. Raises Conflict: another one has it."""
+        if unit[NameRepository].names().get(node) != name:
+            self.free_name(unit, name)
+            unit[NameRepository].set_name(node, name)
+
+    def free_name(self, unit: Unit, name: str) -> None:
+        """Take a name from a node whose admission came to nothing. Raises Conflict: it is in use."""
+        for holder in [node for node, its in unit[NameRepository].names().items() if its == name]:
+            last = self._last_about(unit, holder)
+            if unit[ProjectionRepository].node(holder) is not None or (
+                last is not None and last.status != "expired"
+            ):
+                raise Conflict(f"another node is named {name!r}")
+            unit[NameRepository].remove(holder)
+
+    def sign(self, digest: str, member: str, signature: str) -> OrderAnswer:
+        """Add a member's signature to an order. Raises NotFound, BadSignature, and as ``submit``."""
+        order = self.get(digest).file.order
+        if member not in self.council().members:
+            raise BadSignature(f"{member} is no member of the council")
+        return self.submit(OrderFile(order=order, signatures={member: signature}), is_admin=False)
+
+    def submit(self, file: OrderFile, *, is_admin: bool) -> OrderAnswer:
+        """Keep an order and its members' signatures, beside those known; with enough it goes to the outbox.
+
+        One that the chain refused is sent again with a new signature, or when an admin submits it.
+
+        Raises:
+            BadSignature: what stands for a member is not the member's.
+            NotAllowed: it is new, and neither from an admin nor signed by a member.
+            TooManyRequests, Unavailable: a member's wallet cannot be asked now.
+        """
+        digest, now_unix_s = file.order.digest, self.clock.now_unix_s()
+        new = self._new_signatures(file, is_admin)
+        with self.records.write() as unit:
+            file.order.require_current(chain_time_unix_s(unit, self.clock))
+            most = MOST_ORDERS if is_admin else MOST_ORDERS // 2
+            record = unit[OrderRepository].get(digest) or self._add(unit, file.order, most)
+            if new:
+                merged = OrderFile(order=file.order, signatures=counted(record.file, _council(unit)) | new)
+                record = unit[OrderRepository].save(merged, now_unix_s)
+                unit[StreamRepository].append(_announcement("order.signed", record), now_unix_s)
+            if call := _call_to_send(unit, record, now_unix_s, is_asked=is_admin or bool(new)):
+                enqueue(unit, INTENT_PREFIX + digest, call, now_unix_s)
+            return self._answer(unit, digest)
+
+    def discard(self, digest: str) -> None:
+        """Forget an order; copies of its signatures stay good. Raises NotFound, Conflict."""
+        with self.records.write() as unit:
+            if self._answer(unit, digest).status in ("sending", "executed"):
+                raise Conflict("the order is on chain, or on its way there")
+            unit[OrderRepository].remove(digest)
+
+    def _new_signatures(self, file: OrderFile, is_admin: bool) -> dict[str, str]:
+        """The checks that ask the chain or read files, hence outside of any unit."""
+        file.order.require_for(self.deployment)
+        digest = file.order.digest
+        with self.records.read() as unit:
+            known, given = unit[OrderRepository].get(digest), counted(file, _council(unit))
+        kept = {} if known is None else known.file.signatures
+        new = {member: signature for member, signature in given.items() if kept.get(member) != signature}
+        for member, signature in new.items():
+            claim = SignatureClaim(member, digest, signature)
+            if not (file.is_signed_by_key(member) or self.signatures.accept(claim)):
+                raise BadSignature(f"neither the key nor a wallet of {member} signed this order")
+        if known is None and not (new or is_admin):
+            raise NotAllowed("a new order needs a member's signature, or an admin's token")
+        if known is None and isinstance(file.order.action, CreateTask):
+            check_stored_task(self.artifacts, file.order.action.terms)
+        return new
+
+    def _add(self, unit: Unit, order: Order, most: int) -> OrderRecord:
+        chain_unix_s = chain_time_unix_s(unit, self.clock)
+        if unit.count(OrderRow, OrderRow.expiry_unix_s >= chain_unix_s) >= most:
+            raise Conflict(f"the hub keeps {most} orders; discard some, or use `collegium council send`")
+        if isinstance(order.action, CreateTask):
+            least_s = self.deployment.least_phase_s
+            order.action.terms.require_creatable(least_phase_s=least_s, now_unix_s=chain_unix_s)
+        if not unit[ProjectionRepository].executed_orders([order.digest]):
+            check_action(unit, order.action, chain_unix_s)
+        record = unit[OrderRepository].save(OrderFile(order=order), self.clock.now_unix_s())
+        unit[StreamRepository].append(_announcement("order.drafted", record), record.created_unix_s)
+        return record
+
+    def _last_about(self, unit: Unit, topic: str) -> OrderAnswer | None:
+        record = unit[OrderRepository].last_about(topic)
+        return None if record is None else _answers(unit, [record], self.clock)[0]
+
+    def _answer(self, unit: Unit, digest: str) -> OrderAnswer:
+        if (record := unit[OrderRepository].get(digest)) is None:
+            raise NotFound(f"the hub has no order {digest}")
+        return _answers(unit, [record], self.clock)[0]
+
+
+def orders_of_unit(
+    unit: Unit, clock: Clock, after: Key | None, limit: int, status: Literal["waiting"] | None
+) -> Page[OrderAnswer]:
+    """Orders, newest first: all, or those that wait for signatures."""
+    before = NEWEST if after is None else int(after[0])
+    if status is None:
+        found = unit[OrderRepository].before(before, limit + 1)
+    else:
+        found = unit[OrderRepository].before(before, MOST_ORDERS, valid_unix_s=chain_time_unix_s(unit, clock))
+    numbers = {record.digest: record.id for record in found}
+    answers = [answer for answer in _answers(unit, found, clock) if status in (None, answer.status)]
+    return Page.of(answers, limit, lambda answer: (numbers[answer.order],))
+
+
+def release_orders(records: Records, clock: Clock) -> None:
+    """For the worker: queue the orders that a change of the council, or a reorganisation, has made ready."""
+    now_unix_s = clock.now_unix_s()
+    with records.read() as unit:
+        council = unit[ProjectionRepository].council() or CouncilState()
+        unsent = unit[OrderRepository].unsent(council.threshold, chain_time_unix_s(unit, clock))
+        ready = [record.digest for record in reversed(unsent) if _call_to_send(unit, record, now_unix_s)]
+    for digest in ready:
+        with records.write() as unit:
+            if (record := unit[OrderRepository].get(digest)) and (
+                call := _call_to_send(unit, record, now_unix_s)
+            ):
+                enqueue(unit, INTENT_PREFIX + digest, call, now_unix_s)
+
+
+def _call_to_send(
+    unit: Unit, record: OrderRecord, now_unix_s: int, *, is_asked: bool = False
+) -> ExecuteOrder | None:
+    file = with_quorum(record.file, unit[ProjectionRepository].council() or CouncilState())
+    if file is None or unit[ProjectionRepository].executed_orders([record.digest]):
+        return None
+    call, intent = ExecuteOrder(file), unit[OutboxRepository].by_key(INTENT_PREFIX + record.digest)
+    if intent is None:
+        return call
+    if not intent.may_be_asked_again or (intent.gas_used > 0 and intent.attempts >= MOST_REVERTS):
+        return None
+    may_pass = intent.error in _PASSING_REFUSALS or (intent.error == "WrongSignature" and call != intent.call)
+    return call if is_asked or (may_pass and may_ask_again(intent, now_unix_s)) else None
+
+
+def _answers(unit: Unit, records: Sequence[OrderRecord], clock: Clock) -> list[OrderAnswer]:
+    council, now_unix_s = (
+        unit[ProjectionRepository].council() or CouncilState(),
+        chain_time_unix_s(unit, clock),
+    )
+    executed = unit[ProjectionRepository].executed_orders([record.digest for record in records])
+    intents = unit[OutboxRepository].by_keys([INTENT_PREFIX + record.digest for record in records])
+
+    def answer(record: OrderRecord) -> OrderAnswer:
+        action, done = record.file.order.action, executed.get(record.digest)
+        intent = intents.get(INTENT_PREFIX + record.digest)
+        task = getattr(action, "task", None)
+        if done and isinstance(action, CreateTask):
+            of_spec = unit[ProjectionRepository].tasks_of_spec(action.terms.spec_digest)
+            task = next((each.task for each in of_spec if each.terms == action.terms), None)
+        return OrderAnswer.of(
+            record,
+            order=record.digest,
+            kind=action.kind,
+            status="executed" if done else status_of(record.file, council, intent, now_unix_s),
+            signed=done.signers if done else tuple(counted(record.file, council)),
+            threshold=council.threshold,
+            task=task,
+            intent=None if intent is None else intent.id,
+            error=None if done or intent is None else intent.error,
+        )
+
+    return [answer(record) for record in records]
+
+
+def _council(unit: Unit) -> CouncilState:
+    if (council := unit[ProjectionRepository].council()) is None:
+        raise Unavailable("the worker has not read who the council is; is `collegium worker` running?")
+    return council
+
+
+def _announcement(kind: str, record: OrderRecord) -> Announcement:
+    return Announcement(kind, facts={"order": record.digest, "kind": record.file.order.action.kind})

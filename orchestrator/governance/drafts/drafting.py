@@ -1,0 +1,238 @@
+"""From a form's draft and a template to a task's spec and terms, and back.
+
+A template is a whole spec that was made where the base model is. A draft keeps what needed the model: its
+digest, the manifest, the first adapter, the kind of chat template. So no model is needed here.
+"""
+
+import json
+import unicodedata
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import count
+from typing import Any, get_args
+
+from pydantic import ValidationError
+from pydantic_core import ErrorDetails
+
+from contracts.aggregation.factors import require_foldable
+from contracts.aggregation.spec import NoOuterOptimiser
+from contracts.api.drafts import DraftFault, FaultCode, OfferAnswer, PlainRule, TaskDraft
+from contracts.errors import ContractViolation
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.messages import ZERO_ADDRESS
+from contracts.protocol.terms import LATEST_START_S, MAX_ROUNDS, TIMED_TERMS, USUAL_TERMS, Terms
+from contracts.sanitize import shown
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.adapter import Lora
+
+_FIELDS = tuple(TaskDraft.model_fields)
+_OF_DATA = {"kind", "system", "prompt", "labels", "shown", "strata", "max_tokens", "too_long"}
+_OF_TRAINING = {"steps", "batch_records", "learning_rate"}
+_OF_TERMS = USUAL_TERMS.keys() - {"gate"}
+_FIELD_AT = {"text": "example_text", "answer": "example_answer", "gate": "notice_s"}
+"""The draft's field for a place in spec or terms that has another name."""
+_CODES: dict[str, FaultCode] = {"missing": "missing", "extra_forbidden": "unused"}
+_BOUNDS: dict[str, FaultCode] = {
+    "ge": "too_small",
+    "gt": "too_small",
+    "min_length": "too_small",
+    "le": "too_large",
+    "lt": "too_large",
+    "max_length": "too_large",
+}
+_NAME_STEM_CHARACTERS = 56
+"""Leaves room for a number within the 64 of a name."""
+
+
+class InvalidDraft(ContractViolation):
+    """A draft gives no task; the message begins with the field's name."""
+
+    code = "invalid_draft"
+
+    def __init__(self, field: str, code: FaultCode, detail: str, limit: float | None = None) -> None:
+        self.fault = DraftFault(field=shown(field), code=code, limit=limit, detail=shown(detail))
+        super().__init__(f"{self.fault.field}: {self.fault.detail}")
+
+
+def draft_in_form(fields: Mapping[str, object]) -> TaskDraft:
+    """The draft in a form's fields: numbers may be texts, and an empty text is none. Raises InvalidDraft."""
+    try:
+        given = {name: value for name, value in fields.items() if value != ""}
+        return TaskDraft.model_validate(given, strict=False)
+    except ValidationError as error:
+        raise _first(_invalid(str(each["loc"][0]), each) for each in error.errors()) from error
+
+
+def offer_of(template: TaskSpec) -> OfferAnswer:
+    """What a list says of a template."""
+    return OfferAnswer.of(
+        template.training,
+        offer=template.digest,
+        base_model=str(template.base_model.source),
+        base_model_digest=template.base_model.digest,
+        precision=template.base_model.precision,
+        template=template.data.template,
+        method=template.adapter.method,
+        rank=template.adapter.rank if isinstance(template.adapter, Lora) else None,
+        adapter_bytes=template.manifest.file_bytes,
+        genesis_digest=template.genesis_digest,
+        max_tokens=template.data.max_tokens,
+        rule=template.aggregation.rule,
+    )
+
+
+def have_one_layout(one: TaskSpec, other: TaskSpec) -> bool:
+    """Whether an adapter of the one task means the same in the other."""
+    parts: Any = {"base_model": {"digest"}, "adapter": True, "manifest": True}
+    return one.model_dump(include=parts) == other.model_dump(include=parts)
+
+
+def spec_of(draft: TaskDraft, template: TaskSpec, genesis_digest: str) -> TaskSpec:
+    """The template with what the draft says. Raises InvalidDraft."""
+    document = json.loads(template.canonical_bytes())
+    document = {name: part for name, part in document.items() if name not in ("purpose", "example")}
+    document |= _given(draft, {"name", "purpose"}) | {"genesis_digest": genesis_digest}
+    of_model = template.data.model_dump(include={"template", "max_tokens", "least_stratum_records"})
+    document["data"] = of_model | _given(draft, _OF_DATA)
+    document["training"] |= _given(draft, _OF_TRAINING)
+    if template.training.schedule.rounds is not None:
+        # What is out of bounds is a fault of the terms, and is named there.
+        document["training"]["schedule"]["rounds"] = min(max(draft.rounds, 1), MAX_ROUNDS)
+    if example := _given(draft, {"example_text", "example_answer"}):
+        document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
+    if draft.rule not in (None, template.aggregation.rule):
+        document["aggregation"] = _aggregation(draft.rule, template)
+    faults = list(_refused_by_hospitals(draft, template))
+    try:
+        spec = TaskSpec.model_validate_json(json.dumps(document))
+    except ValidationError as error:
+        raise _first([*faults, *_faults_in(error)]) from error
+    if len(spec.canonical_bytes()) > MAX_SPEC_BYTES:
+        field = "labels" if draft.kind == "choices" else "strata"
+        faults.append(InvalidDraft(field, "too_large", f"a task spec has at most {MAX_SPEC_BYTES} bytes"))
+    if faults:
+        raise _first(faults)
+    return spec
+
+
+def terms_of(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int) -> Terms:
+    """The draft's terms, if the chain would take them and the spec's rule can work. Raises InvalidDraft."""
+    faults = list(_refused_by_chain(draft, spec, deployment, now_unix_s))
+    gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
+    others = {"spec_digest": spec.digest, "genesis_digest": spec.genesis_digest, "gate": gate}
+    try:
+        terms = Terms.model_validate(_given(draft, _OF_TERMS) | others)
+    except ValidationError as error:
+        raise _first([*_faults_in(error), *faults]) from error
+    if faults:
+        raise _first(faults)
+    return terms
+
+
+def asked_of(draft: TaskDraft, groups: Mapping[str, int]) -> tuple[str, ...]:
+    """The asked nodes as ``groups``, the group of each admitted node, writes them. Raises InvalidDraft."""
+    admitted = {node.lower(): node for node in groups}
+    if strangers := [node for node in draft.asked if node.lower() not in admitted]:
+        raise InvalidDraft("asked", "unknown", f"node {strangers[0]} is not admitted")
+    asked = tuple(sorted({admitted[node.lower()] for node in draft.asked}))
+    if (seats := len({groups[node] for node in asked or groups})) < draft.min_seats:
+        detail = f"a round needs {draft.min_seats} groups, and {seats} are asked"
+        raise InvalidDraft("asked", "too_few_groups", detail, draft.min_seats)
+    return asked
+
+
+def draft_of(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDraft:
+    """A draft that trains a task again, at once, and under a name that is not ``taken``."""
+    stem, _, number = spec.name.rpartition("-")
+    stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
+    names = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
+    rule = spec.aggregation.rule
+    return TaskDraft.model_validate(
+        spec.data.model_dump(include=_OF_DATA)
+        | spec.training.model_dump(include=_OF_TRAINING)
+        | terms.model_dump(include=_OF_TERMS - {"not_before_unix_s"})
+        | {f"example_{name}": text for name, text in spec.example or ()}
+        | {
+            "name": next(name for name in names if name not in taken),
+            "purpose": spec.purpose,
+            "offer": spec.digest,
+            "rule": rule if rule in get_args(PlainRule) else None,
+            "with_money": terms.has_money,
+        }
+    )
+
+
+def _given(draft: TaskDraft, fields: set[str]) -> dict[str, Any]:
+    return draft.model_dump(include=fields, exclude_none=True)
+
+
+def _aggregation(rule: PlainRule | None, template: TaskSpec) -> dict[str, object]:
+    if rule == "mean" and _has_updates(template):
+        return {"rule": rule, "space": "updates"}
+    return {"rule": rule, "trim": 1} if rule == "trimmed_mean" else {"rule": rule}
+
+
+def _has_updates(template: TaskSpec) -> bool:
+    """Whether the mean can be one of updates, which is the better one (ADR 0043)."""
+    try:
+        require_foldable({tensor.name: tensor.shape for tensor in template.manifest.tensors})
+    except ValueError:
+        return False
+    is_product = template.adapter.method in ("lora", "rslora")
+    return is_product and isinstance(template.outer_optimiser, NoOuterOptimiser)
+
+
+def _refused_by_hospitals(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraft]:
+    """What a tokenizer would find, as far as it is known without one."""
+    answers = [(draft.shown or {}).get(label, label) for label in draft.labels or ()]
+    plain = [" ".join(unicodedata.normalize("NFKC", answer).split()) for answer in answers]
+    if "" in plain:
+        yield InvalidDraft("labels", "invalid", "one is empty")
+    if len(set(plain)) < len(plain):
+        yield InvalidDraft("labels", "alike", "two are the same, or differ only in what nobody sees")
+    most = template.data.max_tokens
+    max_tokens = most if draft.max_tokens is None else draft.max_tokens
+    if max_tokens > most:
+        yield InvalidDraft("max_tokens", "too_large", f"this offer was made for at most {most}", most)
+    # A word is a token or more, and so are a record's text and its answer.
+    least = len(f"{draft.system or ''} {draft.prompt or '{text}'}".split()) + 1
+    if max_tokens < least:
+        yield InvalidDraft("max_tokens", "too_small", f"no record fits into fewer than {least}", least)
+
+
+def _refused_by_chain(
+    draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int
+) -> Iterator[InvalidDraft]:
+    least, least_s = spec.aggregation.least_contributions, deployment.least_phase_s
+    for field in ("proposers", "min_seats"):
+        if getattr(draft, field) < least:
+            yield InvalidDraft(field, "too_small", f"the rule {spec.aggregation.rule} needs {least}", least)
+    for field in TIMED_TERMS:
+        if getattr(draft, field) < least_s:
+            yield InvalidDraft(field, "too_small", f"these contracts ask for {least_s} seconds", least_s)
+    if draft.not_before_unix_s > (latest := now_unix_s + LATEST_START_S):
+        yield InvalidDraft("not_before_unix_s", "too_large", "it is too far from now", latest)
+    if draft.with_money and deployment.treasury is None:
+        yield InvalidDraft("with_money", "no_treasury", "this consortium has no treasury")
+
+
+def _faults_in(error: ValidationError) -> Iterator[InvalidDraft]:
+    """The faults of a spec or of terms, by the draft's fields; what is none of them is the template's."""
+    for each in error.errors():
+        places = (_FIELD_AT.get(str(place), place) for place in each["loc"])
+        otherwise = "example_answer" if each["loc"] == ("example",) else "offer"
+        yield _invalid(next((str(place) for place in places if place in _FIELDS), otherwise), each)
+
+
+def _invalid(field: str, error: ErrorDetails) -> InvalidDraft:
+    detail = error["msg"].removeprefix("Value error, ")
+    for name, limit in error.get("ctx", {}).items():
+        if name in _BOUNDS:
+            return InvalidDraft(field, _BOUNDS[name], detail, limit)
+    return InvalidDraft(field, _CODES.get(error["type"], "invalid"), detail)
+
+
+def _first(faults: Iterable[InvalidDraft]) -> InvalidDraft:
+    """So that a fault of a later step hides none of the step at hand."""
+    return min(
+        faults, key=lambda each: _FIELDS.index(each.fault.field) if each.fault.field in _FIELDS else -1
+    )

@@ -1,0 +1,95 @@
+"""Nodes: who takes part, and with which keys."""
+
+from http import HTTPStatus
+from typing import Annotated
+
+from fastapi import APIRouter
+from pydantic import Field
+
+from contracts.api.base import Integer, ListPage, Name
+from contracts.api.council import OrderAnswer
+from contracts.api.ledger import IntentAnswer
+from contracts.api.nodes import NodeAnswer, SignatureCheckAnswer
+from contracts.digests import Digest
+from contracts.protocol.governance_actions import Admit
+from contracts.protocol.messages import Address, Signature
+from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.chain.ports import RelayRotation
+from orchestrator.chain.projection.lookups import node_of_unit
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.common.pages import Page
+from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.members.responses import node_view
+from orchestrator.rounds.messages.service import MessageService
+from orchestrator.web.access import permissions
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.bodies import Body
+from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.paths import NodeInPath
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/nodes", tags=["nodes"], route_class=TokenFirst)
+
+_NODES = Listing("nodes", (str,))
+
+
+class NodeRequest(Body):
+    """A node to admit. ``group`` is shared by sister networks."""
+
+    node: Address
+    signer: Address
+    group: Annotated[Integer, Field(ge=1, lt=1 << 64)]
+    name: Name
+
+
+class SignatureCheckRequest(Body):
+    """What a node is to have signed, as the digest that keys sign."""
+
+    digest: Digest
+    signature: Signature
+
+
+@router.get("")
+def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeAnswer]:
+    """All nodes ever admitted, by address."""
+    (after,) = paging.after(_NODES) or ("",)
+    with services.records.read() as unit:
+        names = unit[NameRepository].names()
+        found = unit[ProjectionRepository].nodes(str(after), paging.limit + 1)
+        views = [node_view(unit, state, names.get(state.node)) for state in found]
+    return _NODES.answer(Page.of(views, paging.limit, lambda view: (view.node,)))
+
+
+@router.post("", status_code=HTTPStatus.ACCEPTED)
+def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+    """Draft the council's order that admits a node. The same request again changes nothing."""
+    return services[OrderService].admit(Admit(**request.model_dump(exclude={"name"})), request.name)
+
+
+@router.get("/{node}")
+def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeAnswer:
+    """One node."""
+    with services.records.read() as unit:
+        return node_view(unit, node_of_unit(unit, node), unit[NameRepository].names().get(node))
+
+
+# What a node signs is proof enough; still, an operator speaks for its own node only.
+
+
+@router.post("/{node}/rotations", status_code=HTTPStatus.ACCEPTED)
+def rotate_signer(
+    node: NodeInPath, call: RelayRotation, services: ServicesOfApp, caller: Caller
+) -> IntentAnswer:
+    """Relay the replacement of a node's signing key."""
+    permissions.require_node(caller, node)
+    return intent_view(services[MessageService].relay_of_node(node, call))
+
+
+@router.post("/{node}/signature-checks")
+def check_signature(
+    node: NodeInPath, request: SignatureCheckRequest, services: ServicesOfApp, _: Caller
+) -> SignatureCheckAnswer:
+    """Ask the chain whether a node's signing key, which may be a contract, has signed something."""
+    is_accepted = services[MessageService].has_signed(node, request.digest, request.signature)
+    return SignatureCheckAnswer(is_accepted=is_accepted)

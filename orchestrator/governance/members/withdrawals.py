@@ -1,0 +1,147 @@
+"""Withdrawals of consent: a network declares one, the chain says what follows, an admin what was done.
+
+No lineage is stored: a task that goes on makes more models, and all of them follow.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cache, partial
+
+from sqlalchemy import select
+
+from contracts.api.lineage import descent
+from contracts.api.withdrawals import ModelPlace, Remedy, WithdrawalAnswer
+from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import Conflict, NotFound, Unacceptable
+from orchestrator.database import Records, Unit
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.governance.members.declarations import require_operator
+from orchestrator.governance.members.tables import Withdrawal
+from orchestrator.tasks.queries import SpecRepository
+from orchestrator.web.access.principal import Principal
+
+MOST_OPEN = 100
+"""Of one network, without a remedy."""
+
+
+@dataclass(frozen=True)
+class WithdrawalService:
+    """Keeps withdrawals, and what was done about them."""
+
+    records: Records
+    clock: Clock
+
+    def declare(
+        self, caller: Principal, node: str, task: int, first_round: int, records: int
+    ) -> WithdrawalAnswer:
+        """Keep a network's withdrawal. Raises NotAllowed, NotFound, Unacceptable, Conflict."""
+        require_operator(caller, node)
+        with self.records.write() as unit:
+            round_of_unit(unit, task, first_round)
+            if unit[ProjectionRepository].approval(task, node) is None:
+                raise Unacceptable(f"{node} never approved task {task}", code="not_approved")
+            if unit.count(Withdrawal, Withdrawal.node == node, Withdrawal.remedy.is_(None)) >= MOST_OPEN:
+                raise Conflict(f"{MOST_OPEN} withdrawals of {node} wait for the admin already")
+            row = Withdrawal(node, task, first_round, records, self.clock.now_unix_s())
+            unit.add(row)
+            return self._told(unit, "withdrawal.declared", row)
+
+    def record_remedy(
+        self, number: int, remedy: Remedy, next_task: int | None, reason: str | None
+    ) -> WithdrawalAnswer:
+        """Say what was done, in place of what was said before. Raises NotFound, Unacceptable."""
+        with self.records.write() as unit:
+            found = withdrawal_of(unit, number)
+            if (found.remedy, found.next_task, found.reason) == (remedy, next_task, reason):
+                return found
+            if next_task is not None:
+                task_of_unit(unit, next_task)
+                if next_task <= found.task:
+                    raise Unacceptable(f"next_task must be a later task than {found.task}")
+                if any((model.task, model.round) == (next_task, 0) for model in found.models):
+                    words = f"task {next_task} begins with a model that follows from the withdrawn records"
+                    raise Unacceptable(words, code="genesis_is_affected")
+            row = unit.get_one(Withdrawal, number)
+            row.remedy, row.next_task, row.reason = remedy, next_task, reason
+            row.remedied_unix_s = self.clock.now_unix_s()
+            return self._told(unit, "withdrawal.remedied", row)
+
+    def _told(self, unit: Unit, kind: str, row: Withdrawal) -> WithdrawalAnswer:
+        unit.flush()
+        unit.refresh(row)
+        told = Announcement(kind, row.task, node=row.node, facts={"withdrawal": row.id})
+        unit[StreamRepository].append(told, self.clock.now_unix_s())
+        return with_lineage(unit, [row])[0]
+
+
+def withdrawal_of(unit: Unit, number: int, node: str | None = None) -> WithdrawalAnswer:
+    """One withdrawal; with ``node``, only one of that network. Raises NotFound."""
+    row = unit.get(Withdrawal, number)
+    if row is None or node not in (None, row.node):
+        raise NotFound(f"there is no withdrawal {number}")
+    return with_lineage(unit, [row])[0]
+
+
+def withdrawals_of_node(unit: Unit, node: str) -> list[WithdrawalAnswer]:
+    """A network's newest, newest first."""
+    query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MOST_OPEN)
+    return with_lineage(unit, unit.scalars(query).all())
+
+
+def withdrawals_touching(
+    unit: Unit, *, digest: str | None = None, task: int | None = None
+) -> list[WithdrawalAnswer]:
+    """Those that a model follows from, or that a task has to do with; without either, all. Oldest first.
+
+    A task has to do with those that were declared for it, that its models follow from, and that it is the
+    remedy of. At most five statements.
+    """
+    return [
+        each
+        for each in with_lineage(unit, unit.scalars(select(Withdrawal).order_by(Withdrawal.id)).all())
+        if (digest is None or any(model.digest == digest for model in each.models))
+        and (task is None or task in (each.task, each.next_task, *(model.task for model in each.models)))
+    ]
+
+
+def with_lineage(unit: Unit, rows: Sequence[Withdrawal]) -> list[WithdrawalAnswer]:
+    """The answers for some rows."""
+    if not rows:
+        return []
+    chain = unit[ProjectionRepository]
+    finals = chain.final_digests()
+    tasks, sources = chain.tasks(), unit[SpecRepository].sources()
+    # A first adapter that was cut from a model stands for that model.
+    cut = {
+        each.terms.genesis_digest: sources.get(each.terms.spec_digest)
+        for each in tasks
+        if each.terms.spec_digest in sources
+    }
+    models = {
+        each.task: [
+            ModelPlace(
+                task=each.task,
+                round=0,
+                digest=cut.get(each.terms.genesis_digest) or each.terms.genesis_digest,
+            )
+        ]
+        for each in tasks
+    }
+    for (task, number), digest in sorted(finals.items()):
+        models[task].append(ModelPlace(task=task, round=number, digest=digest))
+    proposed = chain.proposal_rounds({row.node for row in rows})
+    descent_of = cache(partial(descent, models))
+
+    def answer(row: Withdrawal) -> WithdrawalAnswer:
+        accepted_by_round = proposed.get((row.node, row.task), {})
+        published = sorted(number for number in accepted_by_round if number >= row.first_round)
+        first = next((number for number in published if accepted_by_round[number]), None)
+        before, following = (None, ()) if first is None else descent_of(row.task, first)
+        return WithdrawalAnswer.of(
+            row, models=following, last_model_before=before, published_rounds=tuple(published)
+        )
+
+    return list(map(answer, rows))

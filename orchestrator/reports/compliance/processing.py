@@ -1,0 +1,91 @@
+"""A task's record of processing activities, as far as the hub knows it."""
+
+from collections import Counter
+from typing import get_args
+
+from contracts.api.models import NetworkAnswer
+from contracts.api.processing import (
+    Measure,
+    ParticipantAnswer,
+    ProcessingRecordAnswer,
+    Recipient,
+    Retention,
+    TransferAnswer,
+    TransferKind,
+    Unknown,
+)
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.phase import Phase
+from contracts.task.data import strata_of
+from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.ports import ArtifactStore
+from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.database import Unit
+from orchestrator.options import AppOptions
+from orchestrator.rounds.reports import read_report
+from orchestrator.tasks.responses import task_status
+
+_FILES: tuple[Recipient, ...] = ("hub", "token_holders")
+_TRANSFERS: dict[TransferKind, tuple[Phase, tuple[Recipient, ...]]] = {
+    # The hub has both files when it relays a seal, whether that is opened or not.
+    "adapter": (Phase.TRAINING, _FILES),
+    "report": (Phase.TRAINING, _FILES),
+    "vote": (Phase.REVEALING, (*_FILES, "chain_readers")),
+    "attestation": (Phase.ATTESTING, (*_FILES, "chain_readers")),
+}
+"""The phase in which each kind leaves a network, and who can read it."""
+
+
+def processing_record(
+    unit: Unit, artifacts: ArtifactStore, options: AppOptions, task: int
+) -> ProcessingRecordAnswer:
+    """The record; it reads one report of each network. Raises NotFound, Unacceptable without the spec."""
+    state, names = task_of_unit(unit, task), unit[NameRepository].names()
+    projection, spec = unit[ProjectionRepository], stored_spec(artifacts, state.terms.spec_digest)
+    rounds = projection.rounds_after(task, 0, state.rounds_requested)
+    sent = {
+        kind: Counter(node for each in rounds for node in each.answered(phase))
+        for kind, (phase, _) in _TRANSFERS.items()
+    }
+    newest = {proposal.node: proposal.report_digest for each in rounds for proposal in each.proposals}
+    reports = {node: read_report(artifacts, digest) for node, digest in newest.items()}
+    is_set_up = {"tls": options.is_https, "single_sign_on": options.identity_provider is not None}
+    return ProcessingRecordAnswer.of(
+        state,
+        task_name=unit[NameRepository].of_task(state.terms.spec_digest),
+        status=task_status(state),
+        spec_digest=state.terms.spec_digest,
+        rounds_planned=state.terms.rounds,
+        base_model=str(spec.base_model.source),
+        method=spec.adapter.method,
+        record_kind=spec.data.kind,
+        strata=strata_of(spec.data),
+        participants=[
+            ParticipantAnswer.of(
+                approval,
+                node_name=names.get(node),
+                is_approved=node in state.approved,
+                policy_digest=None if approval.policy_digest == ZERO_DIGEST else approval.policy_digest,
+                sites=report.sites if (report := reports.get(node)) else None,
+                records=report.records if report else None,
+                sent={kind: counts[node] for kind, counts in sent.items()},
+            )
+            for node, approval in projection.approvals(task).items()
+        ],
+        members=[NetworkAnswer.of(n, node_name=names.get(n.node)) for n in projection.nodes() if n.admitted],
+        transfers=[
+            TransferAnswer(
+                kind=kind,
+                count=sent[kind].total(),
+                size_bytes=sent[kind].total() * spec.manifest.file_bytes if kind == "adapter" else None,
+                recipients=recipients,
+            )
+            for kind, (_, recipients) in _TRANSFERS.items()
+        ],
+        retention=get_args(Retention),
+        unnamed_artifact_days=options.artifact_retention_days or None,
+        measures=[each for each in get_args(Measure) if is_set_up.get(each, True)],
+        to_fill_in=get_args(Unknown),
+    )

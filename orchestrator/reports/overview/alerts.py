@@ -1,0 +1,182 @@
+"""Finds what needs attention. Who may not read a thing is told nothing about it."""
+
+from collections.abc import Iterator
+from typing import Any, get_args
+
+from sqlalchemy import BigInteger, Select, Text, cast, func, literal, null, select, union_all
+
+from contracts.api.events import DeliveryStatus
+from contracts.api.nodes import NetworkStatusAnswer
+from contracts.api.overview import Concern, OverviewAnswer, TroubleKind
+from contracts.protocol.terms import DAY_S
+from orchestrator.audit.tables import AuditCheck
+from orchestrator.chain.rpc_health.tables import Verdict
+from orchestrator.database.alerts.tables import Notice
+from orchestrator.events.webhooks.tables import Delivery
+from orchestrator.governance.council.queries import OrderRepository
+from orchestrator.governance.council.rules import counted
+from orchestrator.governance.enrolment.tables import EnrolmentRecord
+from orchestrator.governance.members.status import statuses
+from orchestrator.governance.members.tables import Withdrawal
+from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.rounds.comments.service import remarks_of
+from orchestrator.rounds.flower.tables import FlowerRunRecord
+from orchestrator.web.access.permissions import may
+from orchestrator.web.access.principal import Principal
+
+SILENT_CHAIN_S = 120
+LATE_ROUND_S = 30
+SILENT_NETWORK_S = 20 * 60
+"""A node declares its status every five minutes."""
+CERTIFICATE_NOTICE_S = 30 * DAY_S
+_MOST_FAULTS = _MOST_ORDERS = 100
+_TROUBLES = get_args(TroubleKind)
+_NEEDS = {
+    "enrolment": "list_enrolments",
+    "withdrawal": "list_withdrawals",
+    "webhook": "list_webhooks",
+    "audit": "get_audit_state",
+}
+_OF_OPERATORS = ("asked", "own_fine", "own_certificate")
+
+
+def overview(whole: Consortium, reader: Principal) -> OverviewAnswer:
+    """An operator gets its own network's decisions; everybody else the admin's."""
+    heard = statuses(whole.unit, reader.node) if may(reader, "list_sites") else {}
+    found = [*_noted(whole), *_of_tasks(whole, reader), *(() if reader.node else waiting_orders(whole))]
+    for node, status in heard.items():
+        if node in whole.nodes and whole.nodes[node].admitted:
+            found += troubles_of_network(node, status, whole.now_unix_s, is_own=reader.node == node)
+    visible = [each for each in found if may(reader, _NEEDS.get(each.kind, "get_overview"))]
+    decisions = [
+        each
+        for each in visible
+        if each.kind not in _TROUBLES and (each.kind in _OF_OPERATORS) == (reader.node is not None)
+    ]
+    troubles = [each for each in visible if each.kind in _TROUBLES]
+    return OverviewAnswer(
+        decisions=sorted(decisions, key=lambda each: (each.until_unix_s or 1 << 62, each.since_unix_s or 0)),
+        troubles=sorted(troubles, key=lambda each: _TROUBLES.index(each.kind)),
+    )
+
+
+def troubles_of_network(
+    node: str, status: NetworkStatusAnswer, now_unix_s: int, *, is_own: bool = False
+) -> list[Concern]:
+    """The worst first. What a silent network last said of its sites is old, and is left out."""
+    if status.last_contact_unix_s is not None and now_unix_s > status.last_contact_unix_s + SILENT_NETWORK_S:
+        return [Concern(kind="silent", node=node, since_unix_s=status.last_contact_unix_s)]
+    found = [
+        Concern(
+            kind="site", node=node, subject=site.name, detail=site.ailment, since_unix_s=site.since_unix_s
+        )
+        for site in status.sites
+        if site.ailment is not None
+    ]
+    ends_unix_s = status.certificate_ends_unix_s
+    if ends_unix_s is not None and ends_unix_s < now_unix_s + CERTIFICATE_NOTICE_S:
+        found.append(
+            Concern(kind="own_certificate" if is_own else "certificate", node=node, until_unix_s=ends_unix_s)
+        )
+    return found
+
+
+def _of_tasks(whole: Consortium, reader: Principal) -> Iterator[Concern]:
+    now_unix_s, head = whole.now_unix_s, whole.chain.last_block()
+    living = [task for task in whole.tasks.values() if task.status in ("active", "paused")]
+    # Some chains make no block while nobody sends anything.
+    if head is None or (whole.open_rounds and now_unix_s >= head.timestamp_unix_s + SILENT_CHAIN_S):
+        yield Concern(kind="chain", since_unix_s=head and head.timestamp_unix_s)
+    for each in whole.open_rounds.values():
+        if now_unix_s >= each.deadline_unix_s + LATE_ROUND_S:
+            yield Concern(kind="late", task=each.task, round=each.round, since_unix_s=each.deadline_unix_s)
+    has_money = any(task.treasury for task in whole.tasks.values())
+    fined = [
+        (each, each.fine.appeal_until_unix_s)
+        for each in (whole.chain.newest_faults(_MOST_FAULTS) if has_money else ())
+        if each.fine and not each.fine.is_waived and now_unix_s < each.fine.appeal_until_unix_s
+    ]
+    about = {(each.task, each.round) for each, _ in fined} | {
+        (task.task, 0) for task in living if reader.node
+    }
+    said = {(each.kind, each.task, each.round, each.node) for each in remarks_of(whole.unit, reader, about)}
+    for fault, until_unix_s in fined:
+        is_own = fault.node == reader.node
+        if ("explained" if is_own else "upheld", fault.task, fault.round, fault.node) not in said:
+            yield Concern.of(fault, kind="own_fine" if is_own else "fine", until_unix_s=until_unix_s)
+    for task in living:
+        if task.status == "paused":
+            yield Concern(kind="paused", task=task.task)
+        elif whole.stage(task) == "waiting":
+            lacking = whole.seats_lacking(task)
+            yield Concern(kind="approvals", task=task.task, number=lacking, since_unix_s=task.created_unix_s)
+        has_answered = reader.node in task.approved or ("declined", task.task, 0, reader.node) in said
+        if reader.node and not has_answered and any(each.node == reader.node for each in whole.asked(task)):
+            yield Concern(kind="asked", task=task.task, since_unix_s=task.created_unix_s)
+
+
+def waiting_orders(whole: Consortium) -> Iterator[Concern]:
+    """The newest orders that lack signatures."""
+    council, head = whole.chain.council(), whole.chain.last_block()
+    if council is None or head is None:
+        return
+    for record in whole.unit[OrderRepository].unexecuted(head.timestamp_unix_s, _MOST_ORDERS):
+        order, lacking = record.file.order, council.threshold - len(counted(record.file, council))
+        if lacking > 0:
+            yield Concern(
+                kind="order",
+                subject=record.digest,
+                detail=order.action.kind,
+                number=lacking,
+                since_unix_s=record.created_unix_s,
+                until_unix_s=order.expiry_unix_s,
+            )
+
+
+def _noted(whole: Consortium) -> Iterator[Concern]:
+    """What stands in the hub's small tables, in one statement."""
+    runs, deliveries = FlowerRunRecord, Delivery
+    newest_runs = select(func.max(runs.id)).where(runs.task.in_(whole.open_rounds)).group_by(runs.task)
+    newest_tried = (
+        select(func.max(deliveries.id)).where(deliveries.attempts > 0).group_by(deliveries.subscription)
+    )
+    network = EnrolmentRecord.statement["network"].as_string()
+    query = union_all(
+        _row(
+            "enrolment",
+            number=EnrolmentRecord.id,
+            subject=network,
+            since_unix_s=EnrolmentRecord.received_unix_s,
+        ).where(EnrolmentRecord.status == "pending"),
+        _row(
+            "withdrawal",
+            number=Withdrawal.id,
+            task=Withdrawal.task,
+            node=Withdrawal.node,
+            since_unix_s=Withdrawal.declared_unix_s,
+        ).where(Withdrawal.remedy.is_(None)),
+        _row(
+            "conductor", task=runs.task, round=runs.round, detail=runs.error, since_unix_s=runs.changed_unix_s
+        ).where(runs.id.in_(newest_runs), runs.status.in_(("failed", "lost"))),
+        _row("webhook", number=deliveries.subscription, detail=deliveries.error).where(
+            deliveries.id.in_(newest_tried),
+            deliveries.status != DeliveryStatus.DELIVERED,
+            deliveries.error.is_not(None),
+        ),
+        _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
+        _row("endpoint", detail=Verdict.fault).where(Verdict.fault.is_not(None)),
+        # A task that waits for approvals is among the decisions; the hub is not ill of it.
+        _row("notice", subject=Notice.subject, detail=Notice.sentence).where(Notice.subject != "approvals"),
+    )
+    for row in whole.unit.execute(query).mappings():
+        if row["kind"] != "conductor" or whole.open_rounds[row["task"]].round == row["round"]:
+            yield Concern.model_validate(dict(row))
+
+
+def _row(kind: str, **columns: Any) -> Select[*tuple[Any, ...]]:
+    numbers, texts = ("task", "round", "number", "since_unix_s"), ("node", "subject", "detail")
+    return select(
+        literal(kind).label("kind"),
+        *(cast(columns.get(name, null()), BigInteger).label(name) for name in numbers),
+        *(cast(columns.get(name, null()), Text).label(name) for name in texts),
+    )

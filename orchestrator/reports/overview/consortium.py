@@ -1,0 +1,84 @@
+"""Council, networks and tasks as one reading unit has them. Each is read when it is first asked for."""
+
+from functools import cached_property
+
+from contracts.api.nodes import NodeAnswer
+from contracts.api.rounds import RoundAnswer
+from contracts.api.tasks import TaskAnswer
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import NotFound
+from orchestrator.database import Unit
+from orchestrator.governance.members.responses import node_view
+from orchestrator.rounds.responses import round_view
+from orchestrator.tasks.responses import task_views
+
+
+class Consortium:
+    """Whatever else reads council, nodes, tasks or names from ``unit`` then costs no statement."""
+
+    def __init__(self, unit: Unit, clock: Clock) -> None:
+        self.unit, self.now_unix_s = unit, clock.now_unix_s()
+        self.chain = unit[ProjectionRepository]
+        self.chain.keep_in_memory()
+        unit[NameRepository].keep_in_memory()
+
+    @cached_property
+    def _names(self) -> dict[str, str]:
+        return self.unit[NameRepository].names()
+
+    def name(self, node: str) -> str:
+        """A node as people call it; without a name, by the ends of its address."""
+        return self._names.get(node) or f"{node[:6]}…{node[-4:]}"
+
+    def name_of_spec(self, digest: str) -> str:
+        """A task that may not be on chain yet, as people call it."""
+        return self.unit[NameRepository].of_task(digest) or f"{digest[:6]}…{digest[-4:]}"
+
+    @cached_property
+    def nodes(self) -> dict[str, NodeAnswer]:
+        """Every node that was ever admitted, in the order of their names."""
+        views = (node_view(self.unit, each, self.name(each.node)) for each in self.chain.nodes())
+        return {each.node: each for each in sorted(views, key=lambda view: str(view.name).lower())}
+
+    @cached_property
+    def tasks(self) -> dict[int, TaskAnswer]:
+        """Every task, newest first."""
+        return {each.task: each for each in task_views(self.unit, self.chain.tasks()[::-1])}
+
+    def task(self, number: int) -> TaskAnswer:
+        """One task. Raises NotFound."""
+        if number not in self.tasks:
+            raise NotFound(f"the chain has no task {number}")
+        return self.tasks[number]
+
+    @cached_property
+    def open_rounds(self) -> dict[int, RoundAnswer]:
+        """By task; without their gas."""
+        states = self.chain.open_rounds()
+        return {each.task: round_view(self.unit, each, {}, self.now_unix_s) for each in states}
+
+    def asked(self, task: TaskAnswer) -> list[NodeAnswer]:
+        """The admitted networks that a task asks, and those that approve it unasked."""
+        wanted = {*task.asked, *task.approved}
+        return [
+            each for each in self.nodes.values() if each.admitted and (not task.asked or each.node in wanted)
+        ]
+
+    def is_in_notice(self, task: TaskAnswer, node: NodeAnswer) -> bool:
+        """Whether a network came after the task, and still waits for its seat."""
+        return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
+
+    def seats_lacking(self, task: TaskAnswer) -> int:
+        """How many more groups a round needs. Whether their collateral is enough, only the chain can say."""
+        approving = (self.nodes[node] for node in task.approved)
+        groups = {each.group for each in approving if each.admitted and not self.is_in_notice(task, each)}
+        return max(0, task.terms.min_seats - len(groups))
+
+    def stage(self, task: TaskAnswer) -> str:
+        """Its status, told finer: an active task is running or waiting, a finished one may have expired."""
+        if task.status == "active":
+            return "waiting" if task.open_round is None and self.seats_lacking(task) else "running"
+        is_short = task.status == "finished" and task.rounds_played < task.terms.rounds
+        return "expired" if is_short else task.status

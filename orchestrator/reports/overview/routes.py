@@ -1,0 +1,18 @@
+"""What needs attention."""
+
+from fastapi import APIRouter
+
+from contracts.api.overview import OverviewAnswer
+from orchestrator.reports.overview.alerts import overview
+from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/overview", tags=["health"], route_class=TokenFirst)
+
+
+@router.get("")
+def get_overview(services: ServicesOfApp, caller: Caller) -> OverviewAnswer:
+    """What waits for the caller's decision, and what is degraded: the dashboard's first page."""
+    with services.records.read() as unit:
+        return overview(Consortium(unit, services.clock), caller)

@@ -1,0 +1,103 @@
+"""Who did not take part in a round, and why, in words for people.
+
+The chain says who was drawn and handed nothing in; the conductor, which asked them, notes what kept them.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from sqlalchemy import select
+
+from contracts.api.absences import AbsenceAnswer
+from contracts.protocol.absence import AbsenceReason
+from contracts.protocol.phase import Phase
+from orchestrator.chain.projection.state import RoundState
+from orchestrator.database import Unit
+from orchestrator.rounds.absences.tables import AbsenceNote
+
+WORKING_PHASES = (Phase.TRAINING, Phase.OPENING, Phase.COMMITTING, Phase.REVEALING, Phase.ATTESTING)
+"""The phases in which nodes hand something in."""
+
+_AT_THE_NODE = 'Its operator finds the cause with "collegium node status".'
+_WORDS = {
+    AbsenceReason.NOT_CONNECTED: (
+        "its node is not connected to the hub",
+        'Its operator checks that "collegium node start" runs and reaches the hub.',
+    ),
+    AbsenceReason.NO_ANSWER: ("its node was asked and gave no answer", _AT_THE_NODE),
+    AbsenceReason.NODE_FAILED: ("its node failed", _AT_THE_NODE),
+    AbsenceReason.INNER_FAILED: ("the work failed inside the network", _AT_THE_NODE),
+    AbsenceReason.TOO_LATE: (
+        "its hospitals were not done in time",
+        "Longer phases in the next task, or fewer steps, help if this happens again.",
+    ),
+    AbsenceReason.POLICY_REFUSED: (
+        "a hospital's own policy does not allow this work",
+        'The network decides: its operator sees the rule with "collegium node status".',
+    ),
+    AbsenceReason.NOT_APPROVED: (
+        "the network has not approved the task, or took its approval back",
+        'Its operator approves with "collegium node approve".',
+    ),
+    AbsenceReason.CHAIN_UNAVAILABLE: (
+        "its node cannot read the chain",
+        "Its operator checks rpc_url in its node.toml.",
+    ),
+    AbsenceReason.HUB_UNAVAILABLE: (
+        "its node could not get the round's files from the hub, or give its own",
+        'Its operator sees why with "collegium node status"; the fault may be the hub\'s.',
+    ),
+    AbsenceReason.WRONG_KEY: (
+        "its node signs with another key than the chain knows",
+        'Its operator compares the keys with "collegium node status".',
+    ),
+    AbsenceReason.SIGNER_UNAVAILABLE: (
+        "the process that holds its signing key does not answer",
+        'Its operator starts "collegium node start" again.',
+    ),
+    AbsenceReason.ANSWER_REFUSED: (
+        "what its node sent breaks a rule of the protocol",
+        "Its operator checks that node and hub are of one version.",
+    ),
+    AbsenceReason.REFUSED: ("its node refused", _AT_THE_NODE),
+}
+_UNKNOWN = ("nothing came, and the hub does not know why", _AT_THE_NODE)
+
+
+def notes_of_rounds(unit: Unit, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
+    """The notes of a task's rounds from ``first`` to ``last``."""
+    query = select(AbsenceNote).where(AbsenceNote.task == task, AbsenceNote.round.between(first, last))
+    return unit.scalars(query).all()
+
+
+def absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceAnswer, ...]:
+    """Who missed a phase that is over, and who is kept from the present one; by phase."""
+    return tuple(
+        absence
+        for phase in WORKING_PHASES
+        if phase <= state.last_open_phase
+        for absence in _of_phase(state, phase, notes)
+    )
+
+
+def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> Iterable[AbsenceAnswer]:
+    note_of = {note.node: note for note in notes if (note.round, note.phase) == (state.round, phase)}
+    is_over = _is_over(state, phase)
+    for node in state.missing(phase):
+        note = note_of.get(node)
+        if is_over or (note is not None and note.reason != AbsenceReason.NO_ANSWER):
+            why, advice = _UNKNOWN if note is None else _WORDS[AbsenceReason(note.reason)]
+            yield AbsenceAnswer(
+                node=node,
+                phase=phase,
+                reason=None if note is None else note.reason,
+                since_unix_s=None if note is None else note.since_unix_s,
+                why=why,
+                advice=advice,
+            )
+
+
+def _is_over(state: RoundState, phase: Phase) -> bool:
+    """Whether it is too late for the phase; a round that is aborted before a deadline cuts a phase short."""
+    if phase < state.last_open_phase:
+        return True
+    return state.phase.closed and state.phases[-1].started_unix_s > state.deadline_unix_s

@@ -1,0 +1,89 @@
+"""What the conductor notes of nodes that do not answer, and who did not take part in a round."""
+
+from typing import Annotated
+
+from fastapi import APIRouter, Path
+from pydantic import Field, field_validator
+from sqlalchemy import delete
+
+from contracts.api.absences import AbsenceList, WorkingPhase
+from contracts.api.base import Whole
+from contracts.protocol.absence import AbsenceReason
+from contracts.protocol.messages import Address
+from contracts.protocol.phase import Phase
+from orchestrator.chain.projection.lookups import round_of_unit
+from orchestrator.chain.projection.state import RoundState
+from orchestrator.common.errors import NotAllowed
+from orchestrator.database import Unit
+from orchestrator.rounds.absences.responses import absences, notes_of_rounds
+from orchestrator.rounds.absences.tables import AbsenceNote
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.bodies import Body
+from orchestrator.web.paths import RoundInPath, TaskInPath
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=TokenFirst)
+
+_MOST_DRAWN = 256
+
+
+class AbsenceNoteBody(Body):
+    """What kept a node, and since when."""
+
+    node: Address
+    reason: AbsenceReason
+    since_unix_s: Whole
+
+
+class AbsenceNotes(Body):
+    """All notes of a phase, one for a node."""
+
+    items: Annotated[tuple[AbsenceNoteBody, ...], Field(max_length=_MOST_DRAWN)]
+
+    @field_validator("items")
+    @classmethod
+    def _one_for_a_node(cls, items: tuple[AbsenceNoteBody, ...]) -> tuple[AbsenceNoteBody, ...]:
+        if len({note.node for note in items}) < len(items):
+            raise ValueError("two notes are about the same node")
+        return items
+
+
+@router.get("/{round_number}/absences", operation_id="list_absences")
+def list_absences(
+    task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller
+) -> AbsenceList:
+    """Who did not hand in what a phase asked of it, or cannot at the moment, and why; by phase."""
+    with services.records.read() as unit:
+        return _absent(unit, round_of_unit(unit, task, round_number))
+
+
+@router.put("/{round_number}/absences/{phase}", operation_id="note_absences")
+def note_absences(
+    task: TaskInPath,
+    round_number: RoundInPath,
+    phase: Annotated[WorkingPhase, Path(description="the phase in which they have not answered")],
+    request: AbsenceNotes,
+    services: ServicesOfApp,
+    _: Caller,
+) -> AbsenceList:
+    """Replace what the conductor notes of the nodes that have not answered in a phase."""
+    number = Phase[phase.upper()].value
+    notes = [
+        AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items
+    ]
+    with services.records.write() as unit:
+        state = round_of_unit(unit, task, round_number)
+        for note in notes:
+            if note.node not in state.drawn:
+                raise NotAllowed(
+                    f"{note.node} is not drawn in round {round_number} of task {task}", code="not_drawn"
+                )
+        known = notes_of_rounds(unit, task, round_number, round_number)
+        if {note.node: note for note in known if note.phase == number} != {note.node: note for note in notes}:
+            unit.execute(delete(AbsenceNote).filter_by(task=task, round=round_number, phase=number))
+            unit.add_all(notes)
+        return _absent(unit, state)
+
+
+def _absent(unit: Unit, state: RoundState) -> AbsenceList:
+    return AbsenceList(items=absences(state, notes_of_rounds(unit, state.task, state.round, state.round)))

@@ -1,0 +1,60 @@
+"""Remarks: a network declines a task or explains a fault, an admin upholds a fault."""
+
+from typing import Annotated
+
+from fastapi import APIRouter, Query
+
+from contracts.api.base import ListPage
+from contracts.api.comments import RemarkAnswer
+from orchestrator.rounds.comments.service import RemarkService, RemarkText, remarks_of
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
+from orchestrator.web.services import ServicesOfApp
+
+router = APIRouter(prefix="/v1/tasks/{task}", tags=["remarks"], route_class=TokenFirst)
+
+_FAULT = "/rounds/{round_number}/faults/{node}"
+OfRound = Annotated[int, Query(alias="round", ge=0, lt=1 << 32, description="0 for the task itself")]
+
+
+@router.get("/remarks")
+def list_remarks(
+    task: TaskInPath, services: ServicesOfApp, caller: Caller, number: OfRound = 0
+) -> ListPage[RemarkAnswer]:
+    """The remarks on a task or on one of its rounds, all on one page; an operator sees its network's."""
+    with services.records.read() as unit:
+        return ListPage(items=tuple(remarks_of(unit, caller, [(task, number)])), next_cursor=None)
+
+
+@router.put("/refusals/{node}")
+def decline_task(
+    task: TaskInPath, node: NodeInPath, said: RemarkText, services: ServicesOfApp, caller: Caller
+) -> RemarkAnswer:
+    """Say why the operator's own network does not take part. It can still approve later."""
+    return services[RemarkService].decline(caller, task, node, said)
+
+
+@router.put(_FAULT + "/explanation")
+def explain_fault(
+    task: TaskInPath,
+    round_number: RoundInPath,
+    node: NodeInPath,
+    said: RemarkText,
+    services: ServicesOfApp,
+    caller: Caller,
+) -> RemarkAnswer:
+    """Say what kept the operator's own network."""
+    return services[RemarkService].on_fault(caller, "explained", (task, round_number, node), said)
+
+
+@router.put(_FAULT + "/ruling")
+def uphold_fault(
+    task: TaskInPath,
+    round_number: RoundInPath,
+    node: NodeInPath,
+    said: RemarkText,
+    services: ServicesOfApp,
+    caller: Caller,
+) -> RemarkAnswer:
+    """Say why a fault stands. To waive its fine is an order of the council."""
+    return services[RemarkService].on_fault(caller, "upheld", (task, round_number, node), said)

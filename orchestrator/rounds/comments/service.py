@@ -1,0 +1,78 @@
+"""Keeps remarks. An operator makes and reads those about its own network only."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Annotated
+
+from pydantic import Field
+from sqlalchemy import select, tuple_
+
+from contracts.api.comments import RemarkAnswer, RemarkKind
+from contracts.protocol.settlement import Fault
+from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import Conflict, NotFound
+from orchestrator.database import Records, Unit
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.rounds.comments.tables import MOST_CHARACTERS, Remark
+from orchestrator.web.access import permissions
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.bodies import Body, WithoutNull
+
+
+class RemarkText(Body):
+    """A reason, in a few sentences. It must say nothing about a patient."""
+
+    reason: Annotated[str, Field(min_length=1, max_length=MOST_CHARACTERS), WithoutNull]
+
+
+@dataclass(frozen=True)
+class RemarkService:
+    """A second remark of a kind takes the place of the first. All raise NotAllowed and NotFound."""
+
+    records: Records
+    clock: Clock
+
+    def decline(self, caller: Principal, task: int, node: str, said: RemarkText) -> RemarkAnswer:
+        """A network says that it will not approve a task. Raises Conflict while its approval stands."""
+        permissions.require_node(caller, node)
+        with self.records.write() as unit:
+            node_of_unit(unit, node)
+            if node in task_of_unit(unit, task).approved:
+                raise Conflict("the network has approved the task; `collegium node revoke` takes that back")
+            return self._keep(unit, caller, "declined", (task, 0, node), said)
+
+    def on_fault(
+        self, caller: Principal, kind: RemarkKind, subject: tuple[int, int, str], said: RemarkText
+    ) -> RemarkAnswer:
+        """A network's word on its fault, or an admin's that it stands; ``subject`` is task, round, node."""
+        permissions.require_node(caller, subject[2])
+        with self.records.write() as unit:
+            result = unit[ProjectionRepository].result(*subject)
+            if result is None or result.fault is Fault.NONE:
+                raise NotFound("this node has no fault in that round")
+            return self._keep(unit, caller, kind, subject, said)
+
+    def _keep(
+        self, unit: Unit, caller: Principal, kind: RemarkKind, subject: tuple[int, int, str], said: RemarkText
+    ) -> RemarkAnswer:
+        (task, number, node), now_unix_s = subject, self.clock.now_unix_s()
+        is_new = unit.get(Remark, (task, number, node, kind)) is None
+        remark = unit.merge(Remark(task, number, node, kind, said.reason, caller.name[:100], now_unix_s))
+        # Events also go to webhooks: they say that there is a remark, and not what it says.
+        told = Announcement(f"{'fault' if number else 'task'}.{kind}", task, number or None, node)
+        if is_new:
+            unit[StreamRepository].append(told, now_unix_s)
+        return RemarkAnswer.of(remark)
+
+
+def remarks_of(unit: Unit, reader: Principal, rounds: Collection[tuple[int, int]]) -> list[RemarkAnswer]:
+    """What a reader may see of the remarks on some (task, round); round 0 is the task itself."""
+    if not rounds or not permissions.may(reader, "list_remarks"):
+        return []
+    query = select(Remark).where(tuple_(Remark.task, Remark.round).in_(rounds)).order_by(Remark.made_unix_s)
+    if reader.node is not None:
+        query = query.filter_by(node=reader.node)
+    return list(map(RemarkAnswer.of, unit.scalars(query)))

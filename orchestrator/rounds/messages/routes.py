@@ -1,0 +1,71 @@
+"""The nodes' messages of a round, to be relayed."""
+
+from functools import partial
+from http import HTTPStatus
+
+from fastapi import APIRouter, Response
+
+from contracts.api.ledger import IntentAnswer
+from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.chain.ports import (
+    RelayAttestation,
+    RelayCommit,
+    RelayOpening,
+    RelayProposal,
+    RelayReveal,
+    RoundMessageCall,
+)
+from orchestrator.rounds.messages.service import MessageService
+from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.media_types import json_answer
+from orchestrator.web.paths import RoundInPath, TaskInPath
+from orchestrator.web.services import Services, ServicesOfApp
+
+router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=TokenFirst)
+
+_post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_model=IntentAnswer)
+
+
+@_post_message("/{round_number}/proposals", operation_id="propose")
+def propose(
+    task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesOfApp, _: Caller
+) -> Response:
+    """Relay a seal. The hub checks the adapter, keeps the digests secret, and opens them after Training."""
+    return _relay(services, task, round_number, call)
+
+
+@_post_message("/{round_number}/openings", operation_id="open_proposal")
+def open_proposal(
+    task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesOfApp, _: Caller
+) -> Response:
+    """Relay the opening of a seal whose digests the hub does not hold."""
+    return _relay(services, task, round_number, call)
+
+
+@_post_message("/{round_number}/commits", operation_id="commit")
+def commit(
+    task: TaskInPath, round_number: RoundInPath, call: RelayCommit, services: ServicesOfApp, _: Caller
+) -> Response:
+    """Relay a voter's commitment."""
+    return _relay(services, task, round_number, call)
+
+
+@_post_message("/{round_number}/reveals", operation_id="reveal")
+def reveal(
+    task: TaskInPath, round_number: RoundInPath, call: RelayReveal, services: ServicesOfApp, _: Caller
+) -> Response:
+    """Relay a voter's revealed scores."""
+    return _relay(services, task, round_number, call)
+
+
+@_post_message("/{round_number}/attestations", operation_id="attest")
+def attest(
+    task: TaskInPath, round_number: RoundInPath, call: RelayAttestation, services: ServicesOfApp, _: Caller
+) -> Response:
+    """Relay a voter's attestation of the aggregate."""
+    return _relay(services, task, round_number, call)
+
+
+def _relay(services: Services, task: int, round_number: int, call: RoundMessageCall) -> Response:
+    intent = intent_view(services[MessageService].relay(task, round_number, call))
+    return json_answer(intent, HTTPStatus.ACCEPTED)

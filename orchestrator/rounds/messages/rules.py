@@ -1,0 +1,174 @@
+"""Whether a node's message may be relayed: what its contract would check, checked where it can be explained.
+
+``now_unix_s`` is the newest block's time; ``accepted`` is what the signer's contract has accepted, if it was
+asked. Nothing here reads artifacts.
+"""
+
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.messages import (
+    ZERO_ADDRESS,
+    Approval,
+    Attestation,
+    Commit,
+    Domain,
+    Opening,
+    Proposal,
+    Reveal,
+    Revocation,
+    Rotation,
+)
+from contracts.protocol.phase import Phase
+from orchestrator.chain.ports import (
+    NodeMessageCall,
+    RelayOpening,
+    RelayProposal,
+    RelayReveal,
+    RoundMessageCall,
+)
+from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
+from orchestrator.chain.rules import SignatureClaim, require_signed
+from orchestrator.common import errors
+
+_PHASE_OF: dict[type, Phase] = {
+    Proposal: Phase.TRAINING,
+    Opening: Phase.OPENING,
+    Commit: Phase.COMMITTING,
+    Reveal: Phase.REVEALING,
+    Attestation: Phase.ATTESTING,
+}
+
+
+def check_round_message(
+    call: RoundMessageCall,
+    state: RoundState,
+    node: NodeState | None,
+    domain: Domain,
+    now_unix_s: int,
+    accepted: SignatureClaim | None,
+) -> None:
+    """Refuse a message for this round that the contract would refuse now.
+
+    Raises:
+        Conflict: the round is in another phase or state, or has this message already.
+        NotAllowed: the node is not drawn for it.
+        Unacceptable: digests, scores or the signature are wrong.
+    """
+    message = call.message
+    phase, kind = _PHASE_OF[type(message)], type(message).__name__.lower()
+    if state.phase is not phase:
+        raise errors.Conflict(
+            f"the round is {state.phase.label}, the message belongs to {phase.label}", code="wrong_phase"
+        )
+    if 0 < state.deadline_unix_s < now_unix_s:
+        raise errors.Conflict(
+            f"the deadline of {phase.label} passed at {state.deadline_unix_s}", code="deadline_passed"
+        )
+    if message.context != state.context:
+        raise errors.Conflict(
+            f"the {kind} is for context {message.context}, not for {state.context}", code="wrong_context"
+        )
+    role, drawn = ("proposer", state.proposers) if phase <= Phase.OPENING else ("voter", state.voters)
+    if node is None or node.node not in drawn:
+        raise errors.NotAllowed(f"{message.node} was not drawn as a {role} of this round", code="not_drawn")
+    match call:
+        case RelayProposal():
+            _check_opening(call.opening, call.message.seal, state)
+        case RelayOpening():
+            _check_opening(call.message, state.seals.get(node.node), state)
+        case RelayReveal():
+            _check_reveal(call.message, state)
+    if not isinstance(call, RelayOpening | RelayReveal):
+        refusal = f"the {kind} is not signed for {node.node}"
+        require_signed(call.message, domain, call.signature, node.signer, accepted=accepted, refusal=refusal)
+    if node.node in state.answered(phase):
+        raise errors.Conflict(f"the chain holds the {kind} of {node.node} already")
+
+
+def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> None:
+    if opening.seal(state.parent_digest) != seal:
+        raise errors.Unacceptable(
+            f"{opening.node} has no seal over these digests and the round's parent", code="wrong_seal"
+        )
+    if opening.adapter_digest == state.parent_digest:
+        raise errors.Unacceptable(
+            "the proposal repeats the adapter that the round starts from", code="repeats_parent"
+        )
+    if ZERO_DIGEST in (opening.adapter_digest, opening.report_digest):
+        raise errors.Unacceptable("a proposal's digests are not zero")
+
+
+def _check_reveal(reveal: Reveal, state: RoundState) -> None:
+    vote = state.vote_of(reveal.node)
+    if vote is None or reveal.commitment != vote.commitment:
+        raise errors.Unacceptable(
+            f"{reveal.node} has not committed to these scores and this salt", code="wrong_commitment"
+        )
+    scores, proposals = len(reveal.scores_micronats), len(state.proposals)
+    if scores != proposals:
+        raise errors.Unacceptable(
+            f"the reveal has {scores} scores, the round has {proposals} proposals", code="wrong_score_count"
+        )
+
+
+def check_node_message(
+    call: NodeMessageCall,
+    node: NodeState,
+    deployment: Deployment,
+    now_unix_s: int,
+    accepted: SignatureClaim | None,
+) -> None:
+    """Refuse a message without a round, whatever it says. Raises Unacceptable, Conflict."""
+    message, kind = call.message, type(call.message).__name__.lower()
+    if isinstance(message, Rotation):
+        domain, nonce = deployment.registry_domain, node.registry_nonce
+        signer, whose = node.node, "own account"
+    else:
+        domain, nonce = deployment.tasks_domain, node.tasks_nonce
+        signer, whose = node.signer, "signing key"
+    if now_unix_s > message.expiry_unix_s:
+        raise errors.Unacceptable(
+            f"the {kind} expired at {message.expiry_unix_s}; sign it again", code="expired"
+        )
+    if message.nonce != nonce:
+        raise errors.Conflict(
+            f"the message carries nonce {message.nonce}; the node's next one is {nonce}, as far as the hub "
+            "has read the chain; if it is behind, try again in a moment",
+            code="wrong_nonce",
+        )
+    refusal = f"the {kind} must be signed by the node's {whose}, {signer}"
+    require_signed(message, domain, call.signature, signer, accepted=accepted, refusal=refusal)
+
+
+def check_rotation(rotation: Rotation, node: NodeState) -> None:
+    """Refuse a key that is none, or is not new. Raises Unacceptable, Conflict."""
+    if rotation.signer == ZERO_ADDRESS:
+        raise errors.Unacceptable("the zero address is nobody's signing key")
+    if rotation.signer == node.signer:
+        raise errors.Conflict(f"{rotation.signer} is the node's signing key already", code="nothing_changes")
+
+
+def check_approval(
+    message: Approval | Revocation, node: NodeState, task: TaskState, last_policy: str | None
+) -> None:
+    """Refuse an approval or its revocation; ``last_policy`` is that of the node's last approval of the task.
+
+    Raises:
+        Conflict: the task is over, the node is dismissed, or nothing would change.
+        Unacceptable: it approves other terms.
+    """
+    if task.is_over:
+        raise errors.Conflict(f"task {task.task} is over: nobody is drawn for it any more", code="task_over")
+    if isinstance(message, Revocation):
+        if node.node not in task.approved:
+            raise errors.Conflict(f"{node.node} does not approve task {task.task}", code="not_approved")
+    elif not node.admitted:
+        raise errors.Conflict(f"the council has dismissed {node.node}", code="node_dismissed")
+    elif message.terms_digest != task.terms.digest:
+        raise errors.Unacceptable(
+            f"the approval is for terms {message.terms_digest}, not {task.terms.digest}", code="wrong_terms"
+        )
+    elif node.node in task.approved and message.policy_digest == last_policy:
+        raise errors.Conflict(
+            f"{node.node} approves task {task.task} under that policy already", code="nothing_changes"
+        )

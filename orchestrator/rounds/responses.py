@@ -1,0 +1,54 @@
+"""Rounds and faults as the API and the pages show them."""
+
+from collections.abc import Sequence
+
+from contracts.api.ledger import FaultAnswer
+from contracts.api.rounds import ProposalAnswer, RoundAnswer, VoteAnswer
+from contracts.protocol.settlement import Fault
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.projection.lookups import chain_time_unix_s
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import ResultState, RoundState, VoteState
+from orchestrator.common.clock import Clock
+from orchestrator.database import Unit
+
+
+def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tuple[RoundAnswer, ...]:
+    """What may be shown of some rounds of one task, given by number."""
+    if not states:
+        return ()
+    now_unix_s = chain_time_unix_s(unit, clock)
+    gas = unit[OutboxRepository].gas_of_rounds(states[0].task, states[0].round, states[-1].round)
+    return tuple(round_view(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
+
+
+def fault_view(unit: Unit, result: ResultState) -> FaultAnswer:
+    """What may be shown of a result that has a fault."""
+    return FaultAnswer.of(
+        result, final=unit[ProjectionRepository].is_final(result), fault=result.fault.name.lower()
+    )
+
+
+def round_view(unit: Unit, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundAnswer:
+    """What may be shown of a round; without a statement."""
+    return RoundAnswer.of(
+        state,
+        final=unit[ProjectionRepository].is_final(state),
+        sealed=sorted(state.seals, key=str.lower),
+        proposals=[
+            ProposalAnswer.of(each, standing=each.standing.name.lower() if each.standing else None)
+            for each in state.proposals
+        ],
+        votes=[_vote_view(voter, state.vote_of(voter)) for voter in state.voters],
+        points=[result for result in state.results if result.points != 0],
+        faults=[fault_view(unit, result) for result in state.results if result.fault is not Fault.NONE],
+        gas=gas,
+        seconds=state.phase_seconds(now_unix_s),
+    )
+
+
+def _vote_view(voter: str, vote: VoteState | None) -> VoteAnswer:
+    if vote is None:
+        return VoteAnswer(node=voter, committed=False, revealed=False, scores_micronats=None)
+    revealed = vote.scores_micronats is not None
+    return VoteAnswer(node=voter, committed=True, revealed=revealed, scores_micronats=vote.scores_micronats)

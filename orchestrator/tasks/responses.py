@@ -1,0 +1,40 @@
+"""Tasks as the API and the pages show them."""
+
+from collections.abc import Sequence
+
+from contracts.api.tasks import TaskAnswer, TaskStatus
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import TaskState
+from orchestrator.database import Unit
+from orchestrator.tasks.queries import SpecRepository
+
+
+def task_views(unit: Unit, tasks: Sequence[TaskState]) -> list[TaskAnswer]:
+    """What may be shown of tasks, in as many statements as of one."""
+    headings = unit[SpecRepository].headings({task.terms.spec_digest for task in tasks})
+    return [
+        TaskAnswer.of(
+            task,
+            **vars(headings[task.terms.spec_digest]),
+            final=unit[ProjectionRepository].is_final(task),
+            status=task_status(task),
+            spec_digest=task.terms.spec_digest,
+            open_round=task.rounds_requested if task.has_open_round else None,
+            treasury=task.treasury if task.terms.has_money else None,
+        )
+        for task in tasks
+    ]
+
+
+def task_view(unit: Unit, task: TaskState) -> TaskAnswer:
+    """What may be shown of a task."""
+    return task_views(unit, [task])[0]
+
+
+def task_status(task: TaskState) -> TaskStatus:
+    """Where a task stands."""
+    if task.is_over:
+        return "cancelled" if task.is_cancelled else "finished"
+    if task.is_cancelled:
+        return "ending"
+    return "paused" if task.is_paused else "active"

@@ -1,0 +1,105 @@
+"""Who asks for what, as the audit log and the bounds need to know it.
+
+``attempting`` says who is at work; it travels with the request by a context variable, so that no service can
+forget to hand it on. What the worker does by itself is no attempt of anybody and leaves no rows.
+"""
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+
+from contracts.audit.log import AuditEntry, AuditOutcome
+from orchestrator.common.correlation import new_correlation_id
+
+ANONYMOUS, NO_ROLE = "anonymous", "none"
+
+_MOST_TEXT = 200
+
+
+@dataclass(frozen=True)
+class Deed:
+    """What somebody asks for, as far as it is known when it is recorded."""
+
+    operation: str
+    correlation_id: str
+    task: int | None = None
+    round: int | None = None
+    node: str | None = None
+    body_digest: str | None = None
+
+
+@dataclass
+class Attempt:
+    """A request or a command at work: who it is by, and why it was refused, are found out on the way.
+
+    ``account`` is whom bounds count: the address, until somebody is known.
+    """
+
+    deed: Callable[[], Deed]
+    principal: str = ANONYMOUS
+    role: str = NO_ROLE
+    reason: str | None = None
+    account: str = "here"
+
+    @property
+    def is_by_stranger(self) -> bool:
+        """Whether nobody is known yet. The role tells, not the name: who makes a token names it at will."""
+        return self.role == NO_ROLE
+
+    def entry(self, outcome: AuditOutcome, now_unix_s: int) -> AuditEntry:
+        """What the log says of it."""
+        deed = self.deed()
+        return AuditEntry(
+            time_unix_s=now_unix_s,
+            principal=self.principal[:_MOST_TEXT],
+            role=self.role[:_MOST_TEXT],
+            operation=deed.operation[:_MOST_TEXT],
+            task=deed.task,
+            round=deed.round,
+            node=deed.node,
+            outcome=outcome,
+            reason=self.reason if outcome == "refused" else None,
+            correlation_id=deed.correlation_id[:_MOST_TEXT],
+            body_digest=deed.body_digest,
+        )
+
+
+def attempt_here(operation: str) -> Attempt:
+    """A command on the hub's own machine, by whoever runs it there."""
+    deed = Deed(operation, new_correlation_id())
+    return Attempt(lambda: deed, f"uid {os.geteuid()}", "host")
+
+
+current_attempt: ContextVar[Attempt | None] = ContextVar("audited_attempt", default=None)
+
+
+@contextmanager
+def attempting(attempt: Attempt) -> Iterator[Attempt]:
+    """Record what is done within the block as this attempt's."""
+    token = current_attempt.set(attempt)
+    try:
+        yield attempt
+    finally:
+        current_attempt.reset(token)
+
+
+def identify(principal: str, role: str, account: str | None = None) -> None:
+    """Say who the attempt at hand is by; nothing happens where none is."""
+    attempt = current_attempt.get()
+    if attempt is not None:
+        attempt.principal, attempt.role, attempt.account = principal, role, account or f"{role}:{principal}"
+
+
+def asker() -> tuple[str, bool]:
+    """Whom bounds count for the attempt at hand, and whether that is somebody known."""
+    attempt = current_attempt.get()
+    return ("here", True) if attempt is None else (attempt.account, not attempt.is_by_stranger)
+
+
+def note_refusal(reason: str) -> None:
+    """Say why the attempt at hand is refused; nothing happens where none is."""
+    attempt = current_attempt.get()
+    if attempt is not None:
+        attempt.reason = reason

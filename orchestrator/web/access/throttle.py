@@ -1,0 +1,111 @@
+"""How often whoever asks may ask; counted in this process, for each principal by itself.
+
+Where several processes answer for one hub, each allows its share of a limit: together they never allow more.
+
+Nobody is refused for what others do. So nothing that a member needs is counted by address: hundreds of
+hospitals may have the same one. A wrong token is no guess that could ever be right, it has 256 random bits;
+what it costs is work, so the answers to an address that shows many of them come late.
+"""
+
+import math
+from dataclasses import dataclass
+
+from contracts.api.identity import Role
+from orchestrator.common.errors import TooManyRequests
+from orchestrator.web.access.addresses import network_of
+from orchestrator.web.access.permissions import NEVER_REFUSED
+from orchestrator.web.access.principal import ROLES, Principal
+from orchestrator.web.access.rate_limiter import Pace
+from orchestrator.web.access.rates import Rate
+
+PROMPT_REFUSALS = 60
+"""Wrong credentials of an address that are answered at once; then one after each pause."""
+REFUSAL_PAUSE_S = 0.1
+LONGEST_REFUSAL_S = 2.0
+"""An honest client whose token has ended waits no longer to be told, whoever shares its address."""
+
+TIMES_FOR_ALL = 5
+"""How much more than a network an admin and the conductor may ask, who do so for everybody."""
+_ALL = "all"
+STRANGERS_ADDRESSES = 20
+"""So many at least have to join in before strangers have used up what all of them together may ask."""
+BODY_OF_ONE_BYTES = 1 << 14
+"""A body counts as one more request for each of these, because reading JSON takes the processor."""
+
+
+@dataclass(frozen=True)
+class Limits:
+    """Written like ``600/minute``; ``requests`` None: no limit per principal.
+
+    They hold for all ``processes`` of the API together.
+    """
+
+    requests: str | None = "6000/minute"
+    contract_signatures: str = "600/minute"
+    refusal_pause_s: float = REFUSAL_PAUSE_S
+    processes: int = 1
+
+    def check(self) -> None:
+        """Raises ValueError when one of them cannot be read, or has no share for each process."""
+        for limit in (self.requests, self.contract_signatures):
+            if limit is not None:
+                self.share(limit)
+
+    def share(self, limit: str) -> Rate:
+        """What one process allows of a limit. Raises ValueError as ``check``."""
+        return Rate.parse(limit).share(self.processes)
+
+
+class Throttle:
+    """Counts, and refuses what is too much."""
+
+    def __init__(self, limits: Limits) -> None:
+        self._requests = {} if limits.requests is None else _by_role(limits.share(limits.requests))
+        self._contract_signatures = _pace(limits.share(limits.contract_signatures))
+        of_strangers = limits.share(limits.contract_signatures)
+        self._strangers_signatures = _pace(of_strangers)
+        """Of all strangers together: what the chain's provider is asked may cost money."""
+        self._an_addresses_signatures = _pace(
+            Rate(max(1, of_strangers.amount // STRANGERS_ADDRESSES), of_strangers.window_s)
+        )
+        self._refusals = Pace(PROMPT_REFUSALS, limits.refusal_pause_s)
+
+    def request(self, principal: Principal, operation: str | None = None) -> None:
+        """Somebody known asks for something. Raises TooManyRequests.
+
+        What ends a token counts for the token that asks: else a thief could keep a member from it.
+        """
+        if self._requests:
+            account = principal.key if operation in NEVER_REFUSED else principal.account
+            _require(self._requests[principal.role].take(account))
+
+    def body(self, principal: Principal, size_bytes: int) -> None:
+        """Somebody known sent a body; a large one takes as long as many requests. Raises TooManyRequests."""
+        if self._requests and size_bytes >= BODY_OF_ONE_BYTES:
+            pace = self._requests[principal.role]
+            _require(pace.take(principal.account, cost=size_bytes // BODY_OF_ONE_BYTES))
+
+    def refusal(self, address: str) -> float:
+        """An address showed a credential that is worth nothing; how long the answer waits."""
+        return min(LONGEST_REFUSAL_S, self._refusals.take(network_of(address), LONGEST_REFUSAL_S))
+
+    def contract_signature(self, asker: str, strangers_address: str | None = None) -> None:
+        """Somebody sends a signature that only the chain can judge. Raises TooManyRequests."""
+        _require(self._contract_signatures.take(asker))
+        if strangers_address is not None:
+            _require(self._an_addresses_signatures.take(strangers_address))
+            _require(self._strangers_signatures.take(_ALL))
+
+
+def _by_role(rate: Rate) -> dict[Role, Pace]:
+    of_all = _pace(Rate(rate.amount * TIMES_FOR_ALL, rate.window_s))
+    return dict.fromkeys(ROLES, _pace(rate)) | {"admin": of_all, "conductor": of_all}
+
+
+def _pace(rate: Rate) -> Pace:
+    return Pace(rate.amount, rate.window_s / rate.amount)
+
+
+def _require(wait_s: float) -> None:
+    if wait_s > 0:
+        raise TooManyRequests("too many requests; wait before the next one", math.ceil(wait_s))

@@ -1,0 +1,134 @@
+"""Who may call what: a credential and a role are looked at before anything else of a request."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Annotated, Any
+
+from fastapi import Depends, Request, Response
+from fastapi.concurrency import run_in_threadpool
+from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
+from starlette.types import Scope
+
+from orchestrator.common.errors import Unauthenticated
+from orchestrator.web.access import permissions
+from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.concurrency_limiter import Places
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.access.throttle import Throttle
+from orchestrator.web.connections import recognise
+from orchestrator.web.idempotency.handler import answered_once
+from orchestrator.web.idempotency.service import IdempotencyService
+from orchestrator.web.limits import STRANGERS_BODY_LIMIT_BYTES
+from orchestrator.web.media_types import JsonRequest, JsonRoute
+from orchestrator.web.preconditions import conditional
+from orchestrator.web.services import Services, services_of
+from orchestrator.web.waiting import in_turn
+
+_READING = frozenset({"GET", "HEAD"})
+
+_bearer = HTTPBearer(auto_error=False, description="A token from `collegium tokens`.")
+
+
+def address_of(request: Request) -> str:
+    """Where a request comes from; behind a proxy, what a trusted proxy says."""
+    return "unknown" if request.client is None else request.client.host
+
+
+class OpenRoute(JsonRoute):
+    """A route for who has no token yet: the proof is in the small body. Strangers take turns."""
+
+    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
+        """FastAPI's handler, when it is the address's turn."""
+        handle = super().get_route_handler()
+
+        async def handle_in_turn(plain_request: Request) -> Response:
+            request = JsonRequest.of(plain_request)
+            # Before the turn, so that nobody holds one up with a body that trickles.
+            await request.body_within(STRANGERS_BODY_LIMIT_BYTES)
+            place = services_of(request)[Places].of_stranger(address_of(request))
+            return await in_turn(request.scope, place, partial(handle, request))
+
+        return handle_in_turn
+
+
+class TokenFirst(JsonRoute):
+    """A route that looks at the token and its role, by ``permissions``, before the body is read.
+
+    A POST that carries an ``Idempotency-Key`` is done once; reads carry an ``ETag``.
+    """
+
+    streams_body = False
+
+    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
+        """FastAPI's handler, behind the token."""
+        handle = super().get_route_handler()
+        operation = self.operation_id or self.name
+        permissions.roles_for(operation)
+        reads_body = not self.streams_body and not (self.methods or set()) <= _READING
+
+        async def handle_behind_token(plain_request: Request) -> Response:
+            request = JsonRequest.of(plain_request)
+            services = services_of(request)
+            principal = await _authenticated(request, services)
+            recognise(request.scope, principal)
+            identify(principal.name, principal.role, principal.account)
+            services[Throttle].request(principal, operation)
+            request.state.principal = principal
+            permissions.require(principal, operation)
+
+            async def work() -> Response:
+                if reads_body and (body := await request.body()):
+                    services[Throttle].body(principal, len(body))
+                once = services[IdempotencyService]
+                return await answered_once(request, once, principal.key, operation, handle)
+
+            answer = await in_turn(request.scope, services[Places].of_member(principal), work)
+            return conditional(request, answer)
+
+        return handle_behind_token
+
+
+class StreamedFirst(TokenFirst):
+    """Such a route whose body is read by whoever handles it, piece by piece."""
+
+    streams_body = True
+
+
+async def _authenticated(request: Request, services: Services) -> Principal:
+    """Whoever holds the token. A wrong one is answered late where many come from; a good one never.
+
+    Raises Unauthenticated.
+    """
+    credentials = await _bearer(request)
+    if credentials is None:
+        error = "a bearer token is needed: Authorization: Bearer …"
+    else:
+        look = partial(run_in_threadpool, services.tokens.authenticate, credentials.credentials)
+        principal = await in_turn(request.scope, services[Places].of_look(address_of(request)), look)
+        if principal is not None:
+            return principal
+        error = "the token is not known, has expired or was revoked"
+    if pause_s := services[Throttle].refusal(address_of(request)):
+        # Also when its sender has left: the audit log has a row for it.
+        await asyncio.sleep(pause_s)
+    raise Unauthenticated(error)
+
+
+async def _caller(
+    request: Request, _: Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
+) -> Principal:
+    """Who asks; only routes that are ``TokenFirst`` know. The bearer is there for the API's description."""
+    found: Principal = request.state.principal
+    return found
+
+
+Caller = Annotated[Principal, Depends(_caller)]
+"""Whoever asks; that the role allows the operation was checked before."""
+
+
+def operation_of(scope: Scope) -> str:
+    """The operation that a request was routed to; ``unmatched`` when there is none."""
+    route = scope.get("route")
+    operation: str | None = getattr(route, "operation_id", None) or getattr(route, "name", None)
+    return operation or "unmatched"

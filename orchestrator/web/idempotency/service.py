@@ -1,0 +1,80 @@
+"""Keeps the answers of requests that carry an ``Idempotency-Key``, so that the same request is done once."""
+
+import secrets
+from dataclasses import dataclass
+from hashlib import sha256
+
+from sqlalchemy import delete
+
+from orchestrator.common.clock import Clock
+from orchestrator.common.errors import Conflict, TooManyRequests, Unacceptable
+from orchestrator.database import Records
+from orchestrator.web.access.attempts import asker
+from orchestrator.web.idempotency.tables import KeptRequest
+
+KEPT_S = 24 * 3600
+"""How long an answer is given again."""
+MOST_KEYS = 10_000
+"""What is kept of one caller at a time."""
+RUNNING_S = 120
+"""After this time a request that gave no answer is taken for dead, and its key may be used again."""
+
+
+@dataclass(frozen=True)
+class IdempotencyService:
+    """Claims, keeps and gives back; the claim of a process that died before its answer ends after a while."""
+
+    records: Records
+    clock: Clock
+
+    def begin(self, *, owner: str, operation: str, key: str, request: bytes) -> KeptRequest:
+        """The request with the answer that it got before, or without one: claimed, to be answered now.
+
+        Raises:
+            Unacceptable: the owner used the key of this operation for another request.
+            Conflict: the same request is being answered, or was answered with a secret.
+            TooManyRequests: so many of the caller's are kept already.
+        """
+        now_unix_s = self.clock.now_unix_s()
+        scope = sha256(f"{owner}\n{operation}\n{key}".encode()).hexdigest()
+        fingerprint = sha256(request).hexdigest()
+        account, _ = asker()
+        with self.records.write() as unit:
+            unit.execute(delete(KeptRequest).where(KeptRequest.claimed_unix_s <= now_unix_s - KEPT_S))
+            known = unit.get(KeptRequest, scope)
+            if known is None and unit.count(KeptRequest, KeptRequest.account == account) >= MOST_KEYS:
+                raise TooManyRequests(
+                    "too many of your Idempotency-Keys are kept; send none",
+                    3600,
+                    code="too_many_idempotency_keys",
+                )
+            if known is None or (known.status is None and now_unix_s >= known.claimed_unix_s + RUNNING_S):
+                return unit.merge(KeptRequest(scope, secrets.token_hex(16), account, fingerprint, now_unix_s))
+        if known.fingerprint != fingerprint:
+            raise Unacceptable(
+                "this Idempotency-Key was sent with another request before", code="idempotency_key_reused"
+            )
+        if known.status is None:
+            raise Conflict(
+                "the request with this Idempotency-Key is being answered; ask again soon",
+                code="request_still_running",
+            )
+        if known.body is None:
+            raise Conflict(
+                "this request was answered; the answer held a secret and cannot be repeated",
+                code="answer_not_kept",
+            )
+        return known
+
+    def finish(self, claimed: KeptRequest, status: int, headers: dict[str, str], body: bytes | None) -> None:
+        """Keep the answer; nothing happens when the claim was given to somebody else meanwhile."""
+        with self.records.write() as unit:
+            known = unit.get(KeptRequest, claimed.scope)
+            if known is not None and known.claim == claimed.claim:
+                known.status, known.headers, known.body = status, headers, body
+                known.claimed_unix_s = self.clock.now_unix_s()
+
+    def release(self, claimed: KeptRequest) -> None:
+        """Forget a request that has no answer to keep, so that it can be sent again."""
+        with self.records.write() as unit:
+            unit.execute(delete(KeptRequest).filter_by(scope=claimed.scope, claim=claimed.claim))

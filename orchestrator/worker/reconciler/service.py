@@ -1,0 +1,123 @@
+"""Looks at every task and records what should happen next."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from contracts.protocol.phase import Phase
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.outbox.rules import may_ask_again
+from orchestrator.chain.ports import ChainReader, Claim
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import RoundState, TaskState
+from orchestrator.common.clock import Clock
+from orchestrator.common.correlation import new_correlation_id
+from orchestrator.database import Records, Unit
+from orchestrator.rounds.flower.coordinators import wants_conductor
+from orchestrator.rounds.flower.tables import FlowerRunRecord, runs_of_round
+from orchestrator.worker.reconciler import rules as reconciler
+from orchestrator.worker.reconciler.rules import Send
+
+
+@dataclass(frozen=True)
+class Decided:
+    """What one look at the tasks led to: conductors to submit now, and whether calls were queued."""
+
+    runs: tuple[FlowerRunRecord, ...] = ()
+    has_queued: bool = False
+
+
+@dataclass(frozen=True)
+class Reconciler:
+    """Turns the projection into intents, and into conductors to start if this hub ``conducts``."""
+
+    records: Records
+    reader: ChainReader
+    clock: Clock
+    conducts: bool
+    treasury: str | None = None
+    can_play: Callable[[TaskState], bool] | None = None
+    """Whether a round of a task could be played now; one that could not would cost its nodes."""
+
+    def run_once(self) -> Decided:
+        """Record what is due. Raises ChainError."""
+        now_unix_s = self.clock.now_unix_s()
+        with self.records.read() as unit:
+            tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
+        # The next block's, at a guess: an idle chain may make none, and a chain may be ahead of this machine.
+        block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
+        due = {task.task for task in tasks if self._is_due(task, block_unix_s)}
+        with self.records.read() as unit:
+            if not any(self._wanted(unit, tasks, due, block_unix_s)):
+                return Decided()
+        with self.records.write() as unit:
+            if unit[ProjectionRepository].last_block() != last:
+                return Decided()
+            # Decided again under the write lock: the API may have written in between.
+            sends, rounds = self._wanted(unit, tasks, due, block_unix_s)
+            for send in sends:
+                _queue(unit, send, now_unix_s)
+            runs = tuple(FlowerRunRecord(state.task, state.round, now_unix_s) for state in rounds)
+            unit.add_all(runs)
+        return Decided(runs, has_queued=bool(sends))
+
+    def _is_due(self, task: TaskState, block_unix_s: int) -> bool:
+        """Whether the chain would take the task's next request or advance."""
+        if reconciler.may_request(task, block_unix_s):
+            can_play = self.can_play is None or self.can_play(task)
+            return can_play and len(self.reader.seats(task.task)) >= task.terms.min_seats
+        return task.has_open_round and self.reader.is_due(task.task)
+
+    def _wanted(
+        self, unit: Unit, tasks: list[TaskState], due: set[int], block_unix_s: int
+    ) -> tuple[list[Send], list[RoundState]]:
+        """The calls to queue, and the rounds that need a conductor."""
+        sends, rounds, now_unix_s = list[Send](), list[RoundState](), self.clock.now_unix_s()
+        for task in tasks:
+            state = (
+                unit[ProjectionRepository].round(task.task, task.rounds_requested)
+                if task.has_open_round
+                else None
+            )
+            # Before the request, so that a fine counts when the next seats are given.
+            if task.terms.gate == self.treasury:
+                sends += [
+                    send
+                    for send in reconciler.payments(task, state, block_unix_s)
+                    # Queued only once it is released, so that it is not delayed by a retry's backoff.
+                    if not (
+                        isinstance(send.call, Claim)
+                        and unit[ProjectionRepository].is_pay_held(send.call.group)
+                    )
+                ]
+            if task.task in due:
+                sends.append(reconciler.next_step(task, state))
+            elif state is not None and state.phase is Phase.OPENING:
+                sends += _held_openings(unit, state)
+            if state is not None and self.conducts:
+                runs = runs_of_round(unit, state.task, state.round)
+                if wants_conductor(state, runs, task.task in due, now_unix_s):
+                    rounds.append(state)
+        known = unit[OutboxRepository].by_keys([send.key for send in sends]) if sends else {}
+        last = unit[ProjectionRepository].last_block()
+        taken = {
+            key
+            for key, intent in known.items()
+            if not (may_ask_again(intent, now_unix_s) or reconciler.went_astray(intent, last))
+        }
+        return [send for send in sends if send.key not in taken], rounds
+
+
+def _held_openings(unit: Unit, state: RoundState) -> Iterator[Send]:
+    # As ``message_key`` names them; Opening keeps the context of Training.
+    prefix = f"proposal:{state.task}:{state.round}:{state.context}"
+    held = unit[OutboxRepository].by_keys([f"{prefix}:{node}" for node in state.missing(Phase.OPENING)])
+    return reconciler.openings(state, (intent.call for intent in held.values()))
+
+
+def _queue(unit: Unit, send: Send, now_unix_s: int) -> None:
+    # No request caused it: the decision is the beginning of what can be followed.
+    known, identifier = unit[OutboxRepository].by_key(send.key), new_correlation_id()
+    if known is None:
+        unit[OutboxRepository].add(send.key, send.call, send.round, now_unix_s, identifier)
+    else:
+        unit[OutboxRepository].requeue(known, send.call, now_unix_s, identifier)

@@ -1,0 +1,94 @@
+"""Clocks that differ: a node keeps to the chain's, the SuperLink allows minutes, who is off is named."""
+
+import socket
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import httpx
+import pytest
+
+from collegium.chain.provider_check import check_provider
+from collegium.system.clock import SystemClock
+from tests.chain.provider import Habits, running_provider
+from tests.faults.hub import TASK, eventually
+from tests.faults.scene import Scene
+from tests.integration.deploy.hub.test_proxy import activated, calling, register
+from tests.support.certificates import self_signed
+from tests.support.flower_rig import SUPERLINK, FlowerRig
+from tier_global.errors import NodeRefusal
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.checks import DELIVERY_MARGIN_S, NodeChecks
+
+SLACK_S = 30
+"""For a slow machine, and for blocks that are sealed faster than seconds pass."""
+
+
+@pytest.mark.parametrize("ahead_s", [-3_600, -200, 200, 3_600])
+def test_a_node_keeps_the_chains_deadlines_by_a_wrong_clock(
+    opened: Scene, ahead_s: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with opened.case("a node's clock") as hub:
+        url, true_time = opened.chain.anvil.rpc_url, time.time
+        opened.chain.rpc("evm_mine", int(true_time()) + 1)
+        monkeypatch.setattr(time, "time", lambda: true_time() + ahead_s)
+        chain = JsonRpcChainView(url, hub.deployment)
+        checks = NodeChecks(hub.networks[0].address, chain, SystemClock())
+        facts = replace(chain.round(TASK, 1), deadline_unix_s=int(true_time()) + 120)
+        checks.require_in_time(facts)
+        left_s = checks.work_deadline_unix_s(facts) - time.time()
+        assert left_s == pytest.approx(120 - DELIVERY_MARGIN_S, abs=SLACK_S)
+        with pytest.raises(NodeRefusal, match="has passed"):
+            checks.require_in_time(replace(facts, deadline_unix_s=int(true_time()) - SLACK_S))
+        (clock,) = (each for each in check_provider(url, hub.deployment) if each.name == "clock")
+    assert clock.status == ("failed" if abs(ahead_s) > 300 else "warning")
+    for said in (clock.sentence, caplog.text):
+        assert f"the clock of {socket.gethostname()} is" in said
+        assert f"s {'ahead of' if ahead_s > 0 else 'behind'} that of the chain" in said
+
+
+@pytest.mark.parametrize("ahead_s", [-3_600, 3_600])
+def test_a_providers_wrong_clock_is_not_taken_for_the_chains(opened: Scene, ahead_s: int) -> None:
+    with (
+        opened.case("a provider's clock") as hub,
+        running_provider(opened.chain.anvil.rpc_url, Habits(clock_ahead_s=ahead_s)) as provider,
+    ):
+        opened.chain.rpc("evm_mine", int(time.time()) + 1)
+        assert abs(JsonRpcChainView(provider.url, hub.deployment).clock_ahead_s()) < SLACK_S
+
+
+def test_a_hub_behind_the_chain_says_so_and_plays_the_round(opened: Scene) -> None:
+    with opened.case("a hub's clock") as hub:
+        opened.chain.rpc("evm_mine", int(time.time()) + 3_600)
+        hub.start_worker()
+        log = hub.folder / "worker.log"
+        eventually(lambda: log.exists() and "s behind that of the chain" in log.read_text())
+        hub.play_to_the_end()
+        opened.require_whole(hub)
+
+
+@pytest.fixture(scope="module")
+def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerRig]:
+    folder = tmp_path_factory.mktemp("superlink")
+    with FlowerRig.running(folder, {}, tls=self_signed(folder)) as rig:
+        yield rig
+
+
+@pytest.mark.parametrize("direction", [1, -1], ids=["ahead", "behind"])
+def test_the_superlink_lets_a_node_be_minutes_off_and_names_it(
+    rig: FlowerRig, direction: int, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def set_clock(off_s: int) -> None:
+        off = timedelta(seconds=direction * off_s)
+        monkeypatch.setattr("flwr.supernode.node_auth_http_interceptor.now", lambda: datetime.now(UTC) + off)
+
+    key, words = register(rig, tmp_path_factory.mktemp("node")), "ahead of" if direction > 0 else "behind"
+    with calling(rig, key) as client:
+        set_clock(600)
+        with pytest.raises(httpx.HTTPStatusError) as refusal:
+            activated(client, key)
+        assert f"s {words} that of the hub; set the wrong one by NTP" in refusal.value.response.text
+        set_clock(240)
+        node = activated(client, key)
+    assert f"the clock of node {node.node_id} is" in rig.log_of(SUPERLINK)

@@ -1,0 +1,92 @@
+"""Files that went through an editor or a shell of another system are read, or refused with a sentence."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from collegium.chain.key_file import read_key
+from collegium.cli.output import CommandError
+from collegium.system.settings_file import commented
+from contracts.errors import ContractViolation
+from orchestrator.cli.inputs import object_in
+from orchestrator.common.private_files import PrivateFileError, read_private
+from tests.support.paths import REPOSITORY
+from tests.unit.tier_global.test_node_files import CONFIG
+from tier_global.errors import SetupError
+from tier_global.node.config import NodeConfig
+from tier_local.data.task_files import read_draft
+from tier_local.errors import BadInput, InnerRoundError, Refused
+from tier_local.network import Network
+from tier_local.policy.schema import read_policy
+from tier_local.provisioning.hospital import Hospital, first_policy, settings_text
+from tier_local.training import model_cache
+
+HOSPITAL = {"name": "nord", "network": "aurora", "authority": "00" * 32, "data_folder": 'Befunde "Süd"\\'}
+NETWORK = {"name": "Süd", "environment": "production", "admin_kit": "kit", "sites": [{"name": "nord"}]}
+NODE = commented(NodeConfig, CONFIG) + "[network]\n" + commented(Network, NETWORK)
+DRAFT = REPOSITORY / "deploy/demo/tiny_task.json"
+FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
+    "node.toml": (NODE, NodeConfig.load),
+    "network.toml": (NODE, Network.read),
+    "hospital.toml": (settings_text(HOSPITAL), Hospital.read),
+    "policy.json": (
+        json.dumps(first_policy("nord", Path("/Süd")), indent=2, ensure_ascii=False),
+        read_policy,
+    ),
+    "draft.json": (DRAFT.read_text(), read_draft),
+    "terms.json": ('{\n"rounds": 3\n}\n', object_in),
+    "token": ("collegium_secret\n", read_private),
+    "key": ("0x" + "5a" * 32 + "\n", read_key),
+}
+REFUSALS = (InnerRoundError, SetupError, CommandError, PrivateFileError, ContractViolation, ValueError)
+
+
+@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize(
+    ("encoding", "newline"), [("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-8", "\r")]
+)
+def test_marks_and_line_ends_do_not_count(tmp_path: Path, name: str, encoding: str, newline: str) -> None:
+    (text, read), file = FILES[name], tmp_path / name
+    file.touch(mode=0o600)
+    file.write_text(text, "utf-8")
+    plain = read(file)
+    file.write_text(text, encoding, newline=newline)
+    assert read(file) == plain
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_another_encoding_is_refused_with_the_remedy(tmp_path: Path, name: str) -> None:
+    (text, read), file = FILES[name], tmp_path / name
+    file.touch(mode=0o600)
+    file.write_text(text + "ü", "cp1252")
+    with pytest.raises(REFUSALS) as refusal:
+        read(file)
+    words = refusal.value.detail if isinstance(refusal.value, Refused) else str(refusal.value)
+    assert str(file) in words
+    assert "save it as UTF-8" in words
+
+
+def test_a_wrong_line_of_the_settings_is_named(tmp_path: Path) -> None:
+    file = tmp_path / "hospital.toml"
+    for line, words in (
+        ("threads = four", r"line \d+"),
+        ("thread = 4", "thread: Extra"),
+        ("threads = 0", "threads"),
+    ):
+        file.write_text(f"{settings_text(HOSPITAL)}{line}\n")
+        with pytest.raises(BadInput, match=words):
+            Hospital.read(file)
+
+
+def test_a_model_cache_that_cannot_be_written_gives_what_it_has(tmp_path: Path) -> None:
+    # Root writes where no mode lets it; nobody writes to a folder as to a file.
+    (tmp_path / ".lock").mkdir()
+    (tmp_path / "12").mkdir()
+    there, missing = (f"hub:some/{name}@{'0' * 40}" for name in ("model", "other"))
+    (tmp_path / "sources.json").write_text(json.dumps({there: "0x12"}))
+
+    assert model_cache.add(model_cache.source_in(there, tmp_path), tmp_path) == "0x12"
+    with pytest.raises(BadInput, match=r"cannot write to the model cache .* as a user who can"):
+        model_cache.add(model_cache.source_in(missing, tmp_path), tmp_path)

@@ -1,0 +1,44 @@
+"""Everything, tiny: behind a provider with many habits and a dead proxy, with the artifacts in a bucket."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.chain.provider import KEY
+from tests.support.paths import REPOSITORY
+from tests.support.s3 import S3Server
+
+DEAD_PROXY = "http://127.0.0.1:9"
+
+
+@pytest.mark.timeout(2_400)
+def test_the_whole_path(tmp_path: Path, s3: S3Server) -> None:
+    run, bucket_url = tmp_path / "run", s3.new_bucket()
+    environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    environment["COLLEGIUM_ARTIFACT_BUCKET_URL"] = bucket_url
+    environment["COLLEGIUM_ARTIFACT_CREDENTIALS_FILE"] = str(s3.credentials_file)
+    done = subprocess.run(
+        [
+            *(sys.executable, "-m", "tests.compatibility.launcher_behind_provider"),
+            *("--profile", "tiny", "--folder", run, "--model-cache", tmp_path / "models"),
+        ],
+        cwd=REPOSITORY,
+        env=environment | dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "all_proxy"), DEAD_PROXY),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout
+    rounds = json.loads((run / "report.json").read_text())["rounds"]
+    assert {each["phase"] for each in rounds} == {"final"}
+    stored = {key.rpartition("/")[2] for key in s3.keys(bucket_url)}
+    assert {each["aggregate"] for each in rounds} <= stored
+    # The command to paste needs the whole address. The launcher's own chain has no key; only this test's has.
+    said = [line for line in done.stdout.splitlines() if not line.startswith("verify again")]
+    assert [line for line in said if KEY in line] == []
+    assert [log.name for log in (run / "logs").iterdir() if KEY in log.read_text(errors="replace")] == []

@@ -1,0 +1,379 @@
+"""A node and a hospital by their own commands, at a real hub, in other people's folders and users."""
+
+import json
+import os
+import random
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import httpx
+import psutil
+import pytest
+
+from contracts.api.council import OrderAnswer
+from contracts.protocol.invite import Invite
+from deploy.demo import random_llama
+from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.rounds.flower.command import register_node
+from tests.chain.anvil import running_anvil
+from tests.chain.hub_on_anvil import Hub, hub_on
+from tests.chain.world import COUNCIL_KEYS, MEMBERS, World
+from tests.support.certificates import self_signed
+from tests.support.flower_rig import BINARIES, FlowerRig, free_port, until
+from tests.support.local_world import COMMAND, draft, write_records
+from tests.support.orchestrator_server import serving
+from tier_local.training.model_cache import named
+
+PATIENCE_S = 400.0
+pytestmark = pytest.mark.timeout(2400)
+
+
+@dataclass
+class Consortium:
+    """Chain, API, SuperLink and proxy; the worker works when it is told to."""
+
+    hub: Hub
+    rig: FlowerRig
+    url: str
+
+    def invite(self, network: str, file: Path) -> Path:
+        """As it may come from a machine with Windows."""
+        assert self.rig.tls is not None
+        self.hub.clock.unix_s = int(time.time())
+        secret = self.hub.ask("POST", "/v1/enrolments/invites", {"network": network, "group": 9}).json()[
+            "secret"
+        ]
+        letter = Invite.without_secret(
+            network, self.url, self.rig.tls[0].read_text(), self.hub.world.deployment
+        )
+        file.write_text(letter.text_with(secret), encoding="utf-16", newline="\r\n")
+        return file
+
+    def carry_out(self, digest: str) -> OrderAnswer:
+        file = OrderAnswer.model_validate(self.hub.ask("GET", f"/v1/orders/{digest}").json()).file
+        self.hub.submit(file.signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1]))
+        done = self.hub.until(file, "executed")
+        self.hub.turn()
+        self.hub.clock.unix_s = int(time.time())
+        return done
+
+    def admit(self, enrolment: int) -> dict[str, str]:
+        """The statement of the node that is admitted now."""
+        approval = self.hub.ask("POST", f"/v1/enrolments/{enrolment}/approval").json()
+        self.carry_out(approval["order"])
+        statement: dict[str, str] = approval["enrolment"]["statement"]
+        return statement
+
+
+@pytest.fixture(scope="module")
+def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
+    folder = tmp_path_factory.mktemp("hub")
+    with running_anvil(folder / "anvil.log") as anvil:
+        world = World.build(anvil, folder, groups=())
+        with hub_on(world, folder) as hub, serving(hub) as api:  # type: ignore[arg-type]
+            rig = FlowerRig(folder, {}, tls=self_signed(folder), api_port=httpx.URL(api).port or 0)
+            url = f"https://127.0.0.1:{rig.proxy_port}"
+            object.__setattr__(hub.app.state.services[NodeSignInService], "public_url", url)
+            rig.write_connection()
+            try:
+                rig.start_superlink()
+                rig.start_proxy()
+                yield Consortium(hub, rig, url)
+            finally:
+                for name in list(rig.daemons):
+                    rig.kill(name)
+
+
+@dataclass
+class Terminal:
+    """Where somebody types ``collegium …``."""
+
+    logs: Path
+    prefix: Sequence[str] = ()
+    environment: dict[str, str] = field(default_factory=dict)
+    started: list["subprocess.Popen[bytes]"] = field(default_factory=list)
+
+    def of(self, settings: Path) -> "Terminal":
+        return replace(self, environment={"COLLEGIUM_CONFIG": str(settings)})
+
+    def run(self, *words: object, exit_code: int = 0) -> "subprocess.CompletedProcess[str]":
+        done = subprocess.run(
+            [*self.prefix, *map(str, words)],
+            env=os.environ | self.environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_S,
+            check=False,
+        )
+        assert done.returncode == exit_code, done.stdout + done.stderr
+        assert "Traceback" not in done.stderr
+        return done
+
+    def says(self, *words: object, exit_code: int = 0) -> str:
+        done = self.run(BINARIES / "collegium", *words, exit_code=exit_code)
+        print(done.stdout + done.stderr)  # noqa: T201 # shown when a test fails
+        return done.stdout + done.stderr
+
+    def data(self, *words: object) -> Any:
+        return json.loads(self.run(BINARIES / "collegium", *words, "--json").stdout)["data"]
+
+    def start(self, *words: object) -> psutil.Popen:
+        with (self.logs / f"{words[0]}.log").open("ab") as log:
+            process = psutil.Popen(
+                [*self.prefix, str(BINARIES / "collegium"), *map(str, words)],
+                env=os.environ | self.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+        self.started.append(process)
+        return process
+
+
+@pytest.fixture
+def terminal(tmp_path: Path) -> Iterator[Terminal]:
+    terminal = Terminal(tmp_path)
+    yield terminal
+    for process in terminal.started:
+        with suppress(psutil.NoSuchProcess):
+            process.terminate()
+        process.wait(60)
+
+
+def files_in(folder: Path) -> dict[Path, tuple[bytes, int]]:
+    return {
+        path: (path.read_bytes(), path.stat().st_mtime_ns) for path in folder.rglob("*") if path.is_file()
+    }
+
+
+def parts_of(node: psutil.Process, word: str) -> list[psutil.Process]:
+    found = []
+    for child in node.children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            found += [child] * (word in child.cmdline())
+    return found
+
+
+def are_gone(processes: Sequence[psutil.Process]) -> bool:
+    def lives(process: psutil.Process) -> bool:
+        with suppress(psutil.NoSuchProcess):
+            return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+        return False
+
+    return not any(map(lives, processes))
+
+
+def is_let_in(terminal: Terminal, node: Path) -> bool:
+    log = node / "federation" / "server" / "run" / "log.txt"
+    return "New client nord@" in terminal.run("sh", "-c", 'cat "$0" || true', log).stdout
+
+
+def require_hardened(units: Sequence[Path]) -> None:
+    assert units
+    for unit in units:
+        for question in (("verify",), ("security", "--offline=true", "--threshold=25")):
+            said = subprocess.run(
+                ["systemd-analyze", *question, unit], capture_output=True, text=True, check=False
+            )
+            assert (said.returncode, said.stderr) == (0, ""), said.stdout
+
+
+def test_from_an_invite_to_a_round_in_folders_that_were_carried(
+    consortium: Consortium, terminal: Terminal, tmp_path: Path
+) -> None:
+    made_at, carried = tmp_path / "first place", tmp_path / "Klinikverbund Süd's #2"
+    invite = consortium.invite("Aurora Nord-1", tmp_path / "invite")
+    init = ("node", "init", "--invite", invite, "--folder", made_at / "node", "--site", "nord")
+    init += ("--server-host", "localhost", "--server-port", free_port(), "--supernode-port", free_port())
+    assert "--rpc-url is missing" in terminal.says(*init, exit_code=2)
+    init += ("--rpc-url", consortium.hub.world.anvil.rpc_url)
+    killed = terminal.start(*init)
+    until((made_at / "node" / "federation" / "server").exists, PATIENCE_S, "init to be half done")
+    for process in (killed, *killed.children()):
+        process.kill()
+    killed.wait()
+    said = terminal.says(*init)
+    assert all(address in said for address in (consortium.hub.world.deployment.council, *MEMBERS))
+    before = files_in(made_at)
+    node = terminal.data("node", "init", "--folder", made_at / "node")
+    assert files_in(made_at) == before
+
+    write_records(made_at / "site" / "Befunde ä" / "train.jsonl", 24, random.Random(1))
+    asked = terminal.data(
+        *("hospital", "init", "--folder", made_at / "site", "--name", "nord", "--network", "Aurora Nord-1"),
+        *("--authority", node["authority"], "--data-folder", made_at / "site" / "Befunde ä", "--threads", 1),
+    )
+    certify = (
+        "node",
+        "certify",
+        "nord",
+        "--request",
+        asked["request"],
+        "--fingerprint",
+        asked["fingerprint"],
+    )
+    shutil.move(terminal.of(made_at / "node").data(*certify)["answer"], asked["answer"])
+
+    made_at.rename(carried)
+    at_node, at_site = terminal.of(carried / "node"), terminal.of(carried / "site" / "hospital.toml")
+    said = at_node.says("node", "doctor")
+    assert all(f"note   {name}" in said for name in ("node", "admission", "Flower", "certificate of the hub"))
+    statement = consortium.admit(node["enrolment"])
+    assert "FAILED Flower" in at_node.says("node", "doctor", exit_code=1)
+    register_node(consortium.rig.client_home, statement["node"], statement["flower_key"])
+    running = at_node.start("node", "start")
+
+    # The policy names the folder where the records were, and none are held out.
+    said = at_site.says("hospital", "doctor", exit_code=1)
+    assert "FAILED policy" in said
+    assert "FAILED records for voting" in said
+    policy = carried / "site" / "policy" / "policy.json"
+    policy.write_text(policy.read_text().replace(str(made_at), str(carried)), "utf-8-sig", newline="\r\n")
+    shutil.copy(
+        carried / "site" / "Befunde ä" / "train.jsonl", carried / "site" / "Befunde ä" / "heldout.jsonl"
+    )
+    at_site.start("hospital", "start")
+    until(lambda: is_let_in(terminal, carried / "node"), PATIENCE_S, "the hospital")
+    until(lambda: "SuperNode ID" in (tmp_path / "node.log").read_text(), PATIENCE_S, "the SuperLink")
+    assert "runs already" in at_node.says("node", "start", exit_code=2)
+
+    random_llama.write(tmp_path / "random-llama")
+    named(str(tmp_path / "random-llama"), tmp_path / "models")
+    (tmp_path / "draft.json").write_text(json.dumps(draft(), indent=2), "utf-8-sig", newline="\r\n")
+    (tmp_path / "token").write_text(consortium.hub.tokens["admin"] + "\n", "utf-16", newline="\r\n")
+    order = terminal.data(
+        *("task", "create", "--draft", tmp_path / "draft.json", "--model-cache", tmp_path / "models"),
+        *("--folder", tmp_path / "task", "--token-file", tmp_path / "token"),
+        *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
+    )
+    approve = ("node", "approve", "--task", consortium.carry_out(order["order"]).task, "--yes")
+    assert "FAILED nord: training and voting: policy rule tasks" in at_node.says(*approve, exit_code=3)
+    at_site.says("hospital", "fetch-model", "--at", tmp_path / "random-llama", exit_code=3)
+    (offered,) = at_site.data("hospital", "tasks")["tasks"]
+    at_site.says("hospital", "approve", offered["digest"], "--yes")
+    said = at_node.says(*approve, exit_code=3)
+    assert "FAILED nord: training and voting: the base model is missing" in said
+    assert "fetch-model --at FOLDER" in at_site.says("hospital", "doctor", exit_code=1)
+    at_site.says("hospital", "fetch-model", "--at", tmp_path / "random-llama")
+    assert "ok     small round" in at_site.says("hospital", "doctor")
+    assert "ok     nord: it would train and vote" in at_node.says(*approve)
+
+    # What passes, works.
+    terminal.run(
+        *(*COMMAND, "train", "--network", carried / "node" / "node.toml", "--out", carried / "round"),
+        *("--spec", tmp_path / "task" / "task.json", "--parent", tmp_path / "task" / "adapter.safetensors"),
+    )
+    assert not made_at.exists()
+    for process in running.children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            assert not any("libtorch" in each.path for each in process.memory_maps()), process.cmdline()
+
+    for word in ("signer", "serve"):
+        (old,) = parts_of(running, word)
+        old.kill()
+        until(lambda old=old, word=word: set(parts_of(running, word)) - {old}, PATIENCE_S, f"a new {word}")
+    until(lambda: parts_of(running, "tier_local.nvflare_patches.filtered_process"), PATIENCE_S, "the server")
+    everything = running.children(recursive=True)
+    running.kill()
+    until(lambda: are_gone(everything), PATIENCE_S, "all processes of the node to end")
+
+    shutil.rmtree(carried / "node" / "systemd")
+    terminal.says("node", "init", "--folder", carried / "node")
+    require_hardened(sorted((carried / "node" / "systemd").iterdir()))
+
+
+@pytest.fixture
+def machine(terminal: Terminal) -> Iterator[Terminal]:
+    """Root's terminal where /etc and /var/lib are copies, and every user can read this Python."""
+    if os.geteuid() != 0:
+        pytest.skip("only root makes users")
+    python = Path(sys.base_prefix).resolve()
+    closed = next((each for each in reversed(python.parents) if not each.stat().st_mode & 1), None)
+    with tempfile.TemporaryDirectory() as scratch:
+        script = """
+            set -e; mount -t tmpfs tmpfs "$0"; cp -a /etc "$0"; mount --bind "$0/etc" /etc
+            mount -t tmpfs -o mode=755,size=4g tmpfs /var/lib
+            if [ -n "$1" ]; then
+                mkdir "$0/python"; mount --bind "$2" "$0/python"; mount -t tmpfs -o mode=755 tmpfs "$1"
+                mkdir -p "$2"; mount --bind "$0/python" "$2"
+            fi
+            echo; exec cat
+        """
+        command = ["unshare", "--mount", "sh", "-c", script, scratch, str(closed or ""), str(python)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+            assert holder.stdout is not None
+            assert holder.stdout.readline(), "no mount namespace"
+            yield replace(terminal, prefix=("nsenter", "--mount", f"--target={holder.pid}"))
+
+
+def test_root_gives_each_part_a_user_of_its_own(
+    consortium: Consortium, machine: Terminal, tmp_path: Path
+) -> None:
+    assert "run `collegium node init`" in machine.says("node", "doctor", exit_code=2)
+    node = machine.data(
+        *("node", "init", "--invite", consortium.invite("boreas", tmp_path / "invite"), "--site", "nord"),
+        *("--rpc-url", consortium.hub.world.anvil.rpc_url, "--server-host", "localhost"),
+        *("--server-port", free_port(), "--supernode-port", free_port()),
+    )
+    records = "/var/lib/records"
+    asked = machine.data(
+        *("hospital", "init", "--name", "nord", "--network", "boreas", "--authority", node["authority"]),
+        *("--data-folder", records),
+    )
+    machine.run("cp", asked["request"], tmp_path / "request.zip")
+    certify = ("node", "certify", "nord", "--request", tmp_path / "request.zip")
+    machine.run(
+        "cp", machine.data(*certify, "--fingerprint", asked["fingerprint"])["answer"], asked["answer"]
+    )
+    assert "the site's user cannot read it" in machine.says("hospital", "start", exit_code=2)
+    files = "umask 077; mkdir $0; cd $0; touch train.jsonl names.csv; ln -s /etc/shadow heldout.jsonl"
+    machine.run("sh", "-c", files, records)
+    assert "may now read" not in machine.says("hospital", "init")
+    assert "may now read" in machine.says("hospital", "init", "--data-folder", records)
+    assert "may now read" not in machine.says("hospital", "init", "--data-folder", records)
+    for name, exit_code in (("train.jsonl", 0), ("names.csv", 1), ("heldout.jsonl", 1)):
+        machine.run(
+            "runuser", "-u", "collegium-hospital", "--", "cat", f"{records}/{name}", exit_code=exit_code
+        )
+    home = Path(node["config"]).parent
+    server_key = home / "federation" / "server" / "startup" / "server.key"
+    old_key = machine.run("cat", server_key).stdout
+    machine.says("node", "renew")
+    assert machine.run("cat", server_key).stdout != old_key
+
+    running, site = machine.start("node", "start"), machine.start("hospital", "start")
+    until(lambda: is_let_in(machine, home), PATIENCE_S, "the hospital")
+    until(lambda: parts_of(running, "signer"), PATIENCE_S, "the signer")
+    said = machine.says("node", "doctor")
+    assert "ok     node: it runs" in said
+    assert "ok     hospitals: all are connected: nord" in said
+    nvflare = "tier_local.nvflare_patches.filtered_process"
+    parts = (*parts_of(running, "signer"), *parts_of(running, nvflare), *parts_of(site, nvflare))
+    users = ("collegium-node", "collegium-server", "collegium-hospital")
+    assert [part.uids().effective for part in parts] == [
+        int(machine.run("id", "-u", user).stdout) for user in users
+    ]
+    for user, secret in (("collegium-server", home / "node.key"), ("collegium-node", server_key)):
+        machine.run("runuser", "-u", user, "--", "cat", secret, exit_code=1)
+    assert machine.run("find", home, Path(asked["config"]).parent, "-user", "root").stdout == ""
+    machine.run("runuser", "-u", "collegium-server", "--", "ls", home / "state", exit_code=2)
+    machine.run("sh", "-c", f"cp /etc/systemd/system/collegium-*.service {shlex.quote(str(tmp_path))}")
+    units = sorted(tmp_path.glob("*.service"))
+    assert [f"User={unit.stem}\n" in unit.read_text() for unit in units] == [True] * 3
+    require_hardened(units)
+
+    everything = running.children(recursive=True)
+    running.send_signal(signal.SIGTERM)
+    assert running.wait(60) == 0
+    until(lambda: are_gone(everything), PATIENCE_S, "all processes of the node to end")

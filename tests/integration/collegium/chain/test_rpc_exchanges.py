@@ -1,0 +1,256 @@
+"""An RPC endpoint that trickles, hangs, redirects or answers nonsense holds nobody for longer than its
+timeout, and where there is another, nobody at all.
+"""
+
+import gzip
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from collegium.chain.client import Endpoints, Rpc
+from collegium.chain.errors import ChainError, NoAnswer, TimedOut
+from collegium.http.ca_bundle import CA_VARIABLE
+from tests.support.certificates import self_signed
+
+CHAIN_ID = 7
+TIMEOUT_S = 0.4
+PATIENCE_S = 20.0
+"""Far more than a timeout on a busy machine, and far less than a trickling answer takes."""
+BODY = b'{"jsonrpc": "2.0", "id": 1, "result": "0x7"}'
+HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(BODY)
+
+Answer = Callable[[socket.socket, threading.Event], None]
+
+
+class Node:
+    """A server that answers every request on a connection in a certain way."""
+
+    def __init__(self, answer: Answer, context: ssl.SSLContext | None = None) -> None:
+        self.connections = 0
+        self._answer, self._context = answer, context
+        self._stop = threading.Event()
+        self._connections: list[socket.socket] = []
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http{'s' if context else ''}://127.0.0.1:{self._listener.getsockname()[1]}"
+        self._threads = [threading.Thread(target=self._accept)]
+        self._threads[0].start()
+
+    def close(self) -> None:
+        """Stop, whatever is under way."""
+        self._stop.set()
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+        for connection in self._connections:
+            with connection, suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+        for thread in self._threads:
+            thread.join(PATIENCE_S)
+            assert not thread.is_alive()
+
+    def _accept(self) -> None:
+        with suppress(OSError):
+            while True:
+                connection = self._listener.accept()[0]
+                self.connections += 1
+                self._connections.append(connection.dup())
+                self._threads.append(threading.Thread(target=self._serve, args=[connection]))
+                self._threads[-1].start()
+
+    def _serve(self, connection: socket.socket) -> None:
+        with connection, suppress(OSError):
+            connection.settimeout(PATIENCE_S)
+            served = connection
+            if self._context is not None:
+                served = self._context.wrap_socket(connection, server_side=True)
+            with served:
+                asked = b""
+                while received := served.recv(1 << 16):
+                    asked += received
+                    if asked.endswith((b"}", b"}]")):
+                        asked = b""
+                        self._answer(served, self._stop)
+
+
+def trickle(data: bytes) -> Answer:
+    """A byte at a time, each long before any silence would be too long; without end."""
+
+    def answer(connection: socket.socket, stop: threading.Event) -> None:
+        at = 0
+        while not stop.wait(TIMEOUT_S / 8):
+            connection.sendall(data[at : at + 1] or b" ")
+            at += 1
+
+    return answer
+
+
+def says(*bodies: bytes, head: bytes = b"") -> Answer:
+    """One body after the other, the last of them for ever."""
+    left = [*bodies]
+
+    def answer(connection: socket.socket, stop: threading.Event) -> None:
+        body = left.pop(0) if len(left) > 1 else left[0]
+        length = b"Content-Length: %d\r\n" % len(body)
+        connection.sendall(b"HTTP/1.1 200 OK\r\n" + head + length + b"\r\n" + body)
+
+    return answer
+
+
+def silent(connection: socket.socket, stop: threading.Event) -> None:
+    stop.wait(PATIENCE_S)
+
+
+def well(connection: socket.socket, stop: threading.Event) -> None:
+    connection.sendall(HEAD + BODY)
+
+
+def redirect(connection: socket.socket, stop: threading.Event) -> None:
+    connection.sendall(
+        b"HTTP/1.1 307 Elsewhere\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n"
+    )
+
+
+@pytest.fixture
+def make_node() -> Iterator[Callable[..., Node]]:
+    made: list[Node] = []
+
+    def make(answer: Answer, context: ssl.SSLContext | None = None) -> Node:
+        made.append(Node(answer, context))
+        return made[-1]
+
+    yield make
+    for node in made:
+        node.close()
+
+
+def block_number(node: Node) -> int:
+    return Rpc(node.url, timeout_s=TIMEOUT_S).number("eth_blockNumber")
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        silent,
+        trickle(b"H" * 10_000),
+        trickle(b"HTTP/1.1 200 OK\r\nX: " + b"x" * 10_000),
+        trickle(HEAD + b" " * 10_000),
+        trickle(b"HTTP/1.1 200 OK\r\n\r\n" + BODY),
+        trickle(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\n \r\n" * 1_000),
+    ],
+    ids=["silent", "status", "headers", "body", "body without a length", "chunks"],
+)
+def test_nobody_is_held_by_an_endpoint(make_node: Callable[..., Node], answer: Answer) -> None:
+    node, began_s = make_node(answer), time.monotonic()
+    with pytest.raises(ChainError):
+        block_number(node)
+    assert TIMEOUT_S * 0.9 <= time.monotonic() - began_s < PATIENCE_S
+
+
+def test_nobody_is_held_in_a_tls_handshake_or_behind_it(
+    make_node: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    certificate, key = self_signed(tmp_path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    # A ticket that comes after the answer makes the client's pool think that the connection was dropped.
+    context.num_tickets = 0
+    monkeypatch.setenv(CA_VARIABLE, str(certificate))
+    good = make_node(well, context)
+    rpc = Rpc(good.url, timeout_s=PATIENCE_S)
+    assert [rpc.number(BLOCK_NUMBER) for _ in range(2)] == [7, 7]
+    assert good.connections == 1, "a connection is used again"
+    for node in (make_node(trickle(HEAD), context), make_node(silent)):
+        with pytest.raises(NoAnswer, match="timed out"):
+            Rpc(node.url.replace("http:", "https:"), timeout_s=TIMEOUT_S).ask(BLOCK_NUMBER)
+
+
+def test_an_exchange_after_one_that_took_too_long_is_fine(make_node: Callable[..., Node]) -> None:
+    answers = [trickle(HEAD), well]
+    node = make_node(lambda connection, stop: answers.pop(0)(connection, stop))
+    endpoints = Endpoints([node.url])
+    with pytest.raises(TimedOut):
+        Rpc(endpoints, timeout_s=TIMEOUT_S).ask(BLOCK_NUMBER)
+    assert Rpc(endpoints, timeout_s=PATIENCE_S).number(BLOCK_NUMBER) == 7
+    assert node.connections == 2
+
+
+def test_threads_do_not_end_one_anothers_exchanges(make_node: Callable[..., Node]) -> None:
+    slow, good = make_node(trickle(HEAD)), Rpc(make_node(well).url, timeout_s=PATIENCE_S)
+    with ThreadPoolExecutor() as threads:
+        asked = threads.submit(block_number, slow)
+        while not asked.done():
+            assert good.number(BLOCK_NUMBER) == 7
+    assert isinstance(asked.exception(), TimedOut)
+
+
+USELESS = {
+    "a limit that is used up": b'{"id": 1, "error": {"code": -32005, "message": "daily limit reached"}}',
+    "an error of another shape": b'{"id": 1, "error": "busy"}',
+    "a page": b"<html>maintenance</html>",
+    "no text": b"\xff\xfe",
+    "no answer": b"null",
+    "depth": b"[" * 100_000,
+    "one answer of two": b'[{"id": 1, "result": "0x1"}]',
+    "ids of two kinds": b'[{"id": 1, "result": "0x1"}, {"id": "a", "result": "0x1"}]',
+}
+TWO = b'[{"id": 1, "result": "0x7"}, {"id": 2, "result": "0x7"}]'
+BLOCK_NUMBER = "eth_blockNumber"
+
+
+@pytest.mark.parametrize("useless", USELESS.values(), ids=USELESS)
+def test_what_one_endpoint_does_not_answer_another_does(
+    make_node: Callable[..., Node], useless: bytes
+) -> None:
+    bad = make_node(says(BODY, useless))
+    for good_answer in (BODY, TWO):
+        good = make_node(says(BODY, good_answer))
+        connection = Rpc(Endpoints([bad.url, good.url]), CHAIN_ID, timeout_s=PATIENCE_S)
+        if good_answer == BODY:
+            assert connection.number(BLOCK_NUMBER) == 7
+        else:
+            assert len(connection.batch([(BLOCK_NUMBER, []), (BLOCK_NUMBER, [])])) == 2
+
+
+def test_what_all_endpoints_refuse_is_refused_in_few_words(make_node: Callable[..., Node]) -> None:
+    refusals = [b'{"id": 1, "error": {"message": "%s"}}' % (word * 10_000) for word in (b"one ", b"two ")]
+    nodes = [make_node(says(BODY, refusal)) for refusal in refusals]
+    connection = Rpc(Endpoints([node.url for node in nodes]), CHAIN_ID, timeout_s=PATIENCE_S)
+    with pytest.raises(ChainError, match="one one") as refused:
+        connection.ask(BLOCK_NUMBER)
+    assert len(str(refused.value)) < 400
+
+
+def test_a_transaction_goes_to_every_endpoint(make_node: Callable[..., Node]) -> None:
+    """One that swallows transactions, and is right in all else, would stop every round."""
+    swallows, passes_on, is_away = make_node(well), make_node(well), make_node(silent)
+    endpoints = Endpoints([swallows.url, is_away.url, passes_on.url])
+    endpoints.failed(endpoints.all[1])
+    connection = Rpc(endpoints, CHAIN_ID, timeout_s=PATIENCE_S)
+    connection.ask(BLOCK_NUMBER)
+    assert passes_on.connections == 0
+    connection.ask("eth_sendRawTransaction", "0x00")
+    assert (passes_on.connections, is_away.connections) == (1, 0)
+
+
+def test_an_answer_has_a_size(make_node: Callable[..., Node]) -> None:
+    def bounded(node: Node) -> Rpc:
+        return Rpc(Endpoints([node.url], most_bytes=2 * len(BODY)), timeout_s=PATIENCE_S)
+
+    compressed = make_node(says(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n"))
+    for node in (compressed, make_node(says(BODY + b" " * len(BODY) + b" "))):
+        with pytest.raises(ChainError, match=r"compressed|more than"):
+            bounded(node).ask(BLOCK_NUMBER)
+    # What is too much at once is asked for by halves.
+    node = make_node(says(TWO + b" " * len(BODY), BODY))
+    assert bounded(node).batch([(BLOCK_NUMBER, [])] * 2) == ["0x7", "0x7"]
+
+
+def test_a_redirect_is_not_followed(make_node: Callable[..., Node]) -> None:
+    with pytest.raises(ChainError, match="redirect"):
+        block_number(make_node(redirect))

@@ -1,0 +1,189 @@
+"""Proxies and private authorities, as every client of ours meets them."""
+
+import re
+import select
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import httpx
+import pytest
+
+from collegium.chain.client import Rpc
+from collegium.chain.errors import ChainError
+from collegium.client.errors import HubUnavailable
+from collegium.client.session import Session
+from collegium.http.ca_bundle import CA_VARIABLE, authorities, authorities_file
+from collegium.http.proxies import direct_to_loopback, port_dialled_for, proxy_for
+from collegium.system.sandbox import Confinement
+from collegium.verify.artifact_source import HttpSource
+from collegium.verify.errors import ArtifactSourceFailed
+from tests.support.certificates import self_signed
+
+DEAD = "http://me:password@127.0.0.1:9"
+NAME = "hub.example"
+"""Only the proxy knows where that is."""
+BODY = b'{"id": 1, "result": "0x7"}'
+LOGIN = "Basic bWU6cGFzc3dvcmQ="
+FAILURES = (HubUnavailable, ChainError, ArtifactSourceFailed)
+Ask = Callable[[str], object]
+CLIENTS: dict[str, Ask] = {
+    "the hub's API": lambda url: Session(url, None).get("/"),
+    "the chain": lambda url: Rpc(url).ask("eth_chainId"),
+    "artifacts": lambda url: HttpSource(url).read("0x00", most_bytes=100),
+}
+EVERY_CLIENT = pytest.mark.parametrize("ask", CLIENTS.values(), ids=CLIENTS)
+
+
+@pytest.fixture(autouse=True)
+def _plain_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("http_proxy", "https_proxy", "all_proxy", "no_proxy", CA_VARIABLE):
+        for spelled in (name, name.upper()):
+            monkeypatch.delenv(spelled, raising=False)
+
+
+class Server(BaseHTTPRequestHandler):
+    """Answers everything alike."""
+
+    def do_GET(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"] or 0))
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(BODY)
+
+    do_POST = do_GET  # noqa: N815 - http.server's name
+
+    def handle(self) -> None:
+        with suppress(OSError):
+            super().handle()
+
+    def log_message(self, *arguments: object) -> None:
+        """Say nothing."""
+
+
+class Proxy(Server):
+    """Wants a password, and takes every name for this machine."""
+
+    def do_CONNECT(self) -> None:
+        self.send_response(200 if self.headers["Proxy-Authorization"] == LOGIN else 407)
+        self.end_headers()
+        with socket.create_connection(("127.0.0.1", int(self.path.rpartition(":")[2]))) as server:
+            other = {server: self.connection, self.connection: server}
+            while (ready := select.select([*other], [], [], 60)[0]) and (data := ready[0].recv(1 << 16)):
+                other[ready[0]].sendall(data)
+
+
+@contextmanager
+def serving(handler: type[Server] = Server, files: tuple[Path, Path] | None = None) -> Iterator[int]:
+    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    if files is not None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(*files)
+        server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    try:
+        yield server.server_port
+    finally:
+        server.shutdown()
+        thread.join()
+        server.server_close()
+
+
+def sentence(ask: Ask, url: str) -> str:
+    with pytest.raises(FAILURES) as failure:
+        ask(url)
+    assert "password@" not in str(failure.value)
+    return str(failure.value)
+
+
+@EVERY_CLIENT
+def test_a_dead_proxy_is_named_and_is_not_asked_for_loopback(
+    ask: Ask, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HTTP_PROXY", DEAD)
+    with serving() as port:
+        for host in ("127.0.0.1", "localhost"):
+            assert ask(f"http://{host}:{port}")
+    assert re.search(r"proxy 127\.0\.0\.1:9 \(HTTP_PROXY on .*NO_PROXY", sentence(ask, f"http://{NAME}"))
+    monkeypatch.setenv("HTTP_PROXY", "socks5://127.0.0.1:9")
+    assert "names no HTTP proxy" in sentence(ask, f"http://{NAME}")
+
+
+@EVERY_CLIENT
+def test_a_private_authority_through_a_proxy(
+    ask: Ask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = self_signed(tmp_path, NAME)
+    with serving(files=files) as port, serving(Proxy) as proxy:
+        url = f"https://{NAME}:{port}"
+        monkeypatch.setenv("https_proxy", f"127.0.0.1:{proxy}")
+        assert "write user and password into its address" in sentence(ask, url)
+        monkeypatch.setenv("https_proxy", f"http://me:password@127.0.0.1:{proxy}")
+        assert re.search(f"of {NAME}:{port} is by an authority .* in {CA_VARIABLE}", sentence(ask, url))
+        monkeypatch.setenv(CA_VARIABLE, str(files[0]))
+        assert ask(url)
+        assert "is for another name" in sentence(ask, f"https://other.example:{port}")
+
+
+@pytest.mark.parametrize(("days", "words"), [(-2, "has expired; have its operator"), (2, "is not valid yet")])
+def test_a_certificate_out_of_its_time_is_named_with_the_clock(
+    days: int, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = self_signed(tmp_path, made_in=timedelta(days=days))
+    monkeypatch.setenv(CA_VARIABLE, str(files[0]))
+    with serving(files=files) as port:
+        said = sentence(CLIENTS["the chain"], f"https://localhost:{port}")
+    assert words in said
+    assert f"the clock of {socket.gethostname()}, which shows" in said
+
+
+def test_a_wrong_file_of_authorities_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    _, key = self_signed(tmp_path)
+    for file, why in ((key, "it holds no certificate"), (tmp_path / "none.pem", "No such file")):
+        monkeypatch.setenv(CA_VARIABLE, str(file))
+        assert f"names {file}: {why}" in sentence(CLIENTS["the chain"], "https://127.0.0.1:9")
+
+
+def test_the_authority_is_added_to_the_systems(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for variable in ("SSL_CERT_FILE", CA_VARIABLE):
+        (tmp_path / variable).mkdir()
+        monkeypatch.setenv(variable, str(self_signed(tmp_path / variable, variable)[0]))
+    for context in (authorities(), ssl.create_default_context(cafile=authorities_file())):
+        assert context.cert_store_stats()["x509"] == 2
+
+
+def test_a_confined_process_can_read_the_authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    certificate, key = self_signed(tmp_path)
+    monkeypatch.setenv(CA_VARIABLE, str(certificate))
+    for file, exit_code in ((certificate, 0), (key, 1)):
+        command = Confinement().command([sys.executable, "-c", f"open({str(file)!r})"])
+        assert subprocess.run(command, capture_output=True, check=False).returncode == exit_code
+
+
+def test_no_proxy_takes_names_and_networks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ALL_PROXY", "proxy.example:3128")
+    monkeypatch.setenv("NO_PROXY", ".hospital.example, 10.0.0.0/8")
+    hosts = ("hub.hospital.example", "10.1.2.3", "127.0.0.2", "::1", "11.1.2.3", "localhost.example")
+    assert [host for host in hosts if proxy_for("https", host, 443)] == ["11.1.2.3", "localhost.example"]
+    # A conductor may connect to that port alone.
+    assert [port_dialled_for(f"https://{host}") for host in ("10.1.2.3", NAME)] == [443, 3128]
+
+
+def test_flowers_own_client_goes_straight_to_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HTTP_PROXY", DEAD)
+    monkeypatch.setenv("no_proxy", "hospital.example")
+    with serving() as port:
+        with pytest.raises(httpx.ConnectError):
+            httpx.get(f"http://127.0.0.1:{port}")
+        for name, value in direct_to_loopback().items():
+            assert value.startswith("hospital.example,")
+            monkeypatch.setenv(name, value)
+        assert httpx.get(f"http://127.0.0.1:{port}").is_success

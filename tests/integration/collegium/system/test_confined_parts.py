@@ -1,0 +1,243 @@
+"""What each part of Collegium that works for others can read: a process with its confinement tries."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from collegium.system.sandbox import Confinement
+from tests.support.federation import Federation, provision
+from tests.support.local_world import make_world
+from tests.support.node_settings import set_settings
+from tier_global.flower.bundle import installed_bundle
+from tier_global.node.config import NodeConfig
+from tier_global.superlink import server_app
+from tier_global.superlink.__main__ import SuperLinkSettings, conductor_keeps
+from tier_global.supernode.message_sandbox import confinement_of, make_scratch_folder
+from tier_local.job.exchange import SiteFile
+from tier_local.provisioning.kit import Kit
+from tier_local.runners.sandbox_profiles import make_workspace, reach_of
+
+READ_ALL = """
+import json, os, sys
+def can_read(path):
+    try:
+        open(path, "rb").read()
+    except PermissionError:
+        return False
+    return True
+print(json.dumps([path for path in sys.argv[1:] if can_read(path)]))
+"""
+
+
+def readable(kept: Confinement, files: Collection[Path]) -> set[Path]:
+    """Those of the files that a process can read that keeps so much."""
+    command = kept.command([sys.executable, "-c", READ_ALL, *map(str, files)])
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stderr
+    return {Path(path) for path in json.loads(done.stdout)}
+
+
+def write_files(folder: Path, *names: str) -> dict[str, Path]:
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(name)
+    return {name: folder / name for name in names}
+
+
+def test_a_conductor_reads_its_token_and_no_other_secret_of_the_hub(tmp_path: Path) -> None:
+    files = write_files(
+        tmp_path,
+        *(
+            "tokens/conductor",
+            "tokens/admin",
+            "keys/council",
+            "keys/relayer",
+            "orchestrator/collegium.sqlite3",
+        ),
+        *("chain/deployment.json", "tls/superlink.key", "journal.jsonl", "superlink/superexec.secret"),
+    )
+    conductors = tmp_path / "superlink" / "conductors"
+    conductors.mkdir()
+    environment = {
+        server_app.TOKEN_VARIABLE: str(files["tokens/conductor"]),
+        server_app.DEPLOYMENT_VARIABLE: str(files["chain/deployment.json"]),
+        server_app.JOURNAL_VARIABLE: str(files["journal.jsonl"]),
+        server_app.URL_VARIABLE: "https://hub.example.org",
+    }
+
+    kept = conductor_keeps(SuperLinkSettings.of(["--port", "9000"]), conductors, environment)
+
+    assert readable(kept, files.values()) == {
+        files["tokens/conductor"],
+        files["chain/deployment.json"],
+        files["journal.jsonl"],
+    }
+    assert (kept.connect_ports, kept.unix_sockets) == ((9000, 443), False)
+
+
+def test_a_superlink_reads_no_secret_but_its_own(tmp_path: Path) -> None:
+    files = write_files(
+        tmp_path, "tls/key", "tls/certificate", "tls/root", "tokens/conductor", "keys/council"
+    )
+    options = [
+        "--ssl-certfile",
+        "tls/certificate",
+        "--ssl-keyfile",
+        "tls/key",
+        "--ssl-ca-certfile",
+        "tls/root",
+    ]
+    settings = SuperLinkSettings.of([str(tmp_path / part) if "/" in part else part for part in options])
+
+    kept = Confinement(read=settings.reads)
+
+    assert readable(kept, files.values()) == {files[f"tls/{name}"] for name in ("key", "certificate", "root")}
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Callable[..., tuple[Confinement, Mapping[str, Path]]]:
+    """Makes a node whose network has one hospital here: what answers a message keeps, and the files."""
+
+    def make(**settings: object) -> tuple[Confinement, Mapping[str, Path]]:
+        files = write_files(
+            tmp_path,
+            *("node/node.key", "node/flower", "node/deployment.json", "node/state/record.sqlite"),
+            *("hospital/records/train.jsonl", "neighbour/records/train.jsonl", "node/signer/signed.sqlite"),
+        )
+        network = {
+            "name": "aurora",
+            "sites": [{"name": "signer", "policy_file": "", "data_folder": "../hospital/records"}],
+        }
+        network["tracking"] = "tensorboard:../curves"
+        config = {
+            "address": "0x" + "11" * 20,
+            "key_file": "node.key",
+            "rpc_url": "http://localhost",
+            "deployment_file": "deployment.json",
+            "state_folder": "state",
+            "network": network,
+            "hub_url": "http://localhost",
+            "inner_command": ["python", "-m", "tier_local"],
+            "allowed_bundles": [installed_bundle()],
+            **settings,
+        }
+        config_file = set_settings(tmp_path / "node" / "node.toml", **config)
+        scratch_folder = tmp_path / "scratch"
+        scratch_folder.mkdir()
+        return confinement_of(NodeConfig.load(config_file), scratch_folder), files
+
+    return make
+
+
+def test_an_inner_job_writes_the_networks_curves(
+    node: Callable[..., tuple[Confinement, Mapping[str, Path]]], tmp_path: Path
+) -> None:
+    kept, _ = node()
+    assert (tmp_path / "curves").resolve() in kept.write
+    assert (tmp_path / "curves").is_dir()
+
+
+def test_what_answers_the_hub_cannot_read_the_key_that_a_signer_holds(
+    node: Callable[..., tuple[Confinement, Mapping[str, Path]]],
+) -> None:
+    kept, files = node(signer_socket="signer/socket")
+
+    assert readable(kept, files.values()) == {
+        files["node/deployment.json"],
+        files["node/state/record.sqlite"],
+        files["hospital/records/train.jsonl"],
+    }
+
+
+def test_without_a_signer_what_answers_the_hub_reads_the_key_itself(
+    node: Callable[..., tuple[Confinement, Mapping[str, Path]]],
+) -> None:
+    kept, files = node()
+
+    assert files["node/node.key"] in readable(kept, files.values())
+
+
+def reach_when_served(kit: Kit) -> Confinement:
+    """What the kit's processes keep, with the folders that its start makes."""
+    reach = reach_of(kit)
+    make_workspace(kit, reach)
+    return reach
+
+
+@pytest.fixture(scope="module")
+def federation(tmp_path_factory: pytest.TempPathFactory) -> Federation:
+    """Kits that nobody serves."""
+    return provision(make_world(tmp_path_factory.mktemp("world")))
+
+
+def test_a_site_reads_its_own_records_and_nothing_of_its_neighbour(federation: Federation) -> None:
+    own, neighbour = (SiteFile.at(federation.kits[name].site_files_folder, name) for name in federation.sites)
+    assert own.policy_file
+    assert neighbour.policy_file
+    kit, other_kit = (federation.kits[name] for name in federation.sites)
+    allowed = {own.data_folder / "train.jsonl", own.policy_file, kit.key_file}
+    others = {neighbour.data_folder / "train.jsonl", neighbour.policy_file, other_kit.key_file}
+    others |= {federation.kits[name].key_file for name in ("server", "admin")}
+
+    assert readable(reach_when_served(kit), allowed | others) == allowed
+    assert readable(reach_when_served(federation.kits["server"]), allowed | others) == {
+        federation.kits["server"].key_file
+    }
+
+
+def test_a_site_cannot_say_what_it_may_read_after_its_next_start(federation: Federation) -> None:
+    kit = federation.kits["hospital-1"]
+    reach = reach_when_served(kit)
+    own_file = kit.site_files_folder / "hospital-1.json"
+    before = own_file.read_bytes()
+    script = """
+        cd "$1" || exit 1
+        echo x > run/written || exit 1
+        echo x >> sites/hospital-1.json || echo x >> run/sites/hospital-1.json || mv sites other \\
+          || ln -s / sites/x
+    """
+    done = subprocess.run(
+        reach.command(["sh", "-c", script, "sh", str(kit.folder)]),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert done.returncode != 0
+    assert done.stderr.count("denied") == 4
+    assert own_file.read_bytes() == before
+    # What stands in the workspace in the place of the kit's files does not outlive a start.
+    (kit.workspace / "local" / "authorization.json").unlink()
+    (kit.workspace / "local" / "authorization.json").write_text("{}")
+    make_workspace(kit, reach)
+    there, own = (folder / "local" / "authorization.json" for folder in (kit.workspace, kit.folder))
+    assert there.read_bytes() == own.read_bytes() != b"{}"
+
+
+def test_a_policy_among_files_of_others_opens_none_of_them(federation: Federation) -> None:
+    file = federation.policy_file("hospital-1")
+    secret = file.with_name("others")
+    secret.write_text("a secret")
+
+    assert readable(reach_when_served(federation.kits["hospital-1"]), [file, secret]) == {file}
+
+
+def test_temporary_files_of_a_node_have_short_paths_and_are_gone_at_its_next_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """NVFlare's simulator makes sockets 60 characters below, and the path of a socket has 107 at most."""
+    monkeypatch.setattr("tempfile.tempdir", None)
+    config: Any = SimpleNamespace(state_folder=tmp_path / ("deep" * 30))
+    folder = make_scratch_folder(config)
+    (folder / "left by a killed process").touch()
+
+    assert make_scratch_folder(config) == folder
+    assert not any(folder.iterdir())
+    assert len(folder.name) < 25
+    folder.rmdir()

@@ -1,0 +1,386 @@
+"""Root never follows, reads or executes a path that a less privileged user controls."""
+
+import codecs
+import fcntl
+import json
+import os
+import pty
+import pwd
+import shutil
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import termios
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import click
+import pytest
+from typer.main import get_command
+from typer.testing import CliRunner
+
+from collegium.cli import plugins
+from collegium.cli.output import CommandError
+from collegium.http.ca_bundle import CA_VARIABLE, UnusableAuthorities, authorities
+from collegium.system import privileges
+from collegium.system.privileges import (
+    UnsafePath,
+    as_owner_of,
+    become_owner_of,
+    find_owner,
+    require_root_only,
+)
+from collegium.verify.artifact_source import open_source
+from collegium.verify.errors import ArtifactSourceFailed
+from contracts.digests import sha256_digest
+from deploy.hub import backup, database_copy, folders
+from deploy.network import machine, node_setup, units
+from deploy.system import SystemRefuses, paths_line
+from orchestrator.cli import inputs
+from orchestrator.cli.client import open_hub
+from orchestrator.cli.main import app
+from orchestrator.cli.users import user_of
+from orchestrator.composition import open_artifacts
+from orchestrator.settings import Settings, SettingsError, settings_of
+from tier_global.cli import start
+from tier_global.cli.output import Part
+from tier_global.errors import SetupError
+from tier_local.cli import jobs as inner_cli
+from tier_local.errors import BadInput, ExitCode
+from tier_local.provisioning.hospital import Hospital
+from tier_local.runners.environment import federation_environment
+from tier_local.training import model_cache
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+
+USER, OTHER = pwd.getpwnam("nobody"), pwd.getpwnam("daemon")
+SECRET = "only-root-may-read-this"
+NODE = f"""
+address = "0x{"12" * 20}"
+rpc_url = "http://127.0.0.1:9"
+hub_url = "http://127.0.0.1:9"
+allowed_bundles = ["0x{"ab" * 32}"]
+"""
+NETWORK = '[network]\nname = "north"\nenvironment = "production"\nadmin_kit = "a"\nsites = [{name = "one"}]\n'
+
+
+@pytest.fixture
+def top(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """Root's folder, which others can enter, with a secret, a sticky folder and a folder of each user."""
+    # This Python may lie in root's home. What the tests run as another user must be imported before.
+    monkeypatch.setattr(privileges, "_require_installation", lambda _: None)
+    codecs.lookup("utf-8-sig")
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        folder.chmod(0o755)
+        write(folder / "secret", SECRET).chmod(0o600)
+        make(folder / "roots")
+        make(folder / "sticky").chmod(0o1777)
+        make(folder / "users", USER)
+        make(folder / "others", OTHER)
+        yield folder
+
+
+def make(folder: Path, user: pwd.struct_passwd | None = None) -> Path:
+    folder.mkdir()
+    folder.chmod(0o755)
+    return give(folder, user)
+
+
+def write(file: Path, text: str = "", user: pwd.struct_passwd | None = None) -> Path:
+    file.write_text(text)
+    file.chmod(0o644)
+    return give(file, user)
+
+
+def link(name: Path, target: Path, user: pwd.struct_passwd | None = USER) -> Path:
+    name.symlink_to(target)
+    return give(name, user)
+
+
+def give(path: Path, user: pwd.struct_passwd | None) -> Path:
+    if user is not None:
+        os.lchown(path, user.pw_uid, user.pw_gid)
+    return path
+
+
+def with_mode(path: Path, mode: int) -> Path:
+    path.chmod(mode)
+    return path
+
+
+def in_child(work: Callable[[], object]) -> object:
+    """Return the JSON result of work that drops privileges for good."""
+    reader, writer = os.pipe()
+    if (pid := os.fork()) == 0:
+        try:
+            os.write(writer, json.dumps(work()).encode())
+        finally:
+            os._exit(0)
+    os.close(writer)
+    with open(reader) as result:
+        text = result.read()
+    os.waitpid(pid, 0)
+    return json.loads(text)
+
+
+def hard_link(name: Path, target: Path) -> Path:
+    name.hardlink_to(target)
+    return name
+
+
+USERS_PATHS: dict[str, Callable[[Path], Path]] = {
+    "own file": lambda top: write(top / "roots/file", user=USER),
+    "root's file in their folder": lambda top: write(top / "users/file"),
+    "root's folder in their folder": lambda top: write(make(top / "users/inner") / "file"),
+    "missing file": lambda top: top / "users/missing",
+    "link to root's file": lambda top: link(top / "users/link", top / "secret"),
+    "link on the way": lambda top: write(link(top / "users/link", top / "roots") / "file"),
+    "link in a sticky folder": lambda top: link(top / "sticky/link", top / "roots"),
+    "root's link to their folder": lambda top: link(top / "roots/link", top / "users", None),
+    "out again by ..": lambda top: top / "users/../secret",
+}
+NOBODYS_PATHS: dict[str, Callable[[Path], Path]] = {
+    "sticky folder": lambda top: top / "sticky",
+    "missing in a sticky folder": lambda top: top / "sticky/missing",
+    "hard link in a sticky folder": lambda top: hard_link(top / "sticky/link", top / "secret"),
+    "writable file": lambda top: with_mode(write(top / "roots/file"), 0o666),
+    "writable ancestor": lambda top: write(make(with_mode(top / "roots", 0o777) / "inner") / "file"),
+    "link to a third user": lambda top: link(top / "users/link", top / "others"),
+    ".. to a third user": lambda top: top / "users/../others",
+    "file of a third user": lambda top: write(top / "users/file", user=OTHER),
+    "loop": lambda top: link(top / "roots/loop", top / "roots/loop", None),
+}
+
+
+@pytest.mark.parametrize("case", USERS_PATHS)
+def test_root_becomes_the_user_who_controls_a_path_or_refuses_it(top: Path, case: str) -> None:
+    path = USERS_PATHS[case](top)
+    assert find_owner(path) == privileges.Account.lookup(USER.pw_uid)
+    with pytest.raises(UnsafePath):
+        require_root_only(path)
+
+
+@pytest.mark.parametrize("case", NOBODYS_PATHS)
+def test_a_path_that_no_single_user_controls_is_refused(top: Path, case: str) -> None:
+    with pytest.raises(UnsafePath):
+        find_owner(NOBODYS_PATHS[case](top))
+
+
+def test_group_write_access_counts_unless_the_group_is_the_owners_own(top: Path) -> None:
+    require_root_only(with_mode(top / "roots", 0o775))
+    os.chown(top / "roots", 0, OTHER.pw_gid)
+    with pytest.raises(UnsafePath):
+        require_root_only(top / "roots/file")
+
+
+def test_roots_own_paths_are_accepted(top: Path) -> None:
+    own = make(top / "sticky/own")
+    for path in (own, own / "a/b", top / "sticky/new", link(top / "link", own, None), Path(os.devnull)):
+        require_root_only(path, recursive=True)
+    assert find_owner(own) is None
+
+
+def test_dropping_privileges_leaves_no_id_group_or_terminal_of_roots(top: Path) -> None:
+    def drop() -> object:
+        become_owner_of(top / "users")
+        try:
+            fcntl.ioctl(terminal, termios.TIOCSTI, b"x")
+        except OSError:
+            return [os.getresuid(), os.getresgid(), os.getgroups()]
+        return "it can type into root's shell"
+
+    def shell() -> object:
+        os.setsid()
+        fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
+        os.setgroups([0])
+        return in_child(drop)
+
+    master, terminal = pty.openpty()
+    with open(master), open(terminal):
+        assert in_child(shell) == [[USER.pw_uid] * 3, [USER.pw_gid] * 3, [USER.pw_gid]]
+
+
+def test_a_program_that_is_started_while_acting_as_a_user_cannot_become_root(top: Path) -> None:
+    with as_owner_of(top / "users"):
+        status = subprocess.check_output(["/bin/cat", "/proc/self/status"], text=True)
+    fields = {name: value.split() for name, _, value in (line.partition(":") for line in status.splitlines())}
+    assert (fields["Uid"], fields["Gid"]) == ([str(USER.pw_uid)] * 4, [str(USER.pw_gid)] * 4)
+    assert int(fields["CapPrm"][0], 16) == 0
+    assert (os.getresuid(), os.getresgid()) == ((0, 0, 0), (0, 0, 0))
+
+
+@pytest.mark.parametrize("kit", ["sticky", "roots", "others"])
+def test_the_nodes_user_cannot_choose_whom_the_server_runs_as(top: Path, kit: str) -> None:
+    settings = write(top / "users/node.toml", f'server_kit = "{top / kit}"' + NODE + NETWORK, USER)
+    with pytest.raises(SetupError) as refused:
+        start.run_node(settings, [Part.SERVER], None)
+    assert isinstance(refused.value.__cause__, UnsafePath)
+    with pytest.raises(UnsafePath):
+        node_setup.renew(settings)
+    with pytest.raises(UnsafePath):
+        units.node_units(settings, top / kit, None)
+
+
+def test_the_server_runs_as_the_user_that_root_gave_its_kit_to(top: Path) -> None:
+    settings = write(top / "users/node.toml", user=USER)
+    given, linked = make(top / "users/server", OTHER), link(top / "users/link", top / "roots")
+    for kit, user in ((given, OTHER), (linked, USER)):
+        assert f"User={user.pw_name}\n" in units.node_units(settings, kit, None)["collegium-server.service"]
+
+
+def test_root_serves_no_kit_with_another_users_file_in_it(top: Path) -> None:
+    write(make(top / "roots/local") / "resources.json", user=USER)
+    with pytest.raises(UnsafePath):
+        become_owner_of(top / "roots")
+
+
+@pytest.mark.parametrize("character", ["\0", "\t", "\x0b"])
+def test_a_path_adds_no_directive_to_a_unit(character: str) -> None:
+    with pytest.raises(SystemRefuses):
+        paths_line("InaccessiblePaths", [Path(f"/x{character}ExecStartPre=+/bin/evil")])
+
+
+def test_giving_a_kit_away_changes_only_the_previous_owners_files(top: Path) -> None:
+    kit = make(top / "users/kit", USER)
+    own = [kit, write(kit / "key", user=USER), link(kit / "link", top / "secret")]
+    hard_link(kit / "hard", top / "secret")
+    machine.give(top / "users", Path("kit"), OTHER.pw_name)
+    assert {path.lstat().st_uid for path in own} == {OTHER.pw_uid}
+    link(top / "users/federation", top)
+    with pytest.raises(NotADirectoryError):
+        machine.give(top / "users", Path("federation/roots"), OTHER.pw_name)
+    assert (top / "secret").stat().st_uid == (top / "roots").stat().st_uid == 0
+
+
+def test_init_takes_no_folder_behind_a_users_link(top: Path) -> None:
+    for folder in (link(top / "users/node", top / "roots"), link(top / "sticky/node", top / "roots")):
+        with pytest.raises(UnsafePath):
+            machine.make_folder(folder, USER.pw_name)
+        with pytest.raises(UnsafePath):
+            folders.make_folder(folder, 0o700, folders.User(OTHER.pw_name, OTHER.pw_uid, OTHER.pw_gid))
+    assert (top / "roots").stat().st_uid == 0
+
+
+@pytest.mark.skipif(shutil.which("setfacl") is None, reason="needs the package acl")
+def test_a_user_cannot_have_roots_files_opened_to_the_site(top: Path) -> None:
+    records = link(top / "users/records", with_mode(top / "roots", 0o700))
+    with pytest.raises(SystemRefuses):
+        machine.let_read(OTHER.pw_name, records, [])
+    assert os.listxattr(top / "roots") == []
+
+
+def test_roots_settings_name_no_path_of_a_user(top: Path) -> None:
+    text = f'name = "one"\nnetwork = "north"\nauthority = "{"ab" * 32}"\ndata_folder = "{top / "users"}"'
+    for settings in (write(top / "roots/hospital.toml", text), write(top / "users/hospital.toml", text)):
+        with pytest.raises(BadInput, match="root does not use"):
+            Hospital.read(settings)
+    config = top / "roots/hub.toml"
+    with pytest.raises(SettingsError, match="artifact_folder"):
+        settings_of({"artifact_folder": top / "users"}, config)
+    with pytest.raises(SettingsError, match="certificate_key_file"):
+        settings_of({"user": USER.pw_name, "certificate_key_file": top / "users/key"}, config)
+
+
+def hub_settings(top: Path, **values: object) -> Settings:
+    return settings_of({"user": USER.pw_name, **values}, top / "roots/hub.toml")
+
+
+def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(top: Path) -> None:
+    config, digest = write(top / "roots/hub.toml"), sha256_digest(SECRET.encode())
+    settings = hub_settings(
+        top,
+        relayer_key_file=link(top / "users/relayer", top / "secret"),
+        artifact_folder=top / "users",
+        database_url=f"sqlite:///{top}/users/hub.sqlite3",
+    )
+    with pytest.raises(PermissionError):
+        backup.save_keys(settings, config, top / "keys")
+    link(make(top / "users" / digest[2:4], USER) / digest[2:], top / "secret")
+    with pytest.raises(PermissionError):
+        list(backup._read_as(user_of(settings), open_artifacts(settings), digest))
+
+    with as_owner_of(top / "users"), closing(sqlite3.connect(top / "users/hub.sqlite3")) as database:
+        database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)")
+    copy = with_mode(make(top / "backup"), 0o700) / "copy"
+    database_copy.save_database(settings, copy)
+    with closing(sqlite3.connect(copy)) as database:
+        assert database.execute("SELECT x FROM t").fetchall() == [(7,)]
+    (top / "users/hub.sqlite3").unlink()
+    link(top / "users/hub.sqlite3", copy)
+    with pytest.raises(CommandError):
+        database_copy.save_database(settings, copy.with_name("second"))
+
+
+def test_root_sends_the_hub_no_secret_in_place_of_a_token(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = write(top / "roots/hub.toml", f'user = "{USER.pw_name}"\ntoken_folder = "{top / "users"}"')
+    monkeypatch.setenv("COLLEGIUM_CONFIG", str(config))
+    link(top / "users/admin", top / "secret")
+    with pytest.raises(CommandError) as refused:
+        open_hub()
+    assert refused.value.code == "bad_token_file"
+
+
+def test_root_refuses_a_users_path_on_the_command_line(top: Path) -> None:
+    theirs = str(link(top / "users/link", top / "secret"))
+    for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs]):
+        result = CliRunner().invoke(app, command)
+        assert (result.exit_code, "root does not use" in result.stderr) == (2, True)
+    assert inner_cli.main(["status", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
+
+
+def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    theirs = link(top / "users/link", top / "secret")
+    model = make(top / "roots/model")
+    write(model / "config.json", user=USER)
+    monkeypatch.setenv(CA_VARIABLE, str(theirs))
+    for use, error in (
+        (lambda: model_cache.named(str(top / "users"), top / "roots/cache"), BadInput),
+        (lambda: model_cache.named(str(model), top / "roots/cache"), BadInput),
+        (lambda: inner_cli.named_files([f"new={theirs}"], "--adapter", ()), BadInput),
+        (lambda: inputs.object_in(theirs), CommandError),
+        (lambda: open_source(str(top / "users")), ArtifactSourceFailed),
+        (authorities, UnusableAuthorities),
+    ):
+        with pytest.raises(error) as refused:
+            use()
+        assert isinstance(refused.value.__cause__, UnsafePath)
+
+
+def test_root_uses_no_path_through_another_process(top: Path) -> None:
+    # Its owner can make it root's, by running a setuid program, after root has checked the path.
+    with (
+        subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, cwd=top / "roots", user=USER.pw_uid) as process,
+        pytest.raises(UnsafePath),
+    ):
+        privileges.require_delegated(Path(f"/proc/{process.pid}/cwd"), privileges.Account.lookup(USER.pw_uid))
+    require_root_only(Path(f"/proc/self/root{top}/secret"))
+
+
+def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
+    def exempt(name: str, command: click.Command | None) -> Iterator[str]:
+        assert command is not None
+        if isinstance(command, plugins._LazyCommand):
+            command = plugins._load(command._entry)
+        for each in command.params:
+            if isinstance(each.type, click.Path) and not isinstance(each.type, plugins._RootOnlyPath):
+                yield f"{name} {each.name}"
+        if isinstance(command, click.Group):
+            context = click.Context(command)
+            for inner in command.list_commands(context):
+                yield from exempt(name or inner, command.get_command(context, inner))
+
+    assert set(exempt("", get_command(app))) == {
+        *(f"node {name}" for name in ("config", "folder", "spec_file", "new_key_file")),
+        *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "at")),
+        *("local file", "local folder", "projection scratch"),
+    }
+
+
+def test_a_federations_processes_import_nothing_from_the_current_folder(top: Path) -> None:
+    write(top / "users/planted.py", user=USER)
+    environment = federation_environment(1, top)
+    done = subprocess.run([sys.executable, "-m", "planted"], cwd=top / "users", env=environment, check=False)
+    assert done.returncode == 1

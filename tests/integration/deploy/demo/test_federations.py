@@ -1,0 +1,88 @@
+"""The launcher's deployed federations with real processes, of one network."""
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+
+from contracts.digests import ZERO_DIGEST
+from deploy.demo import toy_data
+from deploy.demo.federations import start_hospitals
+from deploy.demo.hospitals import HOSPITALS, write_policies
+from deploy.demo.hosts import Hosts
+from deploy.demo.layout import Layout
+from deploy.demo.supervisor import DaemonDied, Supervisor
+from deploy.demo.system import common_environment
+from deploy.network.node_setup import AUTHORITY, SERVER
+from tests.support.flower_rig import free_port
+from tests.support.local_world import COMMAND
+from tests.support.node_settings import set_settings
+from tests.unit.tier_global.test_node_files import CONFIG
+from tier_local.provisioning.provision import make_all
+
+NETWORK = "east"
+
+
+@pytest.fixture
+def layout(tmp_path: Path) -> Layout:
+    layout = Layout(tmp_path / "run")
+    layout.make()
+    toy_data.build(1, layout.data, [NETWORK], len(HOSPITALS))
+    write_policies(layout, NETWORK, ZERO_DIGEST)
+    return layout
+
+
+@pytest.fixture
+def supervisor(layout: Layout) -> Iterator[Supervisor]:
+    supervisor = Supervisor(layout.logs, common_environment())
+    yield supervisor
+    supervisor.stop()
+
+
+def processes_of(kit: Path) -> list[psutil.Process]:
+    """All processes that name a kit in their command line."""
+    found = []
+    for process in psutil.process_iter():
+        try:
+            if any(Path(argument).is_relative_to(kit) for argument in process.cmdline()):
+                found.append(process)
+        except (psutil.NoSuchProcess, psutil.AccessDenied):
+            continue
+    return found
+
+
+def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
+    layout: Layout, supervisor: Supervisor
+) -> None:
+    make_all(layout.federation(NETWORK), NETWORK, "127.0.0.1", free_port(), [])
+    network = {"name": NETWORK, "environment": "production", "admin_kit": "admin"}
+    sites = [{"name": name} for name in HOSPITALS]
+    set_settings(
+        layout.node_settings(NETWORK),
+        **CONFIG,
+        authority_folder=str(AUTHORITY),
+        network=network | {"sites": sites},
+    )
+    supervisor.launch("east-server", [*COMMAND, "serve", "--kit", layout.network(NETWORK) / SERVER])
+    start_hospitals(supervisor, layout, Hosts(), [NETWORK], layout.folder / "models")
+    assert list(supervisor.processes()) == ["east-server", *(f"east-{name}" for name in HOSPITALS)]
+    supervisor.check()
+
+    hospital = layout.federation(NETWORK) / HOSPITALS[-1]
+    started = supervisor.processes()[f"east-{HOSPITALS[-1]}"]
+    (nvflare,) = [process for process in processes_of(hospital) if process.pid != started]
+    nvflare.kill()
+    supervisor.wait_for(
+        lambda: not {process.pid for process in processes_of(hospital)} <= {started, nvflare.pid},
+        "NVFlare to be started again",
+        60,
+    )
+    os.kill(started, signal.SIGKILL)
+    with pytest.raises(DaemonDied, match=rf"east-{HOSPITALS[-1]} ended with exit code -9; (.|\n)*again"):
+        supervisor.wait_for(lambda: False, "the hospital's end", 60)
+
+    supervisor.stop()
+    assert processes_of(layout.federation(NETWORK) / "server") == []

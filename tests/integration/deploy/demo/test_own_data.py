@@ -1,0 +1,69 @@
+"""The demo's way from people's own file to what its rounds need, and what it shows at the end."""
+
+import json
+from io import StringIO
+from pathlib import Path
+
+import pytest
+from rich.console import Console
+
+from deploy.demo import own_data, random_llama, test_set
+from deploy.demo.commands import Commands
+from deploy.demo.layout import Layout
+from deploy.demo.report import show_answers
+from deploy.demo.system import common_environment
+from tier_local.errors import BadInput
+from tier_local.runners.commands import genesis
+from tier_local.training.records import read_records
+
+
+def write_questions(file: Path, records: int) -> None:
+    words = ["bone", "heart", "skin", "eye", "ear", "lung", "liver", "knee", "hand", "foot"]
+    rows = [
+        {"question": f"{words[n % 10]} {n * 7919}?", "answer": f"{words[n // 10 % 10]} {n * 104729} it is"}
+        for n in range(records)
+    ]
+    file.write_text(json.dumps(rows))
+
+
+def prepare(layout: Layout, file: Path) -> str:
+    random_llama.write(layout.folder / "model")
+    return own_data.prepare(
+        file,
+        columns=(),
+        model=str(layout.folder / "model"),
+        model_cache=layout.folder / "models",
+        seed=1,
+        draft=layout.folder / "draft.json",
+        data=layout.data,
+    )
+
+
+def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
+    layout = Layout(tmp_path / "run")
+    layout.make()
+    write_questions(tmp_path / "questions.json", 150)
+    dealt = prepare(layout, tmp_path / "questions.json")
+    assert "150 records of questions.json" in dealt
+    assert "These are few records" in dealt
+    spec = genesis(layout.folder / "draft.json", layout.folder / "models", layout.task)
+    files = sorted(layout.data.rglob("*.jsonl"))
+    assert len(files) == 17
+    assert sum(len(read_records(file, spec.data)) for file in files) == 150
+
+    tested = test_set.TestSet(Commands(layout.logs, common_environment()), layout, layout.folder / "models")
+    measured = tested.measure("first", layout.genesis, answers=2).result()
+    tested.close()
+    assert (measured.metric, measured.accuracy) == ("loss_nats", None)
+    said = StringIO()
+    show_answers(measured.answers, Console(file=said, width=200))
+    assert "it is" in said.getvalue()
+    assert all("it is" not in log.read_text() for log in layout.logs.iterdir())
+
+
+def test_a_file_that_is_too_small_for_eight_hospitals_is_refused(tmp_path: Path) -> None:
+    layout = Layout(tmp_path / "run")
+    layout.make()
+    write_questions(tmp_path / "questions.json", 30)
+    with pytest.raises(BadInput, match="30 usable records"):
+        prepare(layout, tmp_path / "questions.json")

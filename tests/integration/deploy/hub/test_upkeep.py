@@ -1,0 +1,203 @@
+"""What ends is renewed or announced, and no round is requested that could not be played.
+
+The SuperLink's real answers are in test_global_flower.py, and the whole in tests/deploy.
+"""
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.digests import sha256_digest
+from contracts.protocol.governance_actions import Dismiss
+from deploy.hub import expiry_checks
+from deploy.hub import maintenance as service
+from deploy.hub.certificates import keep_authority
+from deploy.hub.maintenance import Upkeep
+from deploy.hub.superlink_nodes import Registration, SuperLinkNodes
+from orchestrator.common.clock import DAY_S, SystemClock
+from orchestrator.identity.tokens import TokenService
+from orchestrator.rounds.flower.ports import FlowerError
+from orchestrator.settings import Settings
+from tests.integration.orchestrator.test_enrolment import ACCOUNT, FLOWER_KEY, invite, statement
+from tests.support.databases import all_rows
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import NETWORKS
+from tests.support.paths import REPOSITORY
+
+RELAYER = "0x" + "c0" * 20
+
+
+@dataclass
+class Around:
+    """The SuperLink and the relayer's account, and a worker that looks at them."""
+
+    rig: Rig
+    settings: Settings
+    online: set[str] | None = field(default_factory=lambda: {each.address for each in NETWORKS})
+    """None: the SuperLink does not answer."""
+    keys: list[tuple[str, str]] = field(default_factory=list)
+    rounds_of_gas: int = 1000
+    upkeep: Upkeep = field(init=False)
+
+    def nodes(self, _home: Path) -> SuperLinkNodes | None:
+        keys = {key: Registration(id=place, node=node) for place, (node, key) in enumerate(self.keys)}
+        return None if self.online is None else SuperLinkNodes(keys=keys, online=self.online)
+
+    def number(self, _method: str, *_: object) -> int:
+        """The balance, as the chain tells it."""
+        return 7 * expiry_checks.ROUND_GAS * self.rounds_of_gas
+
+    def look(self) -> list[str]:
+        """Look at everything; what /readyz warns of then."""
+        rig = self.rig
+        chain: Any = self
+        self.upkeep = upkeep = Upkeep(self.settings, rig.records, rig.clock, rig.artifacts, chain, RELAYER)
+        rig.worker.reconciler = replace(rig.worker.reconciler, can_play=upkeep.may_request)
+        upkeep.look()
+        return list(rig.anonymous.get("/readyz").json()["warnings"])
+
+
+@pytest.fixture
+def around(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Around]:
+    (tmp_path / "artifacts").mkdir()
+    settings = Settings(
+        flower_home=tmp_path,
+        conductor_token_file=tmp_path / "token",
+        artifact_folder=tmp_path / "artifacts",
+        artifact_limit_bytes=1000,
+    )
+    around = Around(Rig(tmp_path), settings)
+    monkeypatch.setattr(expiry_checks, "gas_price_wei", lambda _chain: 7)
+    monkeypatch.setattr(service, "superlink_nodes", around.nodes)
+    monkeypatch.setattr(service, "register_node", lambda _home, *key: around.keys.append(key))
+    monkeypatch.setattr(service, "unregister_node", lambda _home, place: around.keys.pop(place))
+    yield around
+    around.rig.close()
+
+
+def test_the_conductors_token_is_renewed_and_the_one_at_work_stays_good(
+    around: Around, tmp_path: Path
+) -> None:
+    rig, file, seen = around.rig, tmp_path / "token", []
+    for days in (0, 44, 2):
+        rig.clock.unix_s += days * DAY_S
+        around.look()
+        seen.append(file.read_text().strip())
+    assert seen[0] == seen[1] != seen[2]
+    for token in seen:
+        assert getattr(TokenService(rig.records, rig.clock).authenticate(token), "role", None) == "conductor"
+        assert token not in repr(all_rows(rig.database_url))
+    assert file.stat().st_mode & 0o777 == 0o640
+
+
+def test_a_round_waits_for_conductor_gas_and_nodes_and_says_which(around: Around, tmp_path: Path) -> None:
+    rig, everybody, sound = around.rig, around.online, around.settings
+    around.online = None
+    around.look()
+    rig.start_task()
+
+    def waits_for(words: str) -> None:
+        (warning,) = around.look()
+        assert words in warning
+        for _ in range(3):
+            rig.clock.unix_s += 10
+            rig.worker.reconciler.run_once()
+            rig.turn()
+        assert rig.get("/v1/tasks/1/rounds")["items"] == []
+
+    waits_for("the SuperLink does not answer")
+    around.online = {NETWORKS[0].address, RELAYER}
+    waits_for("1 of these are connected")
+    around.online, around.rounds_of_gas = everybody, 0
+    waits_for(f"pay {RELAYER}")
+    around.rounds_of_gas = 1000
+    around.settings = sound.model_copy(update={"conductor_token_file": tmp_path / "gone" / "token"})
+    waits_for("token cannot be renewed")
+    around.settings = sound
+    assert around.look() == []
+    rig.worker.reconciler.run_once()
+    rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
+
+
+def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(around: Around) -> None:
+    rig = around.rig
+    rig.admit_networks()
+    rig.order_task()
+    rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
+    (warning,) = around.look()
+    assert "0 have approved it" in warning
+    found = rig.get("/v1/overview")
+    assert "approvals" in [each["kind"] for each in found["decisions"]]
+    assert "notice" not in [each["kind"] for each in found["troubles"]]
+
+
+def test_what_ends_is_said_weeks_before(
+    around: Around, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    rig, now_unix_s = around.rig, SystemClock().now_unix_s()
+    keep_authority(authority := tmp_path / "authority.pem")
+    rig.artifacts.put(sha256_digest(bytes(600)), [bytes(600)])
+    around.settings = around.settings.model_copy(update={"ca_file": authority, "artifact_quota_bytes": 2000})
+    rig.clock.unix_s, around.rounds_of_gas = now_unix_s, 29
+    assert [each[:26] for each in around.look()] == [
+        "the room for artifacts may",
+        "the relayer has gas for 29",
+    ]
+
+    rig.clock.unix_s, around.rounds_of_gas = now_unix_s + (3650 - 29 - 61) * DAY_S, 30
+    token = TokenService(rig.records, rig.clock).issue("auditor", "lasts 90 days")
+    assert around.look() == []
+    rig.clock.unix_s += 61 * DAY_S
+    certificate, tokens = around.look()
+    assert certificate.startswith("the authority's certificate ends on")
+    assert "tokens end within 30 days" in tokens
+    assert caplog.messages.count(certificate) == 1
+    figures = rig.anonymous.get("/metrics", headers={"Authorization": f"Bearer {token}"}).text
+    assert 'collegium_warning{subject="certificates"} 1' in figures
+    assert 'collegium_warning{subject="gas"} 0' in figures
+
+
+def test_the_gas_of_a_round_is_not_underrated() -> None:
+    measured = json.loads((REPOSITORY / "contracts" / "evm" / "gas.json").read_text())
+    assert max(measured.values()) <= expiry_checks.ROUND_GAS
+
+
+def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
+    around: Around, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    rig = around.rig
+    rig.post("/v1/enrolments", statement(invite(rig)))
+    rig.index_council()
+    order = rig.post("/v1/enrolments/1/approval", {})["order"]
+    around.look()
+    assert around.keys == []
+    rig.sign_order(rig.get(f"/v1/orders/{order}"))
+    rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
+
+    def refuse(*_: object) -> None:
+        raise FlowerError("no key")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(service, "register_node", refuse)
+        patch.setitem(service._EVERY_S, "nodes", 0)
+        assert around.look() == []
+        around.upkeep.look()
+    assert sum("is not registered" in line for line in caplog.messages) == 1, "not again at once"
+    for _ in range(2):
+        around.look()
+    assert around.keys == [(ACCOUNT, FLOWER_KEY)]
+
+
+def test_a_dismissed_nodes_flower_key_goes_at_once_also_during_a_round(around: Around) -> None:
+    rig, (dismissed, other) = around.rig, (each.address for each in NETWORKS[:2])
+    around.keys += [(dismissed, "a key"), (other, "another"), (RELAYER, "registered by hand")]
+    around.look()
+    rig.start_task(rounds=1)
+    rig.round_in("training")
+    rig.order(Dismiss(node=dismissed))
+    around.look()
+    assert [node for node, _ in around.keys] == [other, RELAYER]

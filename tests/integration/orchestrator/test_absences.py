@@ -1,0 +1,66 @@
+"""Who did not take part in a round: the chain says who, the conductor why, and both in words for people."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.databases import Databases
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import NETWORKS
+
+ABSENCES = "/v1/tasks/1/rounds/1/absences"
+SINCE_UNIX_S = 1_790_000_000
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    rig.start_task()
+    rig.round_in("training")
+    yield rig
+    rig.close()
+
+
+def note(node: str, reason: str) -> dict[str, object]:
+    return {"node": node, "reason": reason, "since_unix_s": SINCE_UNIX_S}
+
+
+def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
+    first, second = rig.get("/v1/tasks/1/rounds/1")["proposers"][:2]
+    notes = {"items": [note(first, "policy_refused"), note(second, "no_answer")]}
+
+    answer = rig.conductor.put(f"{ABSENCES}/training", json=notes)
+
+    assert answer.status_code == 200, answer.text
+    # The other one may still be at work.
+    (told,) = rig.auditor.get(ABSENCES).json()["items"]
+    assert told == answer.json()["items"][0]
+    assert told == {
+        "node": first,
+        "phase": "training",
+        "reason": "policy_refused",
+        "since_unix_s": SINCE_UNIX_S,
+        "why": "a hospital's own policy does not allow this work",
+        "advice": 'The network decides: its operator sees the rule with "collegium node status".',
+    }
+    assert rig.conductor.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
+
+
+def test_only_drawn_nodes_are_noted_once_each(rig: Rig) -> None:
+    state = rig.get("/v1/tasks/1/rounds/1")
+    drawn = state["proposers"][0]
+    outside = next(
+        (each.address for each in NETWORKS if each.address not in (*state["proposers"], *state["voters"])),
+        "0x" + "42" * 20,
+    )
+    for body, status, code in (
+        ([note(outside, "refused")], 403, "not_drawn"),
+        ([note(drawn, "refused"), note(drawn, "no_answer")], 422, "invalid_request"),
+        ([note(drawn, "whatever the node says")], 422, "invalid_request"),
+        ([note(drawn, "refused") | {"why": "<b>"}], 422, "invalid_request"),
+    ):
+        answer = rig.conductor.put(f"{ABSENCES}/training", json={"items": body})
+        assert (answer.status_code, answer.json()["code"]) == (status, code)
+    assert rig.get(ABSENCES) == {"items": []}
+    assert rig.conductor.put("/v1/tasks/1/rounds/9/absences/training", json={"items": []}).status_code == 404

@@ -1,0 +1,324 @@
+"""One behaviour for the chain behind the ports: the double of the other tests, and a real Anvil."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+
+import pytest
+
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.events import (
+    Approved,
+    NodeAdmitted,
+    OrderExecuted,
+    SignerRotated,
+    TaskCancelled,
+    TaskCreated,
+    TaskEnded,
+    TaskPauseChanged,
+)
+from contracts.protocol.governance_actions import (
+    Action,
+    Admit,
+    Cancel,
+    CreateTask,
+    Order,
+    OrderFile,
+    Pause,
+    Unpause,
+)
+from contracts.protocol.messages import Approval, Reveal, Rotation
+from contracts.protocol.signatures import address_of
+from orchestrator.chain.deploy import deploy
+from orchestrator.chain.factory import open_lane, open_reader
+from orchestrator.chain.outbox.rules import replacement_fees
+from orchestrator.chain.ports import (
+    Advance,
+    Book,
+    Call,
+    CallRefused,
+    ChainError,
+    ChainReader,
+    Claim,
+    ExecuteOrder,
+    IndexedEvent,
+    NonceUsed,
+    Refund,
+    RelayApproval,
+    RelayReveal,
+    RelayRotation,
+    RequestRound,
+    TransactionLane,
+    Withdraw,
+)
+from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
+from tests.chain.world import write_key
+from tests.support.orchestrator_chain_double import MEMBERS, ChainDouble, LaneDouble
+from tests.support.orchestrator_rig import COUNCIL_KEYS, DEPLOYMENT, NETWORKS, THRESHOLD, task_terms
+
+TERMS = task_terms()
+SECONDS_TILL_EXPIRY = 10**9
+
+
+@dataclass(frozen=True)
+class Chain:
+    """A chain whose blocks a test makes."""
+
+    reader: ChainReader
+    lane: TransactionLane
+    mine: Callable[[], None]
+    reorganise: Callable[[int], None]
+    set_base_fee: Callable[[int], object]
+    first_block: int
+    deployment: Deployment
+
+    def order(self, action: Action) -> ExecuteOrder:
+        """A new order with enough signatures."""
+        order = Order.draft(action, self.deployment, expiry_unix_s=self.reader.head().timestamp_unix_s + 3600)
+        return ExecuteOrder(OrderFile(order=order).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1]))
+
+    def send(self, *calls: Call) -> None:
+        """Make calls, each in a block of its own."""
+        for call in calls:
+            self.lane.broadcast(self.lane.sign(call, self.lane.next_nonce()))
+            self.mine()
+
+    def effects(self) -> list[IndexedEvent]:
+        """What happened since the deployment, without the orders that caused it."""
+        found = self.reader.events(self.first_block, self.reader.head().number)
+        return [each for each in found if not isinstance(each.event, OrderExecuted)]
+
+
+@pytest.fixture(scope="module")
+def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
+    with running_anvil(tmp_path_factory.mktemp("ports") / "anvil.log") as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def real_chain(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Chain:
+    key, helper = RICH_KEYS[0], address_of(RICH_KEYS[0])
+    deployment = deploy(
+        anvil.rpc_url, key, MEMBERS, THRESHOLD, helper=helper, least_phase_s=1, test_token_holder=helper
+    )
+    reader = open_reader(anvil.rpc_url, deployment)
+    return Chain(
+        reader=reader,
+        lane=open_lane(anvil.rpc_url, deployment, write_key(tmp_path_factory.mktemp("keys") / "key", key)),
+        mine=anvil.mine,
+        reorganise=lambda depth: anvil.ask("anvil_reorg", depth, []),
+        set_base_fee=lambda wei: anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(wei)),
+        first_block=reader.head().number + 1,
+        deployment=deployment,
+    )
+
+
+@pytest.fixture(params=["double", "anvil"])
+def chain(request: pytest.FixtureRequest) -> Iterator[Chain]:
+    if request.param == "anvil":
+        real, running = request.getfixturevalue("real_chain"), request.getfixturevalue("anvil")
+        running.ask("evm_setAutomine", False)
+        with running.undone():
+            yield real
+        return
+    double = ChainDouble()
+    double.mine()
+    set_base_fee = partial(setattr, double, "base_fee_wei")
+    yield Chain(double, LaneDouble(double), double.mine, double.reorganise, set_base_fee, 2, DEPLOYMENT)
+
+
+def admission(index: int) -> Admit:
+    return Admit(node=NETWORKS[index].address, signer=NETWORKS[index].address, group=index + 1)
+
+
+def test_a_transaction_from_signing_to_its_event(chain: Chain) -> None:
+    lane = chain.lane
+    nonce = lane.next_nonce()
+    signed = lane.sign(chain.order(admission(0)), nonce)
+    assert signed.nonce == nonce
+    assert lane.receipt(signed.hash) is None
+    lane.broadcast(signed)
+    assert lane.receipt(signed.hash) is None
+    assert lane.next_nonce() == nonce
+    chain.mine()
+    receipt = lane.receipt(signed.hash)
+    assert receipt is not None
+    assert (receipt.succeeded, receipt.gas_used > 0) == (True, True)
+    assert lane.next_nonce() == nonce + 1
+
+    head = chain.reader.head()
+    assert receipt.block_number == head.number
+    (indexed,) = chain.effects()
+    assert indexed.event == NodeAdmitted(
+        NETWORKS[0].address, NETWORKS[0].address, 1, chain.reader.head().timestamp_unix_s
+    )
+    assert (indexed.block_number, indexed.block_hash) == (head.number, head.hash)
+    assert indexed.transaction_hash == signed.hash
+
+
+def test_broadcasting_twice_is_one_transaction(chain: Chain) -> None:
+    lane = chain.lane
+    signed = lane.sign(chain.order(admission(0)), lane.next_nonce())
+    lane.broadcast(signed)
+    lane.broadcast(signed)
+    chain.mine()
+    lane.broadcast(signed)
+    chain.mine()
+    assert len(chain.effects()) == 1
+
+
+def test_signing_sees_what_waits_in_the_pool(chain: Chain) -> None:
+    lane = chain.lane
+    nonce = lane.next_nonce()
+    lane.broadcast(lane.sign(chain.order(admission(0)), nonce))
+    with pytest.raises(CallRefused, match="NodeKnown"):
+        lane.sign(chain.order(admission(0)), nonce + 1)
+    lane.broadcast(lane.sign(chain.order(CreateTask(terms=TERMS)), nonce + 1))
+    chain.mine()
+    events = [each.event for each in chain.effects()]
+    assert events == [
+        NodeAdmitted(NETWORKS[0].address, NETWORKS[0].address, 1, chain.reader.head().timestamp_unix_s),
+        TaskCreated(1, TERMS.spec_digest, TERMS, chain.reader.head().timestamp_unix_s),
+    ]
+
+
+def test_refusals_carry_the_reason(chain: Chain) -> None:
+    node = NETWORKS[0].address
+    chain.send(
+        chain.order(admission(0)), chain.order(CreateTask(terms=task_terms(gate=chain.deployment.treasury)))
+    )
+    for call, reason in (
+        (RequestRound(1), "NotEnoughSeats"),
+        (RequestRound(7), "TaskUnknown"),
+        (Advance(1), "NoOpenRound"),
+        (chain.order(Unpause(task=1)), "TaskNotPaused"),
+        (Book(1), "NothingToBook"),
+        (Claim(1, 1), "NothingToClaim"),
+        (Refund(1, node), "NothingToRefund"),
+        (Withdraw(1, node), "NothingToWithdraw"),
+    ):
+        with pytest.raises(CallRefused) as refused:
+            chain.lane.sign(call, chain.lane.next_nonce())
+        assert refused.value.reason == reason
+    assert (chain.reader.is_due(1), chain.reader.seats(1)) == (False, ())
+
+
+def test_a_nonce_that_another_transaction_took(chain: Chain) -> None:
+    lane = chain.lane
+    nonce = lane.next_nonce()
+    late, first = lane.sign(chain.order(admission(0)), nonce), lane.sign(chain.order(admission(1)), nonce)
+    lane.broadcast(first)
+    chain.mine()
+    with pytest.raises(NonceUsed):
+        lane.broadcast(late)
+    assert lane.receipt(late.hash) is None
+
+
+def test_the_relayer_sends_what_nodes_signed(chain: Chain) -> None:
+    node = NETWORKS[0].address
+    chain.send(chain.order(admission(0)), chain.order(CreateTask(terms=TERMS)))
+    approval = Approval(
+        node=node,
+        task=1,
+        terms_digest=TERMS.digest,
+        policy_digest=TERMS.spec_digest,
+        nonce=0,
+        expiry_unix_s=chain.reader.head().timestamp_unix_s + SECONDS_TILL_EXPIRY,
+    )
+    call = RelayApproval(approval, approval.sign(chain.deployment.tasks_domain, NETWORKS[0].key))
+    chain.send(call)
+    with pytest.raises(CallRefused, match="InvalidAccountNonce"):
+        chain.send(call)
+    rotation = Rotation(node=node, signer=NETWORKS[1].address, nonce=0, expiry_unix_s=approval.expiry_unix_s)
+    signature = rotation.sign(chain.deployment.registry_domain, NETWORKS[0].key)
+    chain.send(RelayRotation(rotation, signature))
+    found = [each.event for each in chain.effects()]
+    assert found[2:] == [
+        Approved(1, node, TERMS.spec_digest, 0, approval.expiry_unix_s, call.signature),
+        SignerRotated(node, rotation.signer, 0, rotation.expiry_unix_s, signature),
+    ]
+    assert chain.reader.seats(1) == (node,)
+
+
+def test_a_task_is_paused_goes_on_and_ends(chain: Chain) -> None:
+    chain.send(*map(chain.order, (CreateTask(terms=TERMS), Pause(task=1), Unpause(task=1), Cancel(task=1))))
+    assert [each.event for each in chain.effects()[1:]] == [
+        TaskPauseChanged(1, True),
+        TaskPauseChanged(1, False),
+        TaskCancelled(1),
+        TaskEnded(1, chain.reader.head().timestamp_unix_s),
+    ]
+    with pytest.raises(CallRefused, match="TaskOver"):
+        chain.send(chain.order(Pause(task=1)))
+
+
+def test_blocks_link_and_unknown_ones_are_errors(chain: Chain) -> None:
+    chain.mine()
+    chain.mine()
+    head = chain.reader.head()
+    assert chain.reader.block(head.number) == head
+    before = chain.reader.block(head.number - 1)
+    assert head.parent_hash == before.hash
+    assert head.timestamp_unix_s >= before.timestamp_unix_s
+    for ask in (
+        lambda: chain.reader.block(head.number + 50),
+        lambda: chain.reader.events(head.number, head.number + 50),
+    ):
+        with pytest.raises(ChainError):
+            ask()
+
+
+def test_a_reorganisation_takes_events_and_receipts_away(chain: Chain) -> None:
+    chain.mine()
+    lane = chain.lane
+    signed = lane.sign(chain.order(admission(0)), lane.next_nonce())
+    lane.broadcast(signed)
+    chain.mine()
+    before = chain.reader.head()
+    chain.reorganise(1)
+    chain.mine()
+    after = chain.reader.block(before.number)
+    assert after.hash != before.hash
+    events = chain.effects()
+    # A node may put the transaction back into its pool or forget it; the old block's are gone either way.
+    assert all(indexed.block_hash != before.hash for indexed in events)
+    receipt = lane.receipt(signed.hash)
+    assert (receipt is None) == (not events)
+
+
+def test_a_replacement_takes_the_place_of_what_fees_outgrew(chain: Chain) -> None:
+    lane = chain.lane
+    nonce = lane.next_nonce()
+    first = lane.sign(chain.order(admission(0)), nonce)
+    lane.broadcast(first)
+    assert lane.knows(first.hash)
+    chain.set_base_fee(4 * first.fees.most_wei)
+    chain.mine()
+    assert lane.receipt(first.hash) is None
+    fees = replacement_fees(first.fees, lane.market(), 10**15)
+    assert fees is not None
+    second = lane.replacement(first, fees)
+    lane.broadcast(second)
+    chain.mine()
+    receipt = lane.receipt(second.hash)
+    assert receipt is not None
+    assert lane.receipt(first.hash) is None
+    assert chain.reader.block(receipt.block_number).hash == receipt.block_hash
+    assert (lane.next_nonce(), lane.nonce_at(receipt.block_number - 1)) == (nonce + 1, nonce)
+    assert len(chain.effects()) == 1
+
+
+def test_a_batch_of_calls_that_are_all_refused_is_no_transaction(chain: Chain) -> None:
+    reveal = Reveal(
+        node=NETWORKS[0].address,
+        task=1,
+        round=1,
+        context="0x" + "00" * 16,
+        scores_micronats=(),
+        salt="0x" + "00" * 32,
+    )
+    chain.send(chain.order(CreateTask(terms=TERMS)))
+    lane = chain.lane
+    batch = lane.sign_batch([RelayReveal(reveal)] * 2, lane.next_nonce())
+    assert (batch.transaction, batch.taken) == (None, ())
+    assert batch.refused == {0: "WrongPhase", 1: "WrongPhase"}

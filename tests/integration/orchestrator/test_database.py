@@ -1,0 +1,199 @@
+"""The schema, transactions, and what happens to a database in use by many."""
+
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from contracts.protocol.settlement import Fault
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.ports import Advance, RequestRound
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import (
+    ApprovalState,
+    Fine,
+    NodeState,
+    ResultState,
+    TaskState,
+    TreasuryState,
+)
+from orchestrator.common.errors import Conflict, RecordsUnavailable
+from orchestrator.database import DatabaseRecords, engine, open_records, turns
+from orchestrator.database.engine import open_engine, writing
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from tests.support.databases import Databases, SqliteDatabases
+from tests.support.orchestrator_rig import task_terms
+
+pytestmark = pytest.mark.both_databases
+
+NODE = "0x" + "ab" * 20
+OTHER = "0x" + "cd" * 20
+DIGEST = "0x" + "ef" * 32
+MOST_BASE_UNITS = (1 << 256) - 1
+
+
+@pytest.fixture
+def records(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
+    records = open_records(databases.new(tmp_path))
+    yield records
+    records.close()
+
+
+def test_sqlite_is_set_up_for_several_processes(tmp_path: Path) -> None:
+    opened = open_engine(SqliteDatabases().new(tmp_path))
+    with opened.connect() as connection:
+        asked = {
+            name: connection.exec_driver_sql(f"PRAGMA {name}").scalar()
+            for name in ("journal_mode", "foreign_keys", "synchronous")
+        }
+        assert asked == {"journal_mode": "wal", "foreign_keys": 1, "synchronous": 2}
+        assert connection.exec_driver_sql("PRAGMA busy_timeout").scalar() == 10_000
+    with writing(opened).begin() as connection:
+        connection.exec_driver_sql("SELECT 1")
+    with opened.connect() as connection:
+        assert connection.exec_driver_sql("PRAGMA busy_timeout").scalar() == 10_000
+    opened.dispose()
+
+
+def test_a_unit_is_all_or_nothing(records: DatabaseRecords) -> None:
+    def fail_halfway() -> None:
+        with records.write() as unit:
+            unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
+            unit[StreamRepository].append(Announcement("something"), 0)
+            raise RuntimeError
+
+    with pytest.raises(RuntimeError):
+        fail_halfway()
+    with records.read() as unit:
+        assert unit[OutboxRepository].by_key("a") is None
+        assert unit[StreamRepository].last_id() == 0
+
+
+def test_a_reading_unit_changes_nothing(records: DatabaseRecords) -> None:
+    with records.read() as unit:
+        unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
+    with records.read() as unit:
+        assert unit[OutboxRepository].by_key("a") is None
+
+
+def test_a_key_is_taken_once(records: DatabaseRecords) -> None:
+    with records.write() as unit:
+        unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
+    with pytest.raises(Conflict), records.write() as unit:
+        unit[OutboxRepository].add("a", Advance(1), 1, 0)
+
+
+def test_amounts_of_256_bits_survive(records: DatabaseRecords) -> None:
+    group, terms = (1 << 64) - 1, task_terms()
+    money = TreasuryState(funded=MOST_BASE_UNITS, claimed={group: MOST_BASE_UNITS - 1})
+    state = TaskState(1, terms, terms.genesis_digest, points={group: -1}, treasury=money)
+    with records.write() as unit:
+        unit[ProjectionRepository].save(state)
+    with records.read() as unit:
+        assert unit[ProjectionRepository].task(1) == state
+
+
+def test_the_newest_faults_are_by_block_and_not_by_task(records: DatabaseRecords) -> None:
+    older = ResultState(2, 1, NODE, 1, 0, Fault.BROKEN, Fine(MOST_BASE_UNITS, 9), changed_block=1)
+    newer = replace(older, task=1, changed_block=2)
+    with records.write() as unit:
+        unit[ProjectionRepository].save(older, newer, replace(newer, round=2, points=5, fault=Fault.NONE))
+    with records.read() as unit:
+        assert unit[ProjectionRepository].newest_faults(9) == [newer, older]
+        assert unit[ProjectionRepository].newest_faults(1) == [newer]
+        assert unit[ProjectionRepository].newest_faults(9, task=2) == [older]
+
+
+def test_a_rewind_takes_back_versions_and_what_they_are_found_by(records: DatabaseRecords) -> None:
+    first, second, third = (
+        ApprovalState(1, NODE, f"policy {n}", DIGEST, block) for n, block in enumerate((5, 6, 6))
+    )
+    other = ApprovalState(10, OTHER, "another policy", DIGEST, 5)
+    with records.write() as unit:
+        unit[ProjectionRepository].save(first, other, second, third)
+        assert unit[ProjectionRepository].approvals(1) == {NODE: third}
+        assert unit[ProjectionRepository].approved_policies(NODE) == {"policy 0", "policy 1", "policy 2"}
+        unit[ProjectionRepository].rewind(5)
+        assert unit[ProjectionRepository].approvals(1) == {NODE: first}
+        assert unit[ProjectionRepository].approved_policies(NODE) == {"policy 0"}
+        unit[ProjectionRepository].rewind(4)
+        assert list(unit[ProjectionRepository].rows()) == []
+
+
+def test_a_document_of_another_version_says_how_it_is_mended(records: DatabaseRecords) -> None:
+    with records.write() as unit:
+        unit[ProjectionRepository].save(NodeState(NODE, NODE, 1))
+        (row,) = unit[ProjectionRepository].rows()
+        unit[ProjectionRepository].replace([replace(row, values={**row.values, "body": "{}"})])
+    with pytest.raises(RecordsUnavailable, match="collegium projection rebuild"), records.read() as unit:
+        unit[ProjectionRepository].nodes()
+
+
+def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> None:
+    url = SqliteDatabases().new(tmp_path)
+    busy, other = open_records(url), open_records(url)
+    stop = threading.Event()
+
+    def keep_writing() -> int:
+        written = 0
+        while not stop.is_set():
+            with busy.write() as unit:
+                unit[StreamRepository].append(Announcement("busy"), 0)
+            written += 1
+        return written
+
+    with ThreadPoolExecutor(8) as threads:
+        writers = [threads.submit(keep_writing) for _ in range(8)]
+        try:
+            for _ in range(20):
+                with other.write() as unit:
+                    unit[StreamRepository].append(Announcement("other"), 0)
+        finally:
+            stop.set()
+        of_busy = sum(writer.result() for writer in writers)
+    busy.close()
+    other.close()
+    # Eight threads are one process; of nine equal writers the others would have had eight writes to each.
+    assert of_busy < 20 * 8
+
+
+def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    url = SqliteDatabases().new(tmp_path)
+    monkeypatch.setattr(engine, "LONGEST_WAIT_S", 0.05)
+    monkeypatch.setattr(turns, "LONGEST_WAIT_S", 0.05)
+    one, other = open_records(url), open_records(url)
+    with one.write() as unit:
+        unit[StreamRepository].append(Announcement("first"), 0)
+        for records in (one, other):
+            with pytest.raises(RecordsUnavailable), records.write() as second:
+                second[StreamRepository].last_id()
+    with other.write() as unit:
+        unit[StreamRepository].append(Announcement("free again"), 0)
+    one.close()
+    other.close()
+
+
+def test_many_writers_wait_for_one_another(records: DatabaseRecords) -> None:
+    def append(number: int) -> None:
+        with records.write() as unit:
+            # Reads first, then writes: without the lock taken at the start this would fail under contention.
+            unit[StreamRepository].last_id()
+            unit[StreamRepository].append(Announcement("n", facts={"number": number}), 0)
+
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(append, range(40)))
+    with records.read() as unit:
+        lines = unit[StreamRepository].after(0, 100)
+    assert [line.id for line in lines] == list(range(1, 41))
+    assert sorted(line.announcement.facts["number"] for line in lines) == list(range(40))
+
+
+def test_a_database_without_tables_is_unavailable(tmp_path: Path, databases: Databases) -> None:
+    records = open_records(databases.empty(tmp_path))
+    with pytest.raises(RecordsUnavailable), records.read() as unit:
+        unit[ProjectionRepository].nodes()
+    records.close()

@@ -1,0 +1,269 @@
+"""Nobody holds the hub up: what takes too long is ended, streams that are read go on."""
+
+import gc
+import json
+import os
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from fastapi import FastAPI
+
+from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.common.errors import NotFound
+from orchestrator.database import Unit
+from orchestrator.events import feed
+from orchestrator.events.feed import EventFeed
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.governance.council.service import OrderService
+from orchestrator.identity.tokens import TokenService
+from orchestrator.web.access.concurrency_limiter import MOST_OF_ONE
+from orchestrator.web.deadlines import DeadlineMiddleware
+from orchestrator.web.idempotency.service import RUNNING_S
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import NETWORKS
+from tests.support.orchestrator_server import serving
+
+REQUEST_DEADLINE_S = 1.0
+IDLE_DEADLINE_S = 1.0
+DEADLINE_S = 60.0
+ARTIFACT_BYTES = 64 << 20
+"""More than the buffers of two sockets hold."""
+
+
+def shorten(app: FastAPI) -> None:
+    for middleware in app.user_middleware:
+        if middleware.cls is DeadlineMiddleware:
+            middleware.kwargs |= {
+                "request_deadline_s": REQUEST_DEADLINE_S,
+                "idle_deadline_s": IDLE_DEADLINE_S,
+            }
+
+
+@pytest.fixture
+def rig(tmp_path: Path) -> Iterator[Rig]:
+    rig = Rig(tmp_path, prepare=shorten)
+    yield rig
+    rig.close()
+
+
+@pytest.fixture
+def url(rig: Rig) -> Iterator[str]:
+    with serving(rig) as url:
+        yield url
+
+
+def eventually(look: Callable[[], bool]) -> None:
+    deadline_s = time.monotonic() + DEADLINE_S
+    while not look():
+        assert time.monotonic() < deadline_s, "it did not happen in time"
+        time.sleep(0.02)
+
+
+@contextmanager
+def never_reading(url: str, rig: Rig, path: str) -> Iterator[socket.socket]:
+    """Somebody who asks for something and reads nothing of it."""
+    host, _, port = url.removeprefix("http://").rpartition(":")
+    with socket.socket() as connection:
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        connection.connect((host, int(port)))
+        token = rig.conductor.headers["Authorization"]
+        connection.sendall(f"GET {path} HTTP/1.1\r\nHost: hub\r\nAuthorization: {token}\r\n\r\n".encode())
+        yield connection
+
+
+def is_open(file: Path) -> bool:
+    """Whether this process has a file open."""
+    descriptors = Path("/proc/self/fd")
+    for descriptor in descriptors.iterdir():
+        try:
+            if os.readlink(descriptor) == str(file):
+                return True
+        except OSError:
+            continue
+    return False
+
+
+def large_artifact(rig: Rig) -> tuple[str, Path]:
+    digest = rig.put(b"it will be large")
+    file = rig.artifacts._path(digest)
+    file.chmod(0o600)
+    os.truncate(file, ARTIFACT_BYTES)
+    return digest, file
+
+
+def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
+    rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    go_on = threading.Event()
+    real = task_of_unit
+
+    def hanging(unit: Unit, task: int) -> Any:
+        assert go_on.wait(DEADLINE_S)
+        return real(unit, task)
+
+    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", hanging)
+    with httpx.Client(base_url=url, headers=rig.conductor.headers, timeout=DEADLINE_S) as client:
+        try:
+            answer = client.get("/v1/tasks/1")
+            assert client.get("/v1/tasks").status_code == 200
+        finally:
+            go_on.set()
+    assert (answer.status_code, answer.json()["code"]) == (503, "deadline_exceeded")
+    assert answer.headers["content-type"] == "application/problem+json"
+    assert answer.headers["x-correlation-id"] == answer.json()["correlation_id"]
+    assert answer.headers["x-content-type-options"] == "nosniff"
+
+
+def test_who_asks_again_after_the_deadline_has_no_more_at_work(
+    rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    at_work, go_on = [], threading.Event()
+
+    def hanging(_: Unit, node: str) -> Any:
+        at_work.append(node)
+        assert go_on.wait(DEADLINE_S)
+        raise NotFound(node)
+
+    monkeypatch.setattr("orchestrator.governance.members.routes.node_of_unit", hanging)
+    node = NETWORKS[0].address
+    headers, most = rig.operator(node).headers, MOST_OF_ONE["operator"]
+
+    def ask(_: int) -> int:
+        return httpx.get(f"{url}/v1/nodes/{node}", headers=headers, timeout=DEADLINE_S).status_code
+
+    with ThreadPoolExecutor(most) as threads:
+        try:
+            assert set(threads.map(ask, range(2 * most))) == {503}
+            assert len(at_work) == most
+        finally:
+            go_on.set()
+    eventually(lambda: ask(0) == 404)
+
+
+def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
+    rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    go_on, errors = threading.Event(), {1: NotFound("a refusal"), 2: ZeroDivisionError("an error")}
+
+    def failing(_: Unit, task: int) -> Any:
+        assert go_on.wait(DEADLINE_S)
+        raise errors[task]
+
+    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", failing)
+    try:
+        for task in errors:
+            answer = httpx.get(f"{url}/v1/tasks/{task}", headers=rig.conductor.headers, timeout=DEADLINE_S)
+            assert answer.status_code == 503
+    finally:
+        go_on.set()
+    eventually(lambda: "an error" in caplog.text)
+    gc.collect()
+    assert "a refusal" not in caplog.text
+
+
+def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    go_on, done = threading.Event(), threading.Event()
+    real = OrderService.admit
+
+    def slow(*arguments: Any) -> Any:
+        assert go_on.wait(DEADLINE_S)
+        try:
+            return real(*arguments)
+        finally:
+            done.set()
+
+    monkeypatch.setattr(OrderService, "admit", slow)
+    address = NETWORKS[0].address
+    body = {"node": address, "signer": address, "group": 1, "name": "aurora"}
+    headers = {**rig.admin.headers, "Idempotency-Key": "k"}
+    with httpx.Client(base_url=url, headers=headers, timeout=DEADLINE_S) as client:
+        assert client.post("/v1/nodes", json=body).status_code == 503
+        assert client.post("/v1/nodes", json=body).json()["code"] == "request_still_running"
+        go_on.set()
+        assert done.wait(DEADLINE_S)
+        eventually(lambda: client.post("/v1/nodes", json=body).status_code == 202)
+        again = client.post("/v1/nodes", json=body)
+        assert again.headers["idempotency-replayed"] == "true"
+        assert rig.get("/v1/orders")["items"] == [again.json()]
+
+
+def test_a_secret_that_was_made_late_is_not_made_twice(
+    rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    go_on = threading.Event()
+    real = TokenService.create
+
+    def slow(*arguments: Any) -> Any:
+        assert go_on.wait(DEADLINE_S)
+        return real(*arguments)
+
+    monkeypatch.setattr(TokenService, "create", slow)
+    before = len(rig.get("/v1/tokens")["items"])
+    body, headers = {"name": "export", "role": "auditor"}, {**rig.admin.headers, "Idempotency-Key": "k"}
+    with httpx.Client(base_url=url, headers=headers, timeout=DEADLINE_S) as client:
+        assert client.post("/v1/tokens", json=body).status_code == 503
+        go_on.set()
+        eventually(lambda: client.post("/v1/tokens", json=body).json()["code"] == "answer_not_kept")
+    rig.clock.unix_s += RUNNING_S
+    answer = rig.admin.post("/v1/tokens", json=body, headers=headers)
+    assert (answer.status_code, answer.json()["code"]) == (409, "answer_not_kept")
+    assert len(rig.get("/v1/tokens")["items"]) == before + 1
+
+
+def test_a_download_that_nobody_reads_is_ended(rig: Rig, url: str) -> None:
+    digest, file = large_artifact(rig)
+    with never_reading(url, rig, f"/v1/artifacts/{digest}"):
+        eventually(lambda: is_open(file))
+        eventually(lambda: not is_open(file))
+
+
+def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -> None:
+    digest, _ = large_artifact(rig)
+    started_s, read_bytes = time.monotonic(), 0
+    with (
+        httpx.Client(base_url=url, headers=rig.conductor.headers, timeout=DEADLINE_S) as client,
+        client.stream("GET", f"/v1/artifacts/{digest}") as answer,
+    ):
+        for piece in answer.iter_raw(1 << 20):
+            read_bytes += len(piece)
+            # Evenly spread over more than a request may take.
+            due_s = started_s + 2 * REQUEST_DEADLINE_S * read_bytes / ARTIFACT_BYTES
+            eventually(lambda due_s=due_s: time.monotonic() >= due_s)  # type: ignore[misc]
+    assert read_bytes == ARTIFACT_BYTES
+    assert time.monotonic() - started_s > REQUEST_DEADLINE_S
+
+
+def test_a_stream_of_events_that_nobody_reads_is_ended(rig: Rig, url: str) -> None:
+    with rig.records.write() as unit:
+        for _ in range(4_000):
+            unit[StreamRepository].append(Announcement("round.training", facts={"text": "x" * 4_000}), 0)
+    followers = rig.app.state.services[EventFeed]
+    with never_reading(url, rig, "/v1/events?after=0") as connection:
+        # Looked at, and not taken out: it has begun.
+        assert connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 200"
+        eventually(lambda: followers.followers == 0)
+
+
+def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(feed, "_HEARTBEAT_S", 0.2)
+    started_s = time.monotonic()
+    with (
+        httpx.Client(base_url=url, headers=rig.conductor.headers, timeout=DEADLINE_S) as client,
+        client.stream("GET", "/v1/events") as answer,
+    ):
+        lines = answer.iter_lines()
+        while time.monotonic() - started_s < 2 * REQUEST_DEADLINE_S:
+            assert next(lines) in ("id: 0", "", ": still here")
+        with rig.records.write() as unit:
+            unit[StreamRepository].append(Announcement("round.training"), 0)
+        data = next(line for line in lines if line.startswith("data: "))
+    assert json.loads(data.removeprefix("data: "))["kind"] == "round.training"

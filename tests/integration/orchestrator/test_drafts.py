@@ -1,0 +1,186 @@
+"""Offers, and tasks that an admin drafts at the hub."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.adapter.manifest import MOMENTUM_PREFIX
+from contracts.digests import sha256_digest
+from contracts.task import TaskSpec
+from contracts.task.parent import read_parent
+from orchestrator.artifacts.checks import stored_spec
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.common.errors import Unavailable
+from orchestrator.governance.drafts import service
+from orchestrator.governance.members.tables import Withdrawal
+from orchestrator.governance.members.withdrawals import withdrawals_touching
+from orchestrator.tasks.queries import SpecRepository, TaskHeading
+from tests.integration.orchestrator.test_retention import age, retention
+from tests.support.databases import Databases, statements
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import GENESIS, NETWORKS, adapter, task_spec, tensors, terms_of
+from tests.support.task_specs import changed
+
+TEMPLATE = task_spec("template")
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    yield rig
+    rig.close()
+
+
+def offer(rig: Rig, spec: TaskSpec = TEMPLATE) -> Any:
+    rig.put(GENESIS)
+    return rig.admin.put(f"/v1/offers/{rig.put(spec.canonical_bytes())}")
+
+
+def offered(rig: Rig) -> list[str]:
+    return [each["offer"] for each in rig.get("/v1/offers")["items"]]
+
+
+def fault_of(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
+    fault, refusal = rig.post("/v1/drafts/preview", draft)["fault"], rig.admin.post("/v1/drafts", json=draft)
+    assert (refusal.status_code, refusal.json()["code"]) == (422, "invalid_draft")
+    assert refusal.json()["detail"].startswith(f"{fault['field']}: ")
+    return fault["field"], fault["code"]
+
+
+def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
+    rig.admit_networks()
+    asked = sorted(network.address for network in NETWORKS[:3])
+    draft = {
+        "name": "wards",
+        "purpose": "Suggests a ward.",
+        "offer": offer(rig).json()["offer"],
+        "example_text": "A rash.",
+        "example_answer": "Skin.",
+        "asked": [node.lower() for node in asked],
+    }
+    before = rig.artifacts.usage(), rig.get("/v1/audit")
+    preview = rig.post("/v1/drafts/preview", draft)
+    assert (rig.artifacts.usage(), rig.get("/v1/audit")) == before
+    assert preview["fault"] is None
+    assert preview["example"] == [
+        {"text": "A rash.", "is_learnt": False},
+        {"text": "Skin.", "is_learnt": True},
+    ]
+
+    order = rig.post("/v1/drafts", draft)
+    assert rig.post("/v1/drafts", draft) == order
+    assert fault_of(rig, draft | {"rounds": 3}) == ("name", "taken")
+    rig.sign_order(order)
+    (task,) = rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
+    assert task["terms"] == preview["terms"]
+    assert rig.get(f"/v1/artifacts/{task['spec_digest']}") == preview["spec"]
+    assert (task["name"], task["purpose"], task["asked"]) == ("wards", "Suggests a ward.", asked)
+    assert fault_of(rig, draft) == ("name", "taken")
+    assert offered(rig) == [TEMPLATE.digest]
+    again = rig.get("/v1/tasks/1/draft")
+    assert (again["name"], again["asked"]) == ("wards-2", asked)
+    assert rig.post("/v1/drafts/preview", again)["fault"] is None
+
+
+def test_the_name_of_a_discarded_order_is_free(rig: Rig) -> None:
+    rig.admit_networks()
+    draft = {"name": "wards", "offer": offer(rig).json()["offer"]}
+    rig.admin.delete(f"/v1/orders/{rig.post('/v1/drafts', draft)['order']}")
+    assert rig.post("/v1/drafts", draft | {"steps": 2})["status"] == "waiting"
+
+
+def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
+    rig.turn()
+    rig.put(TEMPLATE.canonical_bytes())
+    assert rig.admin.put(f"/v1/offers/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
+    assert fault_of(rig, {"name": "wards", "offer": TEMPLATE.digest}) == ("offer", "unknown")
+    offer(rig)
+    age(rig, 31)
+    assert retention(rig).sweep() == []
+    assert [rig.admin.delete(f"/v1/offers/{TEMPLATE.digest}").status_code for _ in range(2)] == [204, 404]
+    assert set(retention(rig).sweep()) == {TEMPLATE.digest, TEMPLATE.genesis_digest}
+
+
+def test_offers_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "MOST_OFFERS", 1)
+    assert [offer(rig, spec).status_code for spec in (TEMPLATE, task_spec("more"), TEMPLATE)] == [
+        200,
+        409,
+        200,
+    ]
+
+
+def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rig.put(GENESIS)
+    specs = [changed(task_spec(name), purpose=f"For {name}.") for name in ("one", "two")]
+    for spec in specs:
+        rig.put(spec.canonical_bytes())
+        rig.post("/v1/tasks", {"name": spec.name, "terms": terms_of(spec)})
+
+    def away(*_: object) -> bytes:
+        raise Unavailable("the bucket does not answer")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(rig.artifacts, "read", away)
+        rig.turn()
+    assert offered(rig) == []
+    rig.turn()
+    assert len(offered(rig)) == 1
+    with rig.records.read() as unit, statements(rig.records) as sent:
+        headings = unit[SpecRepository].headings([TEMPLATE.digest, *(spec.digest for spec in specs)])
+    assert list(headings.values()) == [
+        TaskHeading(),
+        TaskHeading("one", "For one."),
+        TaskHeading("two", "For two."),
+    ]
+    assert len([each for each in sent if "SELECT" in str(each)]) == 1
+
+
+def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
+    rig.start_task(rounds=1)
+    model = rig.play_round()["aggregate_digest"]
+    draft = rig.get("/v1/tasks/1/draft")
+    assert rig.post("/v1/drafts/preview", draft | {"start_from": model})["terms"]["genesis_digest"] == model
+    assert fault_of(rig, draft | {"start_from": rig.put(adapter(5.0))}) == ("start_from", "unknown")
+    other = changed(
+        TEMPLATE, adapter={"method": "lora", "rank": 1, "alpha": 2, "modules": ["q_proj"], "blocks": [0]}
+    )
+    offer(rig, other)
+    assert fault_of(rig, draft | {"start_from": model, "offer": other.digest}) == (
+        "start_from",
+        "other_layout",
+    )
+
+    # The same task as if it had had an outer optimiser.
+    optimiser = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
+    source = changed(task_spec(), outer_optimiser=optimiser)
+    momentum = {MOMENTUM_PREFIX + name: tensor for name, tensor in tensors(3.0).items()}
+    model = rig.put(source.parent_manifest.encode(tensors(7.0) | momentum))
+    rig.put(source.canonical_bytes())
+    with rig.records.write() as unit:
+        chain = unit[ProjectionRepository]
+        (task,), (first,) = chain.tasks(), chain.final_rounds(1)
+        terms = task.terms.model_copy(update={"spec_digest": source.digest})
+        chain.save(replace(task, task=2, terms=terms), replace(first, task=2, aggregate_digest=model))
+    order = rig.post("/v1/drafts", rig.get("/v1/tasks/2/draft") | {"start_from": model})
+    spec = stored_spec(rig.artifacts, order["file"]["order"]["action"]["terms"]["spec_digest"])
+    assert (spec.genesis_digest, spec.outer_optimiser.name) == (sha256_digest(adapter(7.0)), "momentum")
+    with rig.records.write() as unit:
+        # Although its first adapter has other bytes, the new task follows from what that model follows from.
+        continued = terms.model_copy(
+            update={"spec_digest": spec.digest, "genesis_digest": spec.genesis_digest}
+        )
+        unit[ProjectionRepository].save(replace(task, task=3, terms=continued))
+        unit.add(Withdrawal(first.proposals[0].node, 2, 1, 1, 0))
+    with rig.records.read() as unit:
+        (found,) = withdrawals_touching(unit, task=3)
+    assert [(each.task, each.round) for each in found.models] == [(2, 1), (3, 0)]
+    assert (
+        read_parent(spec, spec.genesis_digest, rig.artifacts.read(spec.genesis_digest, 1 << 16)).momentum
+        is None
+    )

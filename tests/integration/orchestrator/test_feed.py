@@ -1,0 +1,263 @@
+"""The feed: everybody gets everything in order, from memory or from the database, whoever came when."""
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TypeVar
+
+import pytest
+
+from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
+from orchestrator.database import DatabaseRecords
+from orchestrator.events import feed as feed_module
+from orchestrator.events.feed import EventFeed
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement, StreamEvent
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.access.rate_limiter import Pace
+from tests.support.databases import Databases, open_quick_records
+
+DEADLINE_S = 60.0
+READER = Principal("reader", "conductor", 1 << 40, token=1)
+
+
+@dataclass
+class Setting:
+    """A database and a feed over it."""
+
+    records: DatabaseRecords
+    feed: EventFeed
+
+    def happen(self, count: int = 1) -> None:
+        for _ in range(count):
+            with self.records.write() as unit:
+                unit[StreamRepository].append(Announcement("round.final"), 0)
+
+
+@pytest.fixture
+def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
+    records = open_quick_records(databases.new(tmp_path))
+    yield Setting(records, EventFeed(records, lambda principals: principals))
+    records.close()
+
+
+async def read(feed: EventFeed, after: int, count: int) -> list[int]:
+    """The numbers of the first events."""
+    got: list[int] = []
+    follower = feed.follow(after, READER)
+    async for events in follower:
+        got += [event.id for event in events]
+        if len(got) >= count:
+            break
+    await follower.aclose()  # type: ignore[attr-defined]
+    return got
+
+
+Result = TypeVar("Result")
+
+
+def run(work: Callable[[], Awaitable[Result]]) -> Result:
+    async def within() -> Result:
+        async with asyncio.timeout(DEADLINE_S):
+            return await work()
+
+    return asyncio.run(within())
+
+
+def test_followers_from_everywhere_get_everything_in_order(setting: Setting) -> None:
+    setting.happen(300)
+
+    async def work() -> list[list[int]]:
+        followers = [
+            asyncio.create_task(read(setting.feed, after, 700 - after)) for after in (0, 150, 300, 0)
+        ]
+        for _ in range(40):
+            await asyncio.to_thread(setting.happen, 10)
+        # One that comes late is served from the database first.
+        followers.append(asyncio.create_task(read(setting.feed, 10, 690)))
+        return await asyncio.gather(*followers)
+
+    starts = (0, 150, 300, 0, 10)
+    assert run(work) == [list(range(start + 1, 701)) for start in starts]
+    assert setting.feed.followers == 0
+
+
+def test_more_than_memory_holds_comes_from_the_database(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    setting.feed._newest = type(setting.feed._newest)(maxlen=5)
+
+    async def work() -> list[int]:
+        fast = asyncio.create_task(read(setting.feed, 0, 50))
+        slow = setting.feed.follow(0, READER)
+        await asyncio.to_thread(setting.happen, 3)
+        await anext(slow)
+        got = [event.id for event in await anext(slow)]
+        await asyncio.to_thread(setting.happen, 47)
+        await fast
+        while len(got) < 50:
+            got += [event.id for event in await anext(slow)]
+        await slow.aclose()  # type: ignore[attr-defined]
+        return got
+
+    assert run(work) == list(range(1, 51))
+
+
+def test_from_now_on(setting: Setting) -> None:
+    setting.happen(5)
+
+    async def work() -> list[int]:
+        now = await asyncio.to_thread(setting.feed.last_event_id)
+        follower = asyncio.create_task(read(setting.feed, now, 2))
+        while setting.feed._looked_to is None:
+            await asyncio.sleep(0)
+        await asyncio.to_thread(setting.happen, 2)
+        return await follower
+
+    assert run(work) == [6, 7]
+
+
+def test_a_number_from_the_future_harms_nobody(setting: Setting) -> None:
+    async def work() -> list[int]:
+        ahead = asyncio.create_task(read(setting.feed, 1 << 40, 1))
+        other = asyncio.create_task(read(setting.feed, 0, 2))
+        await asyncio.to_thread(setting.happen, 2)
+        got = await other
+        ahead.cancel()
+        return got
+
+    assert run(work) == [1, 2]
+
+
+def test_a_database_that_is_away_for_a_while(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work() -> list[int]:
+        follower = asyncio.create_task(read(setting.feed, 0, 1))
+        while setting.feed._looked_to is None:
+            await asyncio.sleep(0)
+        asked = asyncio.Event()
+        loop = asyncio.get_running_loop()
+
+        def away(*_: object) -> None:
+            loop.call_soon_threadsafe(asked.set)
+            raise RecordsUnavailable("away")
+
+        with monkeypatch.context() as patched:
+            patched.setattr(EventFeed, "events_after", away)
+            await asked.wait()
+        await asyncio.to_thread(setting.happen)
+        return await follower
+
+    assert run(work) == [1]
+
+
+def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.05)
+
+    async def work() -> list[int]:
+        follower = asyncio.create_task(read(setting.feed, 0, 1))
+        while setting.feed._looked_to is None:
+            await asyncio.sleep(0)
+        assert setting.feed._looking is not None
+
+        with monkeypatch.context() as patched:
+
+            def broken(*_: object) -> None:
+                # Once: who follows may look for itself before this test goes on.
+                patched.undo()
+                raise ZeroDivisionError
+
+            patched.setattr(EventFeed, "events_after", broken)
+            await asyncio.wait([setting.feed._looking])
+        await asyncio.to_thread(setting.happen)
+        return await follower
+
+    assert run(work) == [1]
+
+
+def test_signs_of_life_and_room(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.01)
+    setting.feed.most_followers = 1
+
+    async def work() -> None:
+        follower = setting.feed.follow(0, READER)
+        assert [await anext(follower), await anext(follower)] == [(), ()]
+        with pytest.raises(Unavailable):
+            await anext(setting.feed.follow(0, READER))
+        await follower.aclose()  # type: ignore[attr-defined]
+        assert setting.feed.followers == 0
+        assert setting.feed._looking is None
+
+    run(work)
+
+
+def test_one_member_follows_a_bounded_number_of_times(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(feed_module.MOST_OF_ONE, "operator", 2)
+    setting.happen(1)
+    node, other = "0x" + "11" * 20, "0x" + "22" * 20
+
+    async def work() -> int:
+        # Whatever its tokens are called.
+        mine = [Principal(f"token {number}", "operator", 1 << 40, node, token=number) for number in range(5)]
+        streams = [setting.feed.follow(0, each) for each in mine]
+        got = await asyncio.gather(*(anext(stream) for stream in streams), return_exceptions=True)
+        assert sum(isinstance(each, TooManyRequests) for each in got) == 3
+        await streams[0].aclose()
+        for principal in (mine[0], Principal("other", "operator", 1 << 40, other, token=9)):
+            streams.append(setting.feed.follow(0, principal))
+            await anext(streams[-1])
+        for stream in streams:
+            await stream.aclose()
+        return got.count(())
+
+    assert run(work) == 2
+
+
+def test_the_past_is_read_by_one_thread_at_a_time(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Eight threads of one member made everybody else's requests take fifty times as long."""
+    setting.happen(3)
+    two_at_work, together = threading.Barrier(2), list[int]()
+    events_after = EventFeed.events_after
+
+    def met(feed: EventFeed, last_id: int, limit: int) -> tuple[StreamEvent, ...]:
+        if last_id == 0:
+            with suppress(threading.BrokenBarrierError):
+                together.append(two_at_work.wait(0.05))
+            two_at_work.reset()
+        return events_after(feed, last_id, limit)
+
+    monkeypatch.setattr(EventFeed, "events_after", met)
+
+    async def work() -> list[list[int]]:
+        return await asyncio.gather(*(read(setting.feed, 0, 3) for _ in range(4)))
+
+    assert run(work) == [[1, 2, 3]] * 4
+    assert not together
+
+
+def test_who_reads_the_past_again_and_again_waits(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And nobody else."""
+    setting.feed._past = Pace(2, 1000.0)
+    monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 5.0)
+    setting.happen(1)
+
+    async def work() -> list[bool]:
+        async def is_told(principal: Principal) -> bool:
+            stream = setting.feed.follow(0, principal)
+            try:
+                async with asyncio.timeout(1.0):
+                    await anext(stream)
+                    return bool(await anext(stream))
+            except TimeoutError:
+                return False
+            finally:
+                await stream.aclose()  # type: ignore[attr-defined]
+
+        again = [await is_told(READER) for _ in range(3)]
+        return [*again, await is_told(replace(READER, name="another"))]
+
+    assert run(work) == [True, True, False, True]

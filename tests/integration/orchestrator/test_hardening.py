@@ -1,0 +1,161 @@
+"""Headers on everything, and settings that a production hub refuses."""
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from fastapi.testclient import TestClient
+
+from orchestrator.app import create_app
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.hardening import weaknesses
+from orchestrator.options import AppOptions
+from orchestrator.settings import Settings, SettingsError
+from orchestrator.web.headers import USUAL_HEADERS
+from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
+
+WEBHOOK_KEY = "0f1e2d3c4b5a69788796a5b4c3d2e1f00112233445566778899aabbccddeeff0"
+
+
+@pytest.fixture
+def rig(tmp_path: Path) -> Iterator[Rig]:
+    rig = Rig(tmp_path)
+    yield rig
+    rig.close()
+
+
+def client_of(rig: Rig, options: AppOptions, like: TestClient | None = None) -> TestClient:
+    app = create_app(rig.records, rig.artifacts, DEPLOYMENT, rig.clock, options=options)
+    client = TestClient(app, base_url=options.public_url, follow_redirects=False)
+    if like is not None:
+        client.headers["Authorization"] = like.headers["Authorization"]
+    return client
+
+
+@pytest.mark.parametrize(
+    "path", ["/healthz", "/v1/tasks", "/v1/nothing", "/", "/login", "/nothing", "/static/theme.js", "/readyz"]
+)
+def test_every_answer_carries_the_headers(rig: Rig, path: str) -> None:
+    for public_url, is_https in (("http://hub.test", False), ("https://hub.test", True)):
+        answer = client_of(rig, AppOptions(public_url)).get(path)
+        for name in USUAL_HEADERS:
+            assert answer.headers[name], name
+        policy = answer.headers["content-security-policy"]
+        assert "default-src 'none'" in policy
+        assert "frame-ancestors 'none'" in policy
+        assert "unsafe" not in policy
+        assert answer.headers["x-content-type-options"] == "nosniff"
+        assert ("strict-transport-security" in answer.headers) == is_https
+        if not path.startswith("/static/"):
+            assert "no-store" in answer.headers["cache-control"]
+
+
+def test_an_error_of_ours_carries_them_too(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise RuntimeError("a mistake")
+
+    monkeypatch.setattr(ProjectionRepository, "tasks", fail)
+    answer = rig.admin.get("/v1/tasks")
+    assert answer.status_code == 500
+    assert answer.headers["x-content-type-options"] == "nosniff"
+
+
+def test_the_cookie_is_secure_when_the_hub_is_reached_over_tls(rig: Rig) -> None:
+    """Also behind a proxy that ends TLS and speaks plain http to the hub."""
+    client = client_of(rig, AppOptions("https://hub.test"))
+    token = str(rig.auditor.headers["Authorization"]).removeprefix("Bearer ")
+    answer = client.post(
+        "http://hub.test/login", data={"token": token}, headers={"origin": "https://hub.test"}
+    )
+    assert "; secure" in answer.headers["set-cookie"].lower()
+
+
+def test_deep_nesting_is_refused_whatever_the_interpreter_allows(rig: Rig) -> None:
+    before = sys.getrecursionlimit()
+    # As a library leaves it; Python's own parser would overflow the stack and end the process.
+    sys.setrecursionlimit(100_000)
+    try:
+        answer = rig.admin.post(
+            "/v1/nodes", content=b"[" * 100_000, headers={"Content-Type": "application/json"}
+        )
+    finally:
+        sys.setrecursionlimit(before)
+    assert (answer.status_code, answer.json()["code"]) == (422, "invalid_request")
+
+
+# --- settings
+
+
+def private(path: Path, text: str, mode: int = 0o600) -> Path:
+    path.write_text(text)
+    path.chmod(mode)
+    return path
+
+
+def production(tmp_path: Path, **changes: Any) -> Settings:
+    strong = {
+        "public_url": "https://hub.test",
+        "token_folder": tmp_path / "tokens",
+        "oidc_issuer": "https://id.test",
+        "oidc_client_secret_file": private(tmp_path / "oidc", "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7bC0eF"),
+        "relayer_key_file": private(tmp_path / "relayer", "key"),
+        "webhook_key_file": private(tmp_path / "webhooks", WEBHOOK_KEY),
+        "database_url": "postgresql+psycopg://hub:a-long-random-password@db.test/hub",
+    }
+    return Settings(**(strong | changes))
+
+
+def test_strong_settings_are_taken(tmp_path: Path) -> None:
+    assert weaknesses(production(tmp_path)) == ()
+
+
+def test_production_is_what_nobody_has_to_ask_for() -> None:
+    assert Settings().mode == "production"
+    assert any("public_url in hub.toml" in each for each in weaknesses(Settings()))
+
+
+@pytest.mark.parametrize(
+    ("change", "variable"),
+    [
+        ({"public_url": None}, "public_url in hub.toml"),
+        ({"public_url": "http://hub.test"}, "public_url in hub.toml"),
+        ({"oidc_issuer": "http://id.test"}, "oidc_issuer in hub.toml"),
+        ({"oidc_client_secret_file": ("oidc2", "short", 0o600)}, "oidc_client_secret_file in hub.toml"),
+        ({"oidc_client_secret_file": ("oidc2", "a" * 40, 0o600)}, "oidc_client_secret_file in hub.toml"),
+        ({"relayer_key_file": ("relayer2", "key", 0o644)}, "relayer_key_file in hub.toml"),
+        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY, 0o640)}, "webhook_key_file in hub.toml"),
+        ({"webhook_key_file": ("webhooks2", "a" * 64, 0o600)}, "webhook_key_file in hub.toml"),
+        ({"webhook_key_file": ("webhooks2", WEBHOOK_KEY[:31], 0o600)}, "webhook_key_file in hub.toml"),
+        ({"database_url": "postgresql+psycopg://hub:short@db.test/hub"}, "database_url in hub.toml"),
+        (
+            {"database_url": "postgresql+psycopg://hub:passsssssssssssss@db.test/hub"},
+            "database_url in hub.toml",
+        ),
+        ({"database_url": "nonsense"}, "database_url in hub.toml"),
+    ],
+)
+def test_weak_settings_are_refused_and_named(tmp_path: Path, change: dict[str, Any], variable: str) -> None:
+    changed = {
+        name: private(tmp_path / value[0], value[1], value[2]) if isinstance(value, tuple) else value
+        for name, value in change.items()
+    }
+    found = weaknesses(production(tmp_path, **changed))
+    assert len(found) == 1
+    assert variable in found[0]
+    assert weaknesses(production(tmp_path, **changed, mode="development")) == ()
+
+
+def test_tokens_that_others_can_read_are_refused(tmp_path: Path) -> None:
+    (tmp_path / "tokens").mkdir()
+    private(tmp_path / "tokens" / "admin", "token", 0o644)
+    (found,) = weaknesses(production(tmp_path))
+    assert "chmod 600" in found
+
+
+def test_single_sign_on_needs_its_secret(tmp_path: Path) -> None:
+    with pytest.raises(SettingsError, match="oidc_client_secret_file in hub"):
+        Settings(oidc_issuer="https://id.test").app_options()
+    with pytest.raises(SettingsError, match="oidc_roles in hub"):
+        Settings(oidc_roles={"group": "root"}).app_options()

@@ -1,0 +1,197 @@
+"""A database that goes away in the middle of work: nothing is half done, and work goes on when it is back."""
+
+import logging
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from sqlalchemy.engine import make_url
+
+from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database.engine import LONGEST_WAIT_S
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.migrations.migrate import migrate
+from tests.integration.orchestrator.test_worker import Running, eventually, indexed
+from tests.support.databases import Databases, PostgresqlDatabases
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.postgresql import PostgresqlServer, running_postgresql
+from tests.support.postgresql_pool import DatabasePool
+
+pytestmark = pytest.mark.both_databases
+
+MOST_CONNECTIONS = 15
+"""SQLAlchemy's own, of one process."""
+
+
+@pytest.fixture
+def database_url(postgresql_pool: DatabasePool) -> Iterator[str]:
+    databases = PostgresqlDatabases(postgresql_pool)
+    yield databases.new(Path())
+    databases.close()
+
+
+@pytest.fixture
+def records(database_url: str) -> Iterator[DatabaseRecords]:
+    records = open_records(database_url)
+    yield records
+    records.close()
+
+
+@pytest.fixture
+def mortal(postgresql: PostgresqlServer) -> Iterator[PostgresqlServer]:
+    """A server of its own, which a test may kill."""
+    with running_postgresql() as server:
+        yield server
+
+
+def end_connections(server: PostgresqlServer, database_url: str) -> None:
+    name = make_url(database_url).database
+    server.execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'")
+
+
+def lines(records: DatabaseRecords) -> int:
+    with records.read() as unit:
+        return len(unit[StreamRepository].after(0, 100))
+
+
+def test_a_connection_that_ended_between_two_units_is_not_noticed(
+    records: DatabaseRecords, database_url: str, postgresql: PostgresqlServer
+) -> None:
+    assert lines(records) == 0
+    end_connections(postgresql, database_url)
+    with records.write() as unit:
+        unit[StreamRepository].append(Announcement("something"), 0)
+    assert lines(records) == 1
+
+
+@pytest.mark.parametrize("writes_after", [True, False])
+def test_a_connection_that_ends_within_a_unit_undoes_it(
+    records: DatabaseRecords, database_url: str, postgresql: PostgresqlServer, writes_after: bool
+) -> None:
+    def interrupted() -> None:
+        with records.write() as unit:
+            unit[StreamRepository].append(Announcement("something"), 0)
+            end_connections(postgresql, database_url)
+            if writes_after:
+                unit[StreamRepository].append(Announcement("something else"), 0)
+
+    with pytest.raises(RecordsUnavailable):
+        interrupted()
+    assert lines(records) == 0
+    with records.write() as unit:
+        unit[StreamRepository].append(Announcement("something"), 0)
+    assert lines(records) == 1
+
+
+def test_nobody_waits_for_the_write_lock_without_an_end(
+    database_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("orchestrator.database.engine._LONGEST_WAIT_MS", 50)
+    holder, hasty = open_records(database_url), open_records(database_url)
+    with holder.write() as held:
+        assert held[StreamRepository].last_id() == 0
+        with pytest.raises(RecordsUnavailable), hasty.write() as unit:
+            unit[StreamRepository].last_id()
+        assert lines(hasty) == 0
+    with hasty.write() as unit:
+        unit[StreamRepository].append(Announcement("something"), 0)
+    holder.close()
+    hasty.close()
+
+
+def test_who_waits_to_write_takes_no_connection_from_who_reads(
+    records: DatabaseRecords, database_url: str
+) -> None:
+    def write() -> None:
+        with records.write() as unit:
+            unit[StreamRepository].append(Announcement("something"), 0)
+
+    holder = open_records(database_url)
+    writers = [threading.Thread(target=write) for _ in range(2 * MOST_CONNECTIONS)]
+    with holder.write() as held:
+        assert held[StreamRepository].last_id() == 0
+        for writer in writers:
+            writer.start()
+        began_s = time.monotonic()
+        assert lines(records) == 0
+        assert time.monotonic() - began_s < LONGEST_WAIT_S / 2, "it did not wait until the writers gave up"
+    for writer in writers:
+        writer.join()
+    assert lines(records) == len(writers)
+    holder.close()
+
+
+def test_who_finds_no_connection_is_told_so(
+    records: DatabaseRecords, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(records._reading.pool, "_timeout", 0.01)
+    with ExitStack() as readers:
+        for _ in range(MOST_CONNECTIONS):
+            readers.enter_context(records.read())[StreamRepository].last_id()
+        with pytest.raises(RecordsUnavailable):
+            lines(records)
+    assert lines(records) == 0
+
+
+def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
+    records = open_records(f"postgresql://nobody@/nothing?host={tmp_path}")
+    with pytest.raises(RecordsUnavailable), records.read() as unit:
+        unit[StreamRepository].last_id()
+    records.close()
+
+
+def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> None:
+    records = open_records(databases.new(tmp_path))
+    with records.read() as before:
+        assert before[StreamRepository].last_id() == 0
+        with records.write() as unit:
+            unit[StreamRepository].append(Announcement("something"), 0)
+        assert before[StreamRepository].last_id() == 0
+    assert lines(records) == 1
+    records.close()
+
+
+def test_worker_and_api_outlive_a_killed_server(
+    mortal: PostgresqlServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.WARNING, "orchestrator.worker.loop")
+    database_url = mortal.url(mortal.create_database())
+    migrate(database_url)
+    rig = Rig(tmp_path, database_url)
+    with Running(rig.new_worker()):
+        rig.chain.mine()
+        eventually(lambda: indexed(rig) == 1)
+        mortal.kill()
+        rig.chain.mine()
+        eventually(lambda: "trying again" in caplog.text)
+        assert "unexpected" not in caplog.text
+        answer = rig.admin.get("/v1/tasks")
+        assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")
+        assert rig.anonymous.get("/readyz").status_code == 503
+        mortal.start()
+        eventually(lambda: indexed(rig) == 2)
+    rig.order_admission(0)
+    rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
+    rig.close()
+
+
+def test_readers_and_writers_do_not_wait_for_each_other(tmp_path: Path, databases: Databases) -> None:
+    records = open_records(databases.new(tmp_path))
+    seen = threading.Event()
+
+    def look() -> None:
+        lines(records)
+        seen.set()
+
+    with records.write() as unit:
+        unit[StreamRepository].append(Announcement("something"), 0)
+        reader = threading.Thread(target=look)
+        reader.start()
+        assert seen.wait(10)
+        reader.join()
+    records.close()

@@ -1,0 +1,67 @@
+"""Migrations make the schema of the models, and leave a database of another version alone."""
+
+import json
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
+from alembic.script import ScriptDirectory
+from sqlalchemy.dialects import postgresql
+from sqlalchemy.schema import CreateIndex, CreateTable
+from typer.testing import CliRunner
+
+from orchestrator.cli.main import app
+from orchestrator.database.base import all_tables
+from orchestrator.database.engine import open_engine
+from orchestrator.migrations.migrate import alembic_config, migrate
+from orchestrator.migrations.revision import UnknownSchema, is_migrated, revisions
+from tests.support.databases import Databases, all_rows
+
+SCHEMAS = {"0103": "6dfe8a642d5836cd"}
+"""By revision. Once a version is released, its digest stays: a change gets a migration and a new entry."""
+
+
+def test_an_empty_database_gets_the_schema_of_the_models(tmp_path: Path, databases: Databases) -> None:
+    url, config = databases.empty(tmp_path / "folder/made/on/the/way"), alembic_config()
+    assert not is_migrated(url)
+    assert migrate(url) == migrate(url) == ScriptDirectory.from_config(config).get_current_head()
+    assert is_migrated(url)
+    engine = open_engine(url)
+    with engine.begin() as connection:
+        context = MigrationContext.configure(connection, opts={"compare_type": True})
+        assert compare_metadata(context, all_tables()) == []
+    engine.dispose()
+
+
+@pytest.mark.parametrize(
+    ("revision", "advice"), [("0001", "name an empty one"), ("9999", "install the version that migrated it")]
+)
+def test_a_database_of_an_unknown_revision_is_refused(
+    tmp_path: Path, databases: Databases, revision: str, advice: str
+) -> None:
+    url = databases.empty(tmp_path)
+    engine = open_engine(url)
+    with engine.begin() as connection:
+        connection.exec_driver_sql(f"CREATE TABLE alembic_version AS SELECT '{revision}' AS version_num")
+    engine.dispose()
+    with pytest.raises(UnknownSchema, match=advice):
+        migrate(url)
+    done = CliRunner().invoke(app, ["projection", "check", "--json"], env={"COLLEGIUM_DATABASE_URL": url})
+    error = json.loads(done.stdout)["error"]
+    assert (done.exit_code, error["code"]) == (2, "unknown_schema")
+    assert advice in error["message"]
+    assert all_rows(url) == {"alembic_version": [(revision,)]}
+
+
+def test_no_table_changes_without_a_migration() -> None:
+    tables = all_tables().tables.values()
+    parts = [*map(CreateTable, tables), *(CreateIndex(index) for table in tables for index in table.indexes)]
+    schema = sorted(" ".join(str(part.compile(dialect=postgresql.dialect())).split()) for part in parts)
+    assert sha256(str(schema).encode()).hexdigest()[:16] == SCHEMAS[revisions()[-1]]
+
+
+def test_every_table_stands_where_migrate_looks() -> None:
+    files = Path("orchestrator").glob("*/*.py")
+    assert {file.name for file in files if "__tablename__" in file.read_text()} == {"tables.py"}

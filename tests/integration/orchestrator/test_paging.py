@@ -1,0 +1,281 @@
+"""Lists page by page: every item once and in order, also while others are added; bad cursors are refused."""
+
+import base64
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from eth_utils.address import to_checksum_address
+from sqlalchemy import select
+
+from contracts.audit.log import AuditEntry
+from contracts.digests import sha256_digest
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import (
+    NodeState,
+    PhaseStart,
+    ProposalState,
+    ResultState,
+    RoundState,
+    TaskState,
+    VoteState,
+)
+from orchestrator.database import Unit
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.events.webhooks.tables import Delivery, Subscription
+from orchestrator.governance.enrolment.tables import EnrolmentRecord
+from orchestrator.governance.members.tables import PolicyVersion
+from orchestrator.identity.tables import TokenRecord
+from orchestrator.models.tables import EvaluationRecord
+from orchestrator.web.paging import MOST_ITEMS
+from tests.support.databases import Databases
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import task_terms
+
+pytestmark = pytest.mark.both_databases
+
+COUNT = 7
+DIGEST = sha256_digest(b"x")
+AUDITED = {
+    "time_unix_s": 1,
+    "principal": "somebody",
+    "role": "admin",
+    "operation": "test",
+    "outcome": "done",
+    "correlation_id": "c",
+}
+
+
+@pytest.fixture(scope="module")
+def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -> Iterator[Rig]:
+    folder = tmp_path_factory.mktemp("paging")
+    rig = Rig(folder, module_databases.new(folder))
+    with rig.records.write() as unit:
+        for number in range(1, COUNT + 1):
+            add_one_of_each(unit, number)
+        add_full_round(unit)
+        add_deliveries(unit)
+    yield rig
+    rig.close()
+
+
+def address(number: int) -> str:
+    # As checksums their first letters are of both cases: text order is not the order of numbers.
+    start = ("1c", "ba", "fa", "ea", "9f", "cb", "cb", "aa", "1d")[number % 9]
+    return str(to_checksum_address("0x" + start + f"{number:038x}"))
+
+
+def add_one_of_each(unit: Unit, number: int) -> None:
+    unit[ProjectionRepository].save(NodeState(address(number), address(number), number))
+    unit[ProjectionRepository].save(ResultState(1, 1 + number // 4, address(number), 1, 5, Fault.SILENT))
+    spec_digest = sha256_digest(f"on chain {number}".encode())
+    unit[ProjectionRepository].save(TaskState(number, task_terms(spec_digest=spec_digest), DIGEST))
+    unit[ProjectionRepository].save(
+        RoundState(1, number, Phase.FINAL, DIGEST, (), (PhaseStart(Phase.FINAL, 1),))
+    )
+    # Names that sort otherwise by case, two to a round.
+    name = ("a", "B", "c", "D", "e", "F", "g", "H")[number]
+    unit.merge(EvaluationRecord(1, number // 2, name, DIGEST, 1, 1, 0.5))
+    unit.merge(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 0.5))
+    unit.add(PolicyVersion(address(1), number, DIGEST, "{}", 1))
+    unit[AuditRepository].append(AuditEntry(**AUDITED, task=number))
+    unit.add(TokenRecord(f"hash {number}", f"token {number}", "auditor", None, None, 1 << 40, 1, "test"))
+    unit.add(Subscription(f"https://hooks.example.org/{number}", [], b"salt", 0, 1))
+    add_enrolment(unit, number)
+
+
+def add_enrolment(unit: Unit, number: int) -> None:
+    """A network's statement."""
+    fields = {
+        "node": address(number),
+        "signer": address(number),
+        "network": f"network-{number}",
+        "flower_key": "",
+        "certificate": DIGEST,
+        "invite": sha256_digest(f"invite {number}".encode()),
+    }
+    unit.add(EnrolmentRecord(address(number), number, fields, "0x" + "1b" * 65, 1, 1))
+
+
+def add_full_round(unit: Unit) -> None:
+    """A round of another task with proposals and votes, drawn in another order than that of the addresses."""
+    unit[ProjectionRepository].save(TaskState(9, task_terms(spec_digest=sha256_digest(b"nine")), DIGEST))
+    nodes = [address(number) for number in range(1, COUNT + 1)]
+    ascending = sorted(nodes, key=str.lower)
+    unit[ProjectionRepository].save(
+        RoundState(
+            9,
+            1,
+            Phase.FINAL,
+            DIGEST,
+            (),
+            (PhaseStart(Phase.FINAL, 1),),
+            proposers=tuple(nodes),
+            voters=tuple(reversed(nodes)),
+            proposals=tuple(ProposalState(node, sha256_digest(node.encode()), DIGEST) for node in ascending),
+            votes=tuple(VoteState(node, DIGEST) for node in ascending),
+        )
+    )
+
+
+def add_deliveries(unit: Unit) -> None:
+    """Deliveries of one webhook, and one of another."""
+    first, second = unit.scalars(select(Subscription.id).order_by(Subscription.id).limit(2))
+    for _ in range(COUNT):
+        unit[StreamRepository].append(Announcement("round.training"), 1)
+    unit.add_all(Delivery(first, event, 1, 1) for event in range(1, COUNT + 1))
+    unit.add(Delivery(second, 1, 1, 1))
+
+
+LISTS: dict[str, Callable[[Any], Any]] = {
+    "/v1/nodes": lambda item: int(item["node"], 16),
+    "/v1/faults": lambda item: (item["round"], int(item["node"], 16)),
+    "/v1/tasks": lambda item: item["task"],
+    "/v1/tasks/1/rounds": lambda item: item["round"],
+    "/v1/tasks/1/evaluations": lambda item: (item["round"], item["name"]),
+    "/v1/tasks/9/rounds/1/reports": lambda item: int(item["node"], 16),
+    "/v1/audit": lambda item: item["number"],
+    "/v1/audit?operation=test": lambda item: item["number"],
+    "/v1/enrolments": lambda item: item["id"],
+    f"/v1/nodes/{address(1)}/policy/versions": lambda item: item["version"],
+    "/v1/tokens": lambda item: item["token"],
+    "/v1/webhooks": lambda item: item["id"],
+    "/v1/webhooks/1/deliveries": lambda item: -item["id"],
+}
+BEFORE = {"/v1/tokens": 3, "/v1/tasks": 1}
+"""What is in a list beside."""
+
+
+def pages(rig: Rig, path: str, limit: int) -> list[list[Any]]:
+    found: list[list[Any]] = []
+    separator = "&" if "?" in path else "?"
+    query = f"{separator}limit={limit}"
+    while len(found) < 100:
+        page = rig.get(path + query)
+        assert set(page) == {"items", "next_cursor"}
+        found.append(page["items"])
+        if page["next_cursor"] is None:
+            return found
+        query = f"{separator}limit={limit}&cursor={page['next_cursor']}"
+    raise AssertionError("the pages do not end")
+
+
+@pytest.mark.parametrize("path", LISTS)
+@pytest.mark.parametrize("limit", [1, 2, 3, COUNT, 2 * COUNT])
+def test_pages_hold_every_item_once_and_in_order(rig: Rig, path: str, limit: int) -> None:
+    found = pages(rig, path, limit)
+    whole = [item for page in found for item in page]
+    assert whole == rig.get(f"{path}{'&' if '?' in path else '?'}limit={MOST_ITEMS}")["items"]
+    assert len(whole) == COUNT + BEFORE.get(path, 0)
+    # A page is full unless it is the last, and the last is never empty.
+    assert [len(page) for page in found[:-1]] == [limit] * (len(found) - 1)
+    assert found[-1]
+    keys = [LISTS[path](item) for item in whole]
+    assert keys == sorted(keys)
+
+
+def test_a_page_has_few_rounds_whatever_is_asked(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orchestrator.rounds.routes.MOST_ROUNDS", 3)
+    # A limit of its own: answers are cached.
+    found = pages(rig, "/v1/tasks/1/rounds", MOST_ITEMS - 1)
+    assert [[item["round"] for item in page] for page in found] == [[1, 2, 3], [4, 5, 6], [7]]
+
+
+def test_a_list_that_grows_meanwhile_shows_nothing_twice(tmp_path: Path, databases: Databases) -> None:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    with rig.records.write() as unit:
+        for number in (2, 4, 6):
+            unit[ProjectionRepository].save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
+    first = rig.get("/v1/nodes?limit=2")
+    with rig.records.write() as unit:
+        for number in (1, 3, 5):
+            unit[ProjectionRepository].save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
+    second = rig.get(f"/v1/nodes?limit=2&cursor={first['next_cursor']}")
+    assert [int(item["node"], 16) for item in first["items"] + second["items"]] == [2, 4, 5, 6]
+    assert second["next_cursor"] is None
+    rig.close()
+
+
+def test_an_empty_list_is_one_empty_page(tmp_path: Path, databases: Databases) -> None:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    for path in ("/v1/nodes", "/v1/faults", "/v1/tasks", "/v1/tasks/1/evaluations"):
+        assert rig.get(path) == {"items": [], "next_cursor": None}
+    assert rig.admin.get("/v1/tasks/1/rounds").status_code == 404
+    rig.close()
+
+
+def encoded(value: Any) -> str:
+    text = value if isinstance(value, bytes) else json.dumps(value, separators=(",", ":")).encode()
+    return base64.urlsafe_b64encode(text).rstrip(b"=").decode()
+
+
+OF_NODES = encoded(["nodes", "0x" + "00" * 20])
+HOSTILE = (
+    "",
+    "x",
+    "not base64!",
+    "é",
+    "\x00",
+    "A" * 400,
+    "A" * 401,
+    "A" * 4_000,
+    encoded(b"\xff\xfe"),
+    encoded(b"["),
+    encoded(b"[" * 200),
+    encoded(1),
+    encoded(None),
+    encoded({"a": 1}),
+    encoded([]),
+    encoded(["tasks"]),
+    encoded(["tasks", 1, 2]),
+    encoded(["tasks", "1"]),
+    encoded(["tasks", -1]),
+    encoded(["tasks", 1.0]),
+    encoded(["tasks", True]),
+    encoded(["tasks", None]),
+    encoded(["tasks", 1 << 63]),
+    encoded(["tasks", [1]]),
+    OF_NODES,
+    encoded(["nodes", 1]),
+    encoded(["nodes", "a\u0000b"]),
+    encoded(["nodes", "\ud800"]),
+    encoded(["nodes", "x" * 101]),
+    encoded(["rounds of 2", 1]),
+    encoded(b'["tasks", 1]'),
+    encoded(b'["tasks",1e0]'),
+    encoded(b'["tasks",NaN]'),
+    encoded(["tasks", 1]) + "=",
+    encoded(["tasks", 1]) + "\n",
+    encoded(["tasks", 2, 0, "' OR 1=1 --"]) + "A",
+)
+
+
+@pytest.mark.parametrize("cursor", HOSTILE)
+def test_cursors_that_no_page_has_given_are_refused(rig: Rig, cursor: str) -> None:
+    for path in LISTS:
+        response = rig.admin.get(path, params={"cursor": cursor})
+        if (path, cursor) == ("/v1/nodes", OF_NODES):
+            # A well-formed cursor of this very list: it only says where to begin.
+            assert response.status_code == 200
+            continue
+        assert response.status_code == 422, response.text
+        assert response.json()["code"] in ("invalid_cursor", "invalid_request")
+
+
+def test_a_cursor_is_for_its_own_list(rig: Rig) -> None:
+    cursor = rig.get("/v1/tasks/1/rounds?limit=1")["next_cursor"]
+    for path in ("/v1/tasks/2/rounds", "/v1/faults", "/v1/tasks/1/evaluations"):
+        response = rig.admin.get(path, params={"cursor": cursor})
+        assert (response.status_code, response.json()["code"]) == (422, "invalid_cursor")
+
+
+@pytest.mark.parametrize("limit", ["0", "-1", str(MOST_ITEMS + 1), "1.5", "x", "", "9" * 5_000])
+def test_limits_that_are_none(rig: Rig, limit: str) -> None:
+    response = rig.admin.get("/v1/nodes", params={"limit": limit})
+    assert (response.status_code, response.json()["code"]) == (422, "invalid_request")

@@ -1,0 +1,121 @@
+"""PostgreSQL behind a pooler, and a server that keeps its connections and says nothing any more."""
+
+import os
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from sqlalchemy import Engine, text
+
+from collegium.http.retry import patiently
+from contracts.audit.integrity import check_log
+from deploy.demo.ports import free_ports
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database.engine import open_engine
+from orchestrator.database.postgresql_deadline import DeadlineConnection
+from orchestrator.migrations.migrate import migrate
+from orchestrator.web.access.attempts import attempt_here
+from tests.support.databases import PostgresqlDatabases
+from tests.support.postgresql import SUPERUSER, PostgresqlServer
+from tests.support.postgresql_pool import DatabasePool
+
+pytestmark = pytest.mark.both_databases
+
+DEADLINE_S = 1.0
+PGBOUNCER = Path("/usr/sbin/pgbouncer")
+
+
+@pytest.fixture
+def engine(
+    postgresql_pool: DatabasePool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Engine]:
+    monkeypatch.setattr(DeadlineConnection, "longest_answer_s", DEADLINE_S)
+    databases = PostgresqlDatabases(postgresql_pool)
+    yield open_engine(databases.new(tmp_path))
+    databases.close()
+
+
+def server_process(engine: Engine) -> int:
+    with engine.connect() as connection:
+        found = connection.scalar(text("SELECT pg_backend_pid()"))
+    assert isinstance(found, int)
+    return found
+
+
+def test_a_server_process_that_stopped_is_left_at_the_deadline(engine: Engine) -> None:
+    stopped = server_process(engine)
+    os.kill(stopped, signal.SIGSTOP)
+    try:
+        start_s = time.monotonic()
+        # The pool asks the old connection first, leaves it, and opens another.
+        assert server_process(engine) != stopped
+        assert DEADLINE_S <= time.monotonic() - start_s < 30
+    finally:
+        os.kill(stopped, signal.SIGCONT)
+        engine.dispose()
+
+
+def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
+    records = DatabaseRecords(engine)
+    stopped = server_process(engine)
+
+    def stopped_halfway() -> None:
+        with records.write() as unit:
+            unit[AuditRepository].last()
+            os.kill(stopped, signal.SIGSTOP)
+            unit[AuditRepository].last()
+
+    try:
+        with pytest.raises(RecordsUnavailable) as refused:
+            stopped_halfway()
+        assert "did not answer within 1 s" in str(refused.value.__cause__)
+    finally:
+        os.kill(stopped, signal.SIGCONT)
+    with records.write() as unit:
+        unit[AuditRepository].last()
+    records.close()
+
+
+@pytest.fixture
+def pooled_url(postgresql: PostgresqlServer) -> Iterator[str]:
+    """An empty database behind PgBouncer, which has two connections and hands them out by transaction."""
+    if not PGBOUNCER.exists() and not os.environ.get("COLLEGIUM_NO_SKIPS"):
+        pytest.skip("install Debian's package pgbouncer")
+    name, port, settings = postgresql.create_database(), free_ports(1)[0], postgresql.folder / "pgbouncer.ini"
+    settings.write_text(
+        f"[databases]\n{name} = host={postgresql.folder} user={SUPERUSER}\n"
+        f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+        "pool_mode = transaction\ndefault_pool_size = 2\n"
+    )
+    with subprocess.Popen([PGBOUNCER, "--quiet", settings], user=postgresql.user) as process:
+        try:
+            patiently(lambda: socket.create_connection(("127.0.0.1", port)).close(), OSError, 60)
+            yield f"postgresql+psycopg://{SUPERUSER}@127.0.0.1:{port}/{name}"
+        finally:
+            process.kill()
+    postgresql.drop_database(name)
+
+
+def test_several_processes_write_through_a_pooler(pooled_url: str) -> None:
+    migrate(pooled_url)
+    entry = attempt_here("test").entry("done", 0)
+
+    def write(_: int) -> None:
+        with closing(open_records(pooled_url)) as records:
+            for _ in range(20):
+                with records.write() as unit:
+                    unit[AuditRepository].append(entry)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(write, range(4)))
+    with closing(open_records(pooled_url)) as records, records.read() as unit:
+        rows = list(unit[AuditRepository].rows(0, 1_000))
+    assert (len(rows), list(check_log(rows, ()))) == (80, [])

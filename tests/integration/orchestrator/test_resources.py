@@ -1,0 +1,224 @@
+"""The ledger, a round's proposals, votes and reports, and the models with their cards."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, get_args
+
+import pytest
+
+from contracts.api.models import Limit
+from contracts.digests import sha256_digest
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.models.cards import LIMITS
+from orchestrator.rounds.reports import reports_of
+from tests.support.databases import Databases
+from tests.support.orchestrator_double_rig import DOMAIN, Rig
+from tests.support.orchestrator_rig import BY_ADDRESS, GENESIS, NETWORKS, task_spec
+
+REPORT = {
+    "kind": "train",
+    "network": "aurora",
+    "sites": 3,
+    "records": 900,
+    "steps_per_site": 10,
+    "first_loss_nats": 3.5,
+    "last_loss_nats": 2.5,
+    "seconds": 12.5,
+    "something": "else",
+}
+DIGEST = sha256_digest(b"x")
+
+
+@pytest.fixture(scope="module")
+def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -> Iterator[Rig]:
+    """Two rounds, played to the end; the first proposer of each hands in a report that can be read."""
+    folder = tmp_path_factory.mktemp("resources")
+    rig = Rig(folder, module_databases.new(folder))
+    rig.start_task()
+    for number in (1, 2):
+        state = rig.round_in("training", number)
+        report = rig.put(json.dumps(REPORT).encode())
+        for index, node in enumerate(state["proposers"]):
+            network = BY_ADDRESS[node]
+            rig.put(network.adapter(number))
+            changes = {"report_digest": report} if index == 0 else {}
+            body = network.proposal(DOMAIN, state, **changes)
+            rig.post(f"/v1/tasks/1/rounds/{number}/proposals", body)
+            if number == 1:
+                assert rig.get("/v1/tasks/1/rounds/1/reports")["items"] == []
+        rig.commit_all(number)
+        rig.reveal_all(number)
+        rig.attest_all(number)
+        rig.round_in("final", number)
+    for number, correct in ((1, 5), (2, 9)):
+        model = rig.get(f"/v1/tasks/1/rounds/{number}")["aggregate_digest"]
+        counts = {"records": 10, "correct": correct}
+        evaluation = {"name": "public test", "digest": model, "loss_nats": 1.0, **counts}
+        strata = [{"name": "a|b", **counts}] if number == 2 else []
+        rig.post(f"/v1/tasks/1/rounds/{number}/evaluations", evaluation | {"strata": strata})
+    only_loss = {"name": "written", "digest": model, "records": 3, "loss_nats": 2.0}
+    rig.post("/v1/tasks/1/rounds/2/evaluations", only_loss)
+    yield rig
+    rig.close()
+
+
+def test_transactions_are_listed_newest_first(rig: Rig) -> None:
+    items = rig.get("/v1/intents?limit=200")["items"]
+    numbers = [item["intent"] for item in items]
+    assert numbers == sorted(numbers, reverse=True)
+    assert {item["status"] for item in items} <= {"mined", "final"}
+    assert all(item["transaction_hash"] for item in items)
+    first = rig.get("/v1/intents?limit=3")
+    second = rig.get(f"/v1/intents?limit=3&cursor={first['next_cursor']}")
+    assert [item["intent"] for item in first["items"] + second["items"]] == numbers[:6]
+    assert rig.get("/v1/intents?status=refused") == {"items": [], "next_cursor": None}
+    of_task = rig.get("/v1/intents?task=1&limit=200")["items"]
+    assert {item["task"] for item in of_task} == {1}
+    assert rig.admin.get("/v1/intents?status=none").status_code == 422
+    foreign = rig.admin.get(f"/v1/intents?task=1&cursor={first['next_cursor']}")
+    assert foreign.json()["code"] == "invalid_cursor"
+
+
+def test_points_add_up_to_what_nodes_earned(rig: Rig) -> None:
+    items: list[dict[str, Any]] = []
+    cursor: str | None = ""
+    while cursor is not None:
+        page = rig.get(f"/v1/points?limit=3{cursor and '&cursor=' + cursor}")
+        items += page["items"]
+        cursor = page["next_cursor"]
+    assert items == rig.get("/v1/points?limit=200")["items"]
+    assert {item["round"] for item in items} == {1, 2}
+    for node in rig.get("/v1/nodes")["items"]:
+        own = rig.get(f"/v1/points?node={node['node']}")["items"]
+        assert own == [item for item in items if item["node"] == node["node"]]
+        assert sum(item["points"] for item in own) == rig.get("/v1/tasks/1")["points"].get(
+            str(node["group"]), 0
+        )
+    assert rig.get("/v1/points?task=2")["items"] == []
+
+
+def test_faults_by_task_and_node(rig: Rig) -> None:
+    for query in ("task=1", f"node={NETWORKS[0].address}"):
+        assert rig.get(f"/v1/faults?{query}")["items"] == []
+    assert rig.admin.get("/v1/faults?node=0x12").status_code == 422
+
+
+def test_a_round_that_is_not_there_has_no_reports(rig: Rig) -> None:
+    assert rig.admin.get("/v1/tasks/1/rounds/9/reports").status_code == 404
+
+
+def test_reports_are_read_as_far_as_they_can_be(rig: Rig) -> None:
+    whole = rig.get("/v1/tasks/1/rounds/1")
+    items = rig.get("/v1/tasks/1/rounds/1/reports")["items"]
+    assert [item["adapter_digest"] for item in items] == [
+        proposal["adapter_digest"] for proposal in whole["proposals"]
+    ]
+    first = next(item for item in items if item["node"] == whole["proposers"][0])
+    assert first["report"] == {key: REPORT[key] for key in first["report"]}
+    assert all(item["report"] is None for item in items if item is not first)
+
+
+NO_REPORTS = (
+    b"",
+    b"\xff",
+    b"[" * 50_000,
+    b'{"network": "\\ud800"}',
+    json.dumps(REPORT | {"seconds": 1e999}).encode(),
+    json.dumps(REPORT | {"sites": 10**400}).encode(),
+    json.dumps(REPORT | {"network": "<b>"}).encode(),
+    b" " * (1 << 16) + json.dumps(REPORT).encode(),
+)
+
+
+@pytest.mark.parametrize("data", NO_REPORTS)
+def test_a_report_that_is_none_is_shown_as_none(
+    rig: Rig, data: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rig.artifacts, "_space", replace(rig.artifacts._space, limit_bytes=1 << 20))
+    digest = rig.put(data)
+    with rig.records.read() as unit:
+        state = unit[ProjectionRepository].round(1, 2)
+        assert state is not None
+    changed = replace(state, proposals=tuple(replace(each, report_digest=digest) for each in state.proposals))
+    assert {each.report for each in reports_of(changed, {}, rig.artifacts)} == {None}
+
+
+def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:
+    rounds = rig.get("/v1/tasks/1/rounds")["items"][::-1]
+    models = rig.get("/v1/models")["items"]
+    assert [model["digest"] for model in models] == [each["aggregate_digest"] for each in rounds]
+    assert [model["is_latest"] for model in models] == [True, False]
+    assert models[0]["parent_digest"] == models[1]["digest"]
+    assert [model["evaluation"]["accuracy"] for model in models] == [0.9, 0.5]
+    assert [each["node"] for each in models[0]["trained_by"]] == [
+        each["node"] for each in rounds[0]["proposals"] if each["standing"] == "accepted"
+    ]
+    assert (rig.get("/v1/models?task=1")["items"], rig.get("/v1/models?task=2")["items"]) == (models, [])
+    compared = rig.get(f"/v1/models/compare?a={models[1]['digest']}&b={models[0]['digest']}")
+    assert (compared["basis"], compared["overall"]["difference"]) == ("same_test_set", 0.4)
+    first = rig.get("/v1/models?limit=1")
+    assert rig.get(f"/v1/models?limit=1&cursor={first['next_cursor']}")["items"] == models[1:]
+
+
+def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
+    last, first = rig.get("/v1/models")["items"]
+    card = rig.get(f"/v1/models/{last['digest']}")
+    spec = task_spec()
+    assert card["model"] == last
+    assert (card["base_model"], card["rule"]) == (str(spec.base_model.source), "mean")
+    assert [step["digest"] for step in card["lineage"]] == [
+        sha256_digest(GENESIS),
+        first["digest"],
+        last["digest"],
+    ]
+    accepted = [
+        (number, proposal["adapter_digest"])
+        for number in (1, 2)
+        for proposal in rig.get(f"/v1/tasks/1/rounds/{number}")["proposals"]
+        if proposal["standing"] == "accepted"
+    ]
+    assert accepted
+    assert [(each["round"], each["adapter_digest"]) for each in card["contributions"]] == accepted
+    assert [step["accepted"] for step in card["lineage"][1:]] == [
+        sum(number == each for number, _ in accepted) for each in (1, 2)
+    ]
+    assert [each["name"] for each in card["evaluations"]] == ["public test", "public test", "written"]
+    assert [len(each["strata"]) for each in card["results"]] == [1, 0]
+    for network in card["networks"]:
+        own = [each for each in card["contributions"] if each["node"] == network["node"]]
+        assert network["rounds_accepted"] == len(own)
+        assert network["effect_micronats"] == sum(each["effect_micronats"] for each in own)
+        last_first = own and rig.get(f"/v1/tasks/1/rounds/{own[-1]['round']}")["proposers"][0]
+        assert bool(network["report"]) == (last_first == network["node"])
+    earlier = rig.get(f"/v1/models/{first['digest']}")
+    assert [step["round"] for step in earlier["lineage"]] == [0, 1]
+    assert "reports_missing" in card["limits"]
+    assert set(earlier["limits"]) - set(card["limits"]) == {"no_results_by_stratum"}
+    assert set(LIMITS) == set(get_args(Limit))
+
+
+def test_a_card_for_people(rig: Rig) -> None:
+    base = str(task_spec().base_model.source)
+    digest = rig.get("/v1/models")["items"][0]["digest"]
+    answer = rig.auditor.get(f"/v1/models/{digest}/card")
+    assert answer.headers["content-type"].startswith("text/markdown")
+    text = answer.text
+    assert text.startswith(f"# Model {digest}\n")
+    for words in (
+        "## Lineage",
+        sha256_digest(GENESIS),
+        "| 900 |",
+        "| a\\|b | 0.9000 | 0.5958 to",
+        base,
+        "aurora",
+    ):
+        assert words in text
+    for line in text.splitlines():
+        assert line.replace("\\|", "").count("|") in (0, 3, 5, 6, 7), line
+
+
+def test_models_that_are_none(rig: Rig) -> None:
+    for path in (f"/v1/models/{DIGEST}", f"/v1/models/{DIGEST}/card"):
+        assert rig.admin.get(path).json()["code"] == "not_found"
+    assert rig.admin.get("/v1/models/0x12").status_code == 422

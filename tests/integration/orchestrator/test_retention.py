@@ -1,0 +1,178 @@
+"""What is removed after a while, and what never is."""
+
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from contracts.digests import sha256_digest
+from orchestrator.artifacts import folder as folder_module
+from orchestrator.audit.service import logged_digest
+from orchestrator.chain.ports import Block
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.worker.retention import UNFINISHED_KEPT_S, RetentionService
+from tests.support.databases import Databases
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import BY_ADDRESS, GENESIS, REPORT, adapter, task_spec
+
+pytestmark = pytest.mark.both_databases
+
+DAY_S = 24 * 3600
+KEPT_S = 30 * DAY_S
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    yield rig
+    rig.close()
+
+
+def retention(rig: Rig) -> RetentionService:
+    return RetentionService(rig.records, rig.artifacts, rig.clock, KEPT_S)
+
+
+def age(rig: Rig, days: float) -> None:
+    """Make every file as old as that."""
+    for file in rig.artifacts._folder.rglob("*"):
+        if file.is_file():
+            os.utime(file, (0, rig.clock.unix_s - days * DAY_S))
+
+
+def is_stored(rig: Rig, digest: str) -> bool:
+    return rig.conductor.head(f"/v1/artifacts/{digest}").status_code == 200
+
+
+def test_what_nothing_names_is_removed_after_its_time(rig: Rig) -> None:
+    rig.turn()
+    digest = rig.put(b"nobody names this")
+    age(rig, 29)
+    assert retention(rig).sweep() == []
+    age(rig, 31)
+    assert is_stored(rig, digest)
+    assert (retention(rig).sweep(), is_stored(rig, digest)) == ([digest], False)
+    assert retention(rig).sweep() == []
+
+
+def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
+    rig.turn()
+    digest = rig.put(b"nobody names this")
+    age(rig, 31)
+    file = rig.artifacts._path(digest)
+    os.utime(file, (0, rig.clock.unix_s))
+    assert not rig.artifacts.remove_untouched(digest, rig.clock.unix_s - KEPT_S)
+    assert is_stored(rig, digest)
+    rig.put(b"nobody names this")
+    assert file.stat().st_atime > 0
+
+
+def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig.turn()
+    digest = rig.put(b"nobody names this, and somebody has just put it again")
+    file = rig.artifacts._path(digest)
+
+    def killed(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(folder_module, "_give_back", killed)
+        with pytest.raises(KeyboardInterrupt):
+            rig.artifacts.remove_untouched(digest, int(file.stat().st_mtime))
+    assert not is_stored(rig, digest)
+    rig.clock.unix_s = int(file.parent.stat().st_mtime)
+    last = Block(9, "0x" + "01" * 32, "0x" + "02" * 32, rig.clock.unix_s)
+    with rig.records.write() as unit:
+        unit[ProjectionRepository].set_last_block(last, 0)
+    assert retention(rig).sweep() == []
+    assert is_stored(rig, digest)
+    assert list((rig.artifacts._folder / "incoming").iterdir()) == []
+
+
+def test_everything_that_a_round_leaves_is_kept(rig: Rig) -> None:
+    rig.start_task()
+    first = rig.play_round(1)
+    unnamed = rig.put(b"nobody names this")
+    age(rig, 400)
+    assert retention(rig).sweep() == [unnamed]
+    for digest in (
+        task_spec().digest,
+        sha256_digest(GENESIS),
+        sha256_digest(REPORT),
+        first["aggregate_digest"],
+        *(BY_ADDRESS[node] and sha256_digest(BY_ADDRESS[node].adapter(1)) for node in first["proposers"]),
+    ):
+        assert is_stored(rig, digest)
+
+
+def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
+    rig.turn()
+    rig.order_task()
+    age(rig, 400)
+    assert retention(rig).sweep() == []
+    assert is_stored(rig, sha256_digest(GENESIS))
+
+
+def test_what_is_behind_a_seal_is_kept(rig: Rig) -> None:
+    rig.start_task()
+    rig.propose_all()
+    rig.turn()
+    assert rig.get("/v1/tasks/1/rounds/1")["proposals"] == []
+    age(rig, 400)
+    assert retention(rig).sweep() == []
+
+
+def test_an_evaluated_adapter_is_kept(rig: Rig) -> None:
+    rig.start_task()
+    digest = rig.put(adapter(77.0))
+    body = {"name": "n", "digest": digest, "records": 1, "correct": 1, "loss_nats": 1.0}
+    rig.post("/v1/tasks/1/rounds/0/evaluations", body)
+    age(rig, 400)
+    assert retention(rig).sweep() == [sha256_digest(REPORT)]
+    assert is_stored(rig, digest)
+
+
+def test_nothing_is_removed_while_the_chain_is_not_known(rig: Rig) -> None:
+    digest = rig.put(b"nobody names this")
+    age(rig, 400)
+    assert retention(rig).sweep() == []
+    rig.turn()
+    rig.clock.unix_s += 2 * DAY_S
+    assert retention(rig).sweep() == []
+    with rig.records.write() as unit:
+        unit[ProjectionRepository].clear()
+    assert retention(rig).sweep() == []
+    rig.clock.unix_s -= 2 * DAY_S
+    rig.turn()
+    assert retention(rig).sweep() == [digest]
+
+
+def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
+    rig.turn()
+    digest = sha256_digest(b"0123456789")
+    headers = {"Content-Range": "bytes 0-4/10"}
+    assert rig.conductor.put(f"/v1/artifacts/{digest}", content=b"01234", headers=headers).status_code == 202
+    incoming = rig.artifacts._folder / "incoming"
+    (part,) = incoming.iterdir()
+    os.utime(part, (0, rig.clock.unix_s - UNFINISHED_KEPT_S))
+    retention(rig).sweep()
+    assert part.exists()
+    os.utime(part, (0, rig.clock.unix_s - UNFINISHED_KEPT_S - 1))
+    retention(rig).sweep()
+    assert list(incoming.iterdir()) == []
+
+
+def test_the_worker_sweeps(rig: Rig) -> None:
+    rig.turn()
+    digest = rig.put(b"nobody names this")
+    age(rig, 31)
+    replace(rig.new_worker(), retention=retention(rig)).run_once()
+    assert not is_stored(rig, digest)
+    assert [
+        (row["principal"], row["role"], row["operation"], row["body_digest"])
+        for row in rig.get("/v1/audit")["items"]
+    ] == [
+        ("conductor", "conductor", "put_artifact", logged_digest(digest)),
+        ("retention", "host", "remove_artifact", logged_digest(digest)),
+    ]

@@ -1,0 +1,219 @@
+"""A node declares how its sites are and what left them; the hub keeps the newest, and sums up privacy."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from collegium.client.api import Client
+from collegium.client.errors import HubUnavailable
+from contracts.api.status import (
+    MOST_SITES,
+    MOST_SUMMARY_TASKS,
+    NEWS,
+    NEWS_FILE,
+    EgressSummary,
+    NetworkStatus,
+    SiteNews,
+    SiteStatus,
+)
+from contracts.digests import sha256_digest
+from orchestrator.events.queries import StreamRepository
+from orchestrator.governance.members.status import privacy_spent
+from tests.support.databases import Databases
+from tests.support.node_settings import set_settings
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import NETWORKS, task_spec
+from tier_global.cli.declaring import LOOK_S, TURN_S, Declarer, look_confined
+from tier_global.errors import InnerJobFailed
+from tier_global.node.config import NodeConfig
+from tier_global.node.heartbeat import keep_news
+
+NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
+SITES, EGRESS = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/egress"
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    rig.start_task()
+    rig.turn_until(lambda: len(rig.get("/v1/tasks/1/approvals")["items"]) == len(NETWORKS))
+    yield rig
+    rig.close()
+
+
+def summary(epsilon: float | None, spec_digest: str = task_spec().digest) -> dict[str, Any]:
+    left = {
+        "kind": "update",
+        "count": 2,
+        "size_bytes": 9,
+        "last_unix_s": 5,
+        "with_noise": 2 if epsilon else 0,
+    }
+    privacy = epsilon and {"epsilon": epsilon, "delta": 1e-6}
+    return {"tasks": [{"spec_digest": spec_digest, "departures": [left], "privacy": privacy}], "budget": None}
+
+
+def declare(rig: Rig, node: str, **summaries: dict[str, Any] | None) -> None:
+    sites = [{"name": name, "shares_summary": said is not None} for name, said in summaries.items()]
+    assert rig.operator(node).put(f"/v1/nodes/{node}/sites", json={"sites": sites}).is_success
+    for name, said in summaries.items():
+        if said is not None:
+            assert rig.operator(node).put(f"/v1/nodes/{node}/sites/{name}/egress", json=said).is_success
+
+
+def changes(rig: Rig) -> tuple[int, int]:
+    """Rows of the audit log, and events."""
+    rows = [row for row in rig.get("/v1/audit?limit=200")["items"] if row["operation"].startswith("declare_")]
+    with rig.records.read() as unit:
+        kinds = [line.announcement.kind for line in unit[StreamRepository].after(0, 1000)]
+    return len(rows), kinds.count("sites.declared")
+
+
+def test_the_same_again_is_a_contact_and_no_change(rig: Rig) -> None:
+    assert rig.get(SITES) == {"last_contact_unix_s": None, "certificate_ends_unix_s": None, "sites": []}
+    first_unix_s = rig.clock.unix_s
+    declare(rig, NODE, b=summary(1.0), a=None)
+    assert changes(rig) == (2, 1)
+    rig.clock.unix_s += 300
+    declare(rig, NODE, a=None, b=summary(1.0))
+    assert changes(rig) == (2, 1)
+    assert rig.get(SITES)["last_contact_unix_s"] == first_unix_s + 300
+
+    status = {"sites": [{"name": "a", "ailment": "stopped"}, {"name": "b"}]}
+    sites = rig.operator(NODE).put(SITES, json=status).json()["sites"]
+    assert [(site["state"], site["since_unix_s"] - first_unix_s) for site in sites] == [
+        ("paused", 300),
+        ("ready", 0),
+    ]
+    assert rig.get(EGRESS)["items"] == [], "b shares its summary no more"
+    rig.operator(NODE).put(SITES, json=status | {"certificate_ends_unix_s": 7})
+    assert changes(rig) == (4, 3)
+    assert rig.get(SITES)["certificate_ends_unix_s"] == 7
+
+
+def test_summaries_are_their_networks_own(rig: Rig) -> None:
+    declare(rig, NODE, a=summary(1.0))
+    assert rig.operator(NODE).get(EGRESS).json()["items"][0]["tasks"] == summary(1.0)["tasks"]
+    assert rig.operator(OTHER).get(EGRESS).status_code == 403
+    assert rig.operator(OTHER).put(f"{SITES}/a/egress", json=summary(2.0)).status_code == 403
+
+
+def test_sites_and_summaries_are_bounded(rig: Rig) -> None:
+    declare(rig, NODE, a=None)
+    operator, (task,) = rig.operator(NODE), summary(1.0)["tasks"]
+    for sites in (
+        [{"name": f"s{number}"} for number in range(MOST_SITES + 1)],
+        [{"name": "a"}, {"name": "a"}],
+        [{"name": "a", "ailment": "<script>"}],
+        [{"name": "a", "certificate_ends_unix_s": 1 << 40}],
+    ):
+        assert operator.put(SITES, json={"sites": sites}).status_code == 422
+    many = [task | {"spec_digest": sha256_digest(bytes(number))} for number in range(MOST_SUMMARY_TASKS + 1)]
+    for tasks in (many, [task, task]):
+        assert operator.put(f"{SITES}/a/egress", json={"tasks": tasks, "budget": None}).status_code == 422
+    assert operator.put(f"{SITES}/b/egress", json=summary(1.0)).status_code == 404
+
+
+def test_privacy_spent_is_that_of_the_hospital_that_spent_most(rig: Rig) -> None:
+    one, two, three, four = (network.address for network in NETWORKS)
+    declare(rig, one, a=summary(1.5), b=summary(2.5), c=None)
+    declare(rig, two, a=summary(1.5), b=summary(None))
+    declare(rig, three, a=summary(None), b=summary(9.0, sha256_digest(b"another task")))
+    with rig.records.read() as unit:
+        spent = privacy_spent(unit, 1)
+    assert {each.node: (each.noise, each.epsilon, each.sites_declaring, each.sites) for each in spent} == {
+        one: ("always", 2.5, 2, 3),
+        two: ("sometimes", None, 2, 2),
+        three: ("never", None, 1, 2),
+        four: ("not_declared", None, 0, 0),
+    }
+
+
+@dataclass
+class Running:
+    """A node's declarer at the rig's hub, with an inner tier that a test sets."""
+
+    rig: Rig
+    folder: Path
+    seen: list[SiteStatus] = field(default_factory=lambda: [SiteStatus(name="a"), SiteStatus(name="b")])
+    sign_ins: int = 0
+    is_hub_away: bool = False
+
+    def __post_init__(self) -> None:
+        self.declarer = Declarer(
+            NODE, lambda: NetworkStatus(sites=tuple(self.seen)), self.folder / "sites", self._sign_in, self
+        )
+
+    def now_unix_s(self) -> float:
+        return self.rig.clock.unix_s
+
+    steady_s = now_unix_s
+
+    def sleep(self, seconds: float) -> None:
+        for _ in range(int(seconds / TURN_S)):
+            self.rig.clock.unix_s += int(TURN_S)
+            self.declarer.turn()
+
+    def hears(self, *news: SiteNews) -> None:
+        (self.folder / NEWS_FILE).write_bytes(NEWS.dump_json(news))
+        keep_news(self.folder, self.folder / "sites")
+        self.sleep(TURN_S)
+
+    def ailments(self) -> list[str | None]:
+        return [site["ailment"] for site in self.rig.get(SITES)["sites"]]
+
+    def _sign_in(self) -> Client:
+        if self.is_hub_away:
+            raise HubUnavailable("away")
+        self.sign_ins += 1
+        return self.rig.client_of(NODE)
+
+
+def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path) -> None:
+    node = Running(rig, tmp_path, is_hub_away=True)
+    node.sleep(TURN_S)
+    node.is_hub_away = False
+    node.sleep(TURN_S)
+    assert node.ailments() == [None, None]
+
+    said = EgressSummary.model_validate(summary(1.0))
+    node.hears(
+        SiteNews(name="a", ailment="stopped", summary=said, keeps_summary=False),
+        SiteNews(name="b", certificate_ends_unix_s=rig.clock.unix_s + 86_400),
+    )
+    assert node.ailments() == ["stopped", "certificate_ends"]
+    node.hears(SiteNews(name="a"), SiteNews(name="b"))
+    assert node.ailments() == [None, "certificate_ends"]
+    assert [each["site"] for each in rig.get(EGRESS)["items"]] == ["a"]
+
+    before = changes(rig)
+    node.sleep(4 * LOOK_S)
+    assert (changes(rig), node.sign_ins) == (before, 1)
+    assert rig.clock.unix_s - rig.get(SITES)["last_contact_unix_s"] <= LOOK_S
+
+    node.seen[1] = SiteStatus(name="b", ailment="not_connected")
+    node.hears(SiteNews(name="a", keeps_summary=False))
+    assert rig.get(EGRESS)["items"] == []
+    node.sleep(LOOK_S)
+    assert node.ailments() == [None, "not_connected"]
+
+
+def test_the_inner_tier_is_asked_and_cannot_read_the_key(tmp_path: Path) -> None:
+    network = {"name": "n", "model_cache": "models", "sites": [{"name": "one", "data_folder": "records"}]}
+    settings = {"address": NODE, "rpc_url": "http://localhost:1", "hub_url": "http://localhost:1"}
+    file = set_settings(
+        tmp_path / "node.toml",
+        **settings,
+        allowed_bundles=[sha256_digest(b"")],
+        signer_socket="signer/socket",
+        network=network,
+    )
+    for name in ("node.key", "deployment.json"):
+        (tmp_path / name).touch()
+    assert look_confined(NodeConfig.load(file)).sites == (SiteStatus(name="one"),)
+    set_settings(file, inner_command=["sh", "-c", f"cat {tmp_path}/node.key && exit 8; exit 7"])
+    with pytest.raises(InnerJobFailed, match="exit code 7"):
+        look_confined(NodeConfig.load(file))

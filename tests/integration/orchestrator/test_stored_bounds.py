@@ -1,0 +1,174 @@
+"""What one caller can make the hub keep has a bound, and nobody else pays for it."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.digests import sha256_digest
+from orchestrator.artifacts.receiving import MOST_PARTS
+from orchestrator.audit import usage
+from orchestrator.common.errors import Unacceptable
+from orchestrator.events.queries import StreamRepository
+from orchestrator.events.rules import Announcement
+from orchestrator.events.webhooks import service as webhooks
+from orchestrator.governance.members import declarations
+from orchestrator.identity import tokens
+from orchestrator.identity.tables import TokenRecord
+from orchestrator.identity.tokens import TokenService
+from orchestrator.models import evaluations
+from orchestrator.options import AppOptions
+from orchestrator.web.idempotency import service as idempotency
+from orchestrator.worker.housekeeping import EVENTS_KEPT_S, INVITES_KEPT_S, forget_what_is_old
+from tests.support.databases import Databases
+from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
+from tests.support.orchestrator_rig import ADMIN, GENESIS, NETWORKS
+
+pytestmark = pytest.mark.both_databases
+
+NODE, OTHER = (network.address for network in NETWORKS[:2])
+FEW = 3
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    options = AppOptions(limits=NO_LIMITS, artifact_daily_bytes=10_000)
+    rig = Rig(tmp_path, databases.new(tmp_path), options=options)
+    rig.admit_networks()
+    rig.worker.run_once()
+    yield rig
+    rig.close()
+
+
+class ReceiversDouble:
+    """``WebhookReceivers`` that take any address."""
+
+    def check(self, url: str) -> None:
+        """It may be told."""
+
+    def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
+        """It heard."""
+        return 204
+
+
+def declare(rig: Rig, node: str, number: int) -> Any:
+    document = {"document": {"number": number}}
+    return rig.operator(node).put(f"/v1/nodes/{node}/policy", json=document)
+
+
+def test_a_callers_changes_of_a_day_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(usage, "MOST_CHANGES", {"operator": FEW})
+    answers = [declare(rig, NODE, number) for number in range(FEW + 1)]
+    assert [answer.status_code for answer in answers] == [200] * FEW + [429]
+    assert answers[-1].json()["code"] == "daily_limit"
+    # Another token of the same node is no way around it.
+    again = TokenService(rig.records, rig.clock).issue("operator", "another", node=NODE)
+    path, body = f"/v1/nodes/{NODE}/policy", {"document": {}}
+    headers = {"Authorization": f"Bearer {again}"}
+    assert rig.anonymous.put(path, json=body, headers=headers).status_code == 429
+    thiefs = rig.anonymous.get("/v1/tokens/current", headers=headers).json()["token"]
+    assert rig.operator(NODE).delete(f"/v1/tokens/{thiefs}").is_success, "a thief cannot prevent that"
+    assert declare(rig, OTHER, 1).status_code == 200, "others have their own"
+    rig.clock.unix_s += int(answers[-1].headers["retry-after"])
+    assert declare(rig, NODE, FEW).status_code == 200, "the next day"
+
+
+def test_a_callers_bytes_of_a_day_are_bounded(rig: Rig) -> None:
+    first, last, second = b"a" * 6000, b"c" * 6000, b"b" * 6000
+    assert rig.put(first)
+    assert rig.put(last), "it begins within the bound"
+    path = f"/v1/artifacts/{sha256_digest(second)}"
+    for headers in ({}, {"Content-Range": "bytes 0-5999/6000"}):
+        answer = rig.conductor.put(path, content=second, headers=headers)
+        assert (answer.status_code, answer.json()["code"]) == (429, "daily_limit")
+    assert rig.conductor.put(f"/v1/artifacts/{sha256_digest(first)}", content=first).status_code == 429
+    assert rig.admin.put(path, content=second).status_code == 201, "another caller"
+
+
+def test_uploads_that_were_begun_are_bounded(rig: Rig) -> None:
+    def begin(client: Any, number: int) -> int:
+        digest = sha256_digest(str(number).encode())
+        headers = {"Content-Range": "bytes 0-0/2"}
+        return int(client.put(f"/v1/artifacts/{digest}", content=b"x", headers=headers).status_code)
+
+    assert {begin(rig.conductor, number) for number in range(MOST_PARTS)} == {202}
+    assert begin(rig.conductor, MOST_PARTS) == 409
+    assert begin(rig.admin, MOST_PARTS) == 202
+
+
+def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tokens, "MOST_TOKENS_OF_A_NODE", FEW)
+    operator, body = rig.operator(NODE), {"name": "more", "role": "operator", "node": NODE, "lasts_s": 60}
+    answers = [operator.post("/v1/tokens", json=body).status_code for _ in range(FEW)]
+    assert answers == [201] * (FEW - 1) + [409], "the first is the operator's own"
+    assert operator.post("/v1/tokens", json=body | {"name": tokens.BY_KEY}).status_code == 422
+    service = TokenService(rig.records, rig.clock)
+    issued = [service.issue_to_signer(NODE, NODE, 3600).secret for _ in range(FEW + 1)]
+    assert [service.authenticate(secret) is not None for secret in issued] == [False] + [True] * FEW
+
+
+def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idempotency, "MOST_KEYS", FEW)
+
+    def ask(node: str, key: int) -> int:
+        headers = {"Idempotency-Key": str(key)}
+        message = {"node": node, "signer": node, "nonce": 9, "expiry_unix_s": 1 << 40}
+        body = {"message": message, "signature": "0x" + "1b" * 65}
+        return int(
+            rig.operator(node).post(f"/v1/nodes/{node}/rotations", json=body, headers=headers).status_code
+        )
+
+    assert [ask(NODE, key) for key in range(FEW + 1)] == [409] * FEW + [429]
+    assert ask(NODE, 0) == 409, "what is kept is given again"
+    assert ask(OTHER, 0) == 409
+    rig.clock.unix_s += idempotency.KEPT_S
+    assert ask(NODE, FEW) == 409
+
+
+def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(declarations, "MOST_POLICY_VERSIONS", FEW)
+    for number in range(FEW + 2):
+        declare(rig, NODE, number)
+    kept = rig.get(f"/v1/nodes/{NODE}/policy/versions")["items"]
+    assert [policy["version"] for policy in kept] == [3, 4, 5]
+
+
+def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(evaluations, "MOST_OF_A_ROUND", FEW)
+    rig.order_task()
+    rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
+    body = {"digest": sha256_digest(GENESIS), "records": 10, "correct": 5, "loss_nats": 1.0}
+    path = "/v1/tasks/1/rounds/0/evaluations"
+
+    def record(name: int) -> int:
+        return int(rig.admin.post(path, json=body | {"name": str(name)}).status_code)
+
+    assert [record(name) for name in range(FEW + 1)] == [201] * FEW + [409]
+    assert record(0) == 201, "one that is there may be replaced"
+
+
+def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(webhooks, "MOST_SUBSCRIPTIONS", FEW)
+    service = webhooks.WebhookService(rig.records, ReceiversDouble(), webhooks.WebhookKey(b"k"), rig.clock)
+    for _ in range(FEW):
+        service.subscribe(ADMIN, "https://receiver.test", ())
+    with pytest.raises(Unacceptable, match="remove one first"):
+        service.subscribe(ADMIN, "https://receiver.test", ())
+
+
+def test_what_is_old_is_forgotten(rig: Rig) -> None:
+    rig.post("/v1/enrolments/invites", {"network": "late", "group": 9, "lasts_s": 3600})
+    with rig.records.write() as unit:
+        unit[StreamRepository].append(Announcement("round.final"), rig.clock.unix_s + EVENTS_KEPT_S)
+        last = unit[StreamRepository].last_id()
+    forget_what_is_old(rig.records, rig.clock)
+    with rig.records.read() as unit:
+        assert len(unit[StreamRepository].after(0, 1000)) == last
+    rig.clock.unix_s += EVENTS_KEPT_S + INVITES_KEPT_S
+    forget_what_is_old(rig.records, rig.clock)
+    with rig.records.read() as unit:
+        assert [event.id for event in unit[StreamRepository].after(0, 1000)] == [last], "numbers go on"
+        assert unit.count(TokenRecord) == 0

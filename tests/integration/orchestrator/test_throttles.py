@@ -1,0 +1,452 @@
+"""Bounds belong to who causes the cost: strangers take nothing from members, and no member from another."""
+
+import asyncio
+import http.cookies
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from fastapi.testclient import TestClient
+
+from orchestrator.app import create_app
+from orchestrator.artifacts import downloads
+from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.common.errors import TooManyRequests
+from orchestrator.database import Unit
+from orchestrator.identity.node_sign_in import NodeSignInService
+from orchestrator.identity.tokens import TokenService
+from orchestrator.options import AppOptions
+from orchestrator.settings import Settings, SettingsError
+from orchestrator.web import limits
+from orchestrator.web.access import throttle as throttles
+from orchestrator.web.access.addresses import network_of
+from orchestrator.web.access.concurrency_limiter import (
+    LOOKS_AT_ONCE,
+    MOST_OF_ONE,
+    MOST_OF_ONE_STRANGER,
+    Turns,
+)
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.access.rate_limiter import Pace
+from orchestrator.web.access.throttle import Limits, Throttle
+from orchestrator.web.deadlines import PIECE_BYTES, DeadlineMiddleware
+from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, MOST_PARAMETERS, URL_LIMIT_BYTES
+from orchestrator.web.limits import BODY_LIMIT_BYTES, STRANGERS_BODY_LIMIT_BYTES
+from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, Rig
+from tests.support.orchestrator_rig import NETWORKS
+
+DEADLINE_S = 60.0
+JSON = {"Content-Type": "application/json"}
+
+
+@pytest.fixture(scope="module")
+def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
+    rig = Rig(tmp_path_factory.mktemp("throttles"))
+    rig.admit_networks()
+    rig.worker.run_once()
+    yield rig
+    rig.close()
+
+
+def client_of(rig: Rig, limits: Limits, like: TestClient | None = None) -> TestClient:
+    app = create_app(rig.records, rig.artifacts, DEPLOYMENT, rig.clock, options=AppOptions(limits=limits))
+    client = TestClient(app, follow_redirects=False)
+    if like is not None:
+        client.headers["Authorization"] = like.headers["Authorization"]
+    return client
+
+
+# --- how often
+
+
+def test_a_principal_that_asks_too_often_is_told_when_to_come_back(rig: Rig) -> None:
+    client = client_of(rig, replace(NO_LIMITS, requests="3/minute"), rig.auditor)
+    assert [client.get("/v1/tokens/current").status_code for _ in range(4)] == [200, 200, 200, 429]
+    answer = client.get("/v1/tokens/current")
+    assert answer.json()["code"] == "too_many_requests"
+    assert 1 <= int(answer.headers["retry-after"]) <= 60
+    client.headers["Authorization"] = rig.conductor.headers["Authorization"]
+    assert client.get("/v1/tokens/current").status_code == 200, "others are not counted with it"
+
+
+def test_all_tokens_of_a_network_are_one_principal(rig: Rig) -> None:
+    """An operator makes as many tokens as it likes: they must not multiply what it may do."""
+    node = NETWORKS[0].address
+    tokens = TokenService(rig.records, rig.clock)
+    client = client_of(rig, replace(NO_LIMITS, requests="3/minute"))
+    answers = []
+    for number in range(4):
+        token = tokens.issue("operator", f"operator {number}", node=node)
+        headers = {"Authorization": f"Bearer {token}"}
+        answers.append(client.get("/v1/tokens/current", headers=headers).status_code)
+    assert answers == [200, 200, 200, 429]
+
+
+def test_a_thief_that_asks_without_end_cannot_keep_its_token_from_being_ended(rig: Rig) -> None:
+    node = NETWORKS[0].address
+    tokens = TokenService(rig.records, rig.clock)
+    client = client_of(rig, replace(NO_LIMITS, requests="2/minute"))
+    thiefs, owners = (
+        {"Authorization": f"Bearer {tokens.issue('operator', name, node=node)}"}
+        for name in ("thief", "owner")
+    )
+    answers = [client.get("/v1/tokens/current", headers=thiefs) for _ in range(3)]
+    assert answers[-1].status_code == client.get("/v1/nodes", headers=owners).status_code == 429
+    stolen = answers[0].json()["token"]
+    assert client.delete(f"/v1/tokens/{stolen}", headers=owners).status_code == 204
+    assert client.get("/v1/tokens/current", headers=thiefs).status_code == 401
+
+
+def test_a_large_body_counts_as_many_requests(rig: Rig) -> None:
+    client = client_of(rig, replace(NO_LIMITS, requests="8/minute"), rig.admin)
+    body = b'"' + b"x" * (30 * throttles.BODY_OF_ONE_BYTES) + b'"'
+    assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 422
+    assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 422
+    assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 429
+
+
+def test_several_processes_allow_no_more_together_than_one() -> None:
+    limits = Limits(requests="7/minute", processes=3)
+    allowed = 0
+    for process in [Throttle(limits) for _ in range(3)]:
+        for _ in range(8):
+            with suppress(TooManyRequests):
+                process.request(Principal("a", "auditor", 0, token=1))
+                allowed += 1
+    assert allowed == 6
+    with pytest.raises(ValueError, match="processes"):
+        Limits(requests="2/minute", processes=3).check()
+
+
+@pytest.mark.parametrize("limit", ["a lot", "0/minute", "3/fortnight", "-1/minute", "3 / minute", ""])
+def test_a_limit_that_cannot_be_read_is_refused(limit: str) -> None:
+    with pytest.raises(SettingsError):
+        Settings(request_limit=limit).app_options()
+
+
+# --- wrong tokens
+
+
+def test_a_good_token_is_never_refused_for_others_wrong_ones(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Hundreds of hospitals may share an address with somebody who shows nonsense."""
+    monkeypatch.setattr(throttles, "LONGEST_REFUSAL_S", 0.01)
+    client = client_of(rig, replace(Limits(), refusal_pause_s=0.001))
+    good = {"Authorization": rig.auditor.headers["Authorization"]}
+    for number in range(3 * throttles.PROMPT_REFUSALS):
+        headers = {} if number % 2 else {"Authorization": f"Bearer collegium_{number}"}
+        assert client.get("/v1/tasks", headers=headers).status_code == 401
+    assert client.get("/v1/tasks", headers=good).status_code == 200
+
+
+def test_answers_to_many_wrong_tokens_come_late_but_soon_enough() -> None:
+    throttle = Throttle(Limits())
+    waits_s = [throttle.refusal("192.0.2.1") for _ in range(10 * throttles.PROMPT_REFUSALS)]
+    assert set(waits_s[: throttles.PROMPT_REFUSALS]) == {0.0}
+    assert 0 < waits_s[throttles.PROMPT_REFUSALS] < waits_s[-1] == throttles.LONGEST_REFUSAL_S
+    assert throttle.refusal("192.0.2.2") == 0.0
+
+
+def test_wrong_tokens_take_no_thread_from_who_is_at_work(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Looking tokens up has threads of its own, which wrong ones may fill; the rest goes on."""
+    go_on = threading.Event()
+    real = TokenService.authenticate
+
+    def slow(service: TokenService, token: str) -> Principal | None:
+        assert token.startswith("collegium_") or go_on.wait(DEADLINE_S)
+        return real(service, token)
+
+    monkeypatch.setattr(TokenService, "authenticate", slow)
+    with ThreadPoolExecutor() as threads, TestClient(rig.app) as client:
+        wrong = [
+            threads.submit(client.get, "/v1/tasks", headers={"Authorization": "Bearer wrong"})
+            for _ in range(LOOKS_AT_ONCE - 1)
+        ]
+        assert rig.auditor.get("/v1/tasks").status_code == 200
+        go_on.set()
+        assert {answer.result().status_code for answer in wrong} == {401}
+
+
+# --- addresses
+
+
+@pytest.mark.parametrize(
+    ("address", "network"),
+    [
+        ("192.0.2.1", "192.0.2.1"),
+        ("::ffff:192.0.2.1", "192.0.2.1"),
+        ("2001:db8:1:2:aaaa::1", "2001:db8:1:2::/64"),
+        ("2001:0DB8:1:2::", "2001:db8:1:2::/64"),
+        ("2001:db8:1:3::1", "2001:db8:1:3::/64"),
+        ("fe80::1%eth0", "fe80::/64"),
+        ("testclient", "testclient"),
+    ],
+)
+def test_an_address_of_ipv6_counts_by_its_64_bits(address: str, network: str) -> None:
+    assert network_of(address) == network
+
+
+def test_the_throttles_memory_is_bounded() -> None:
+    now_s = 0.0
+    pace = Pace(1, 60.0, most_keys=100, now_s=lambda: now_s)
+    for number in range(1000):
+        assert pace.take(f"invented {number}") == 0
+    assert len(pace) == 100
+    assert pace.take("invented 999") == 60, "the newest are known"
+
+
+# --- at a time
+
+
+def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    go_on, at_work = threading.Event(), threading.Semaphore(0)
+    real = task_of_unit
+
+    def slow(unit: Unit, task: int) -> Any:
+        at_work.release()
+        assert go_on.wait(DEADLINE_S)
+        return real(unit, task)
+
+    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", slow)
+    greedy = rig.operator(NETWORKS[0].address)
+    with ThreadPoolExecutor(3 * MOST_OF_ONE["operator"]) as threads:
+        asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MOST_OF_ONE["operator"])]
+        for _ in range(MOST_OF_ONE["operator"]):
+            assert at_work.acquire(timeout=DEADLINE_S)
+        assert rig.operator(NETWORKS[1].address).get("/v1/nodes").status_code == 200
+        assert not at_work.acquire(blocking=False), "the others wait for their turn"
+        go_on.set()
+        assert {answer.result().status_code for answer in asked} == {404}
+
+
+def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    go_on, at_work = threading.Event(), threading.Semaphore(0)
+    real = NodeSignInService.challenge
+
+    def slow(service: NodeSignInService, node: str) -> Any:
+        at_work.release()
+        assert go_on.wait(DEADLINE_S)
+        return real(service, node)
+
+    monkeypatch.setattr(NodeSignInService, "challenge", slow)
+    body = {"node": NETWORKS[0].address}
+    with ThreadPoolExecutor(21) as threads:
+        asked = [threads.submit(rig.anonymous.post, "/v1/sign-in/challenges", json=body) for _ in range(20)]
+        for _ in range(MOST_OF_ONE_STRANGER["request"]):
+            assert at_work.acquire(timeout=DEADLINE_S)
+        assert rig.auditor.get("/v1/nodes").status_code == 200
+        other = TestClient(rig.app, client=("192.0.2.7", 1))
+        from_elsewhere = threads.submit(other.post, "/v1/sign-in/challenges", json=body)
+        assert at_work.acquire(timeout=DEADLINE_S), "another address has places of its own"
+        assert not at_work.acquire(blocking=False)
+        go_on.set()
+        assert {answer.result().status_code for answer in (*asked, from_elsewhere)} == {201}
+
+
+def test_a_place_that_becomes_free_goes_to_each_in_turn() -> None:
+    served = list[str]()
+
+    async def work(turns: Turns, name: str) -> None:
+        async with turns.of(name, 1):
+            served.append(name)
+            await asyncio.sleep(0)
+
+    async def all_at_once() -> None:
+        turns = Turns(1)
+        async with asyncio.TaskGroup() as tasks:
+            for name in ("first", *("greedy",) * 4, "modest", "shy"):
+                tasks.create_task(work(turns, name))
+
+    asyncio.run(all_at_once())
+    assert served == ["first", "greedy", "modest", "shy", "greedy", "greedy", "greedy"]
+
+
+def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
+    async def story() -> None:
+        turns = Turns(1)
+        async with turns.of("a", 1):
+            waiting = [asyncio.create_task(turns.of(name, 1).__aenter__()) for name in ("b", "c", "c")]
+            await asyncio.sleep(0)
+            waiting[0].cancel()
+            waiting[2].cancel()
+        # One was let in at the moment at which it gives up.
+        waiting[1].cancel()
+        await asyncio.gather(*waiting, return_exceptions=True)
+        async with asyncio.timeout(DEADLINE_S), turns.of("d", 1):
+            pass
+
+    asyncio.run(story())
+
+
+# --- bodies
+
+
+def test_strangers_send_little(rig: Rig) -> None:
+    body = b" " * STRANGERS_BODY_LIMIT_BYTES + b"{}"
+    for path in ("/v1/sign-in/challenges", "/v1/sign-in/tokens", "/v1/enrolments"):
+        answer = rig.anonymous.post(path, content=body, headers=JSON)
+        assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
+
+
+def test_a_members_body_has_a_bound(rig: Rig) -> None:
+    def pieces() -> Iterator[bytes]:
+        for _ in range(3):
+            yield b" " * (BODY_LIMIT_BYTES // 2)
+
+    many = b"[" + b"0," * limits.MOST_VALUES + b"0]"
+    for content in (b" " * BODY_LIMIT_BYTES + b"{}", pieces(), many):
+        answer = rig.admin.post("/v1/nodes", content=content, headers=JSON)
+        assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
+
+
+@pytest.mark.parametrize("path", ["/v1/nodes", "/v1/enrolments", "/login"])
+def test_a_body_that_does_not_come_is_given_up(rig: Rig, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+    monkeypatch.setattr(limits, "BODY_DEADLINE_S", 0.01)
+    first = [{"type": "http.request", "body": b"{", "more_body": True}]
+
+    async def trickle() -> Any:
+        if not first:
+            await asyncio.Event().wait()
+        return first.pop()
+
+    status, headers = asyncio.run(ask(rig, path, trickle, str(rig.admin.headers["Authorization"])))
+    assert status == 408
+    assert (b"connection", b"close") in headers
+
+
+def test_a_body_without_a_good_token_is_not_read(rig: Rig) -> None:
+    """Whoever shows nothing makes the hub hold nothing."""
+
+    async def receive() -> Any:
+        raise AssertionError("the body was read")
+
+    assert asyncio.run(ask(rig, "/v1/nodes", receive))[0] == 401
+
+
+async def ask(
+    rig: Rig, path: str, receive: Callable[[], Awaitable[Any]], authorization: str = ""
+) -> tuple[int, list[tuple[bytes, bytes]]]:
+    """Status and headers of the answer to a POST whose body comes, or not, from ``receive``."""
+    started: list[Any] = []
+
+    async def send(message: Any) -> None:
+        started.append(message)
+
+    await rig.app(scope_of("POST", path, authorization), receive, send)
+    return started[0]["status"], started[0]["headers"]
+
+
+def scope_of(method: str, path: str, authorization: str) -> dict[str, Any]:
+    headers = {
+        "host": "hub.test",
+        "origin": "http://hub.test",
+        "content-type": "application/json",
+        "transfer-encoding": "chunked",
+        "authorization": authorization,
+    }
+    return {
+        "type": "http",
+        "method": method,
+        "path": path,
+        "raw_path": path.encode(),
+        "query_string": b"",
+        "root_path": "",
+        "scheme": "http",
+        "headers": [(name.encode(), value.encode()) for name, value in headers.items() if value],
+        "client": ("192.0.2.1", 1),
+        "server": ("hub.test", 80),
+    }
+
+
+def test_a_member_that_takes_many_artifacts_slowly_has_a_few(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each holds a file and a connection, which behind a proxy is the proxy's."""
+    monkeypatch.setitem(downloads.MOST_OF_ONE, "conductor", 1)
+    path = f"/v1/artifacts/{rig.put(b'an artifact')}"
+    authorization = rig.conductor.headers["Authorization"]
+
+    async def work() -> list[int]:
+        is_taken, goes_on = asyncio.Event(), asyncio.Event()
+        statuses: list[int] = []
+
+        async def receive() -> Any:
+            await goes_on.wait()
+            return {"type": "http.disconnect"}
+
+        async def send(message: Any) -> None:
+            if message["type"] == "http.response.start":
+                statuses.append(message["status"])
+            elif statuses == [200]:
+                is_taken.set()
+                await goes_on.wait()
+
+        slow = asyncio.create_task(rig.app(scope_of("GET", path, authorization), receive, send))
+        await is_taken.wait()
+        await rig.app(scope_of("GET", path, authorization), receive, send)
+        goes_on.set()
+        await slow
+        await rig.app(scope_of("GET", path, authorization), receive, send)
+        return statuses
+
+    assert asyncio.run(asyncio.wait_for(work(), DEADLINE_S)) == [200, 429, 200]
+
+
+def test_a_large_answer_waits_for_its_reader_in_pieces() -> None:
+    sent: list[Any] = []
+    whole = bytes(range(256)) * 1000
+
+    async def answer(_scope: Any, _receive: Any, send: Any) -> None:
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": whole})
+
+    async def send(message: Any) -> None:
+        sent.append(message)
+
+    async def receive() -> Any:
+        raise AssertionError
+
+    scope = {"type": "http", "path": "/static/echarts.js"}
+    asyncio.run(DeadlineMiddleware(answer, streamed_prefix="/v1/artifacts")(scope, receive, send))
+    bodies = sent[1:]
+    assert b"".join(each["body"] for each in bodies) == whole
+    assert max(len(each["body"]) for each in bodies) <= PIECE_BYTES
+    assert [each.get("more_body", False) for each in bodies] == [True] * (len(bodies) - 1) + [False]
+
+
+# --- heads
+
+
+def test_a_cookie_of_backslashes_costs_nothing(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python takes seconds to undo the quoting of one, and a stranger may send as many as it likes."""
+    real = http.cookies._unquote  # type: ignore[attr-defined]
+
+    def unquote(text: str) -> str:
+        assert "\\" not in text
+        return str(real(text))
+
+    monkeypatch.setattr(http.cookies, "_unquote", unquote)
+    for cookie in ("\\" * 15_000, '"' + "\\a" * 7_000 + '"'):
+        for path in ("/", "/healthz", "/v1/tasks", "/static/theme.js"):
+            answer = rig.anonymous.get(path, headers={"Cookie": f"a={cookie}"})
+            assert answer.status_code in (200, 401)
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "status"),
+    [
+        ("/v1/tasks?cursor=" + "x" * URL_LIMIT_BYTES, {}, 414),
+        ("/v1/tasks?" + "a&" * MOST_PARAMETERS, {}, 414),
+        ("/v1/tasks", {"X-Long": "x" * HEADERS_LIMIT_BYTES}, 431),
+        ("/v1/tasks", {f"X-{number}": "" for number in range(MOST_HEADERS)}, 431),
+    ],
+)
+def test_a_head_has_bounds(rig: Rig, path: str, headers: dict[str, str], status: int) -> None:
+    answer = rig.auditor.get(path, headers=headers)
+    assert (answer.status_code, answer.json()["code"]) == (status, "head_too_large")
+    assert answer.headers["content-type"] == "application/problem+json"

@@ -1,0 +1,154 @@
+"""Withdrawals of consent at the hub: which models follow, who sees it, and what may be recorded as done."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.digests import sha256_digest
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Standing
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import (
+    ApprovalState,
+    PhaseStart,
+    ProposalState,
+    RoundState,
+    TaskState,
+)
+from orchestrator.governance.members import withdrawals
+from orchestrator.governance.members.withdrawals import withdrawals_touching
+from tests.support.databases import Databases
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_rig import NETWORKS, task_terms
+from tier_global.cli.withdrawal import round_named, words_of
+from tier_global.errors import SetupError
+
+NODE, OTHER, STRANGER = (network.address for network in NETWORKS[:3])
+
+
+def model(task: int, number: int) -> str:
+    return sha256_digest(f"{task}/{number}".encode())
+
+
+def final(task: int, number: int, parent: str, accepted: str) -> RoundState:
+    """A round to which both networks proposed."""
+    proposals = tuple(
+        ProposalState(
+            node, model(0, 0), model(0, 0), Standing.ACCEPTED if node == accepted else Standing.NONE
+        )
+        for node in (NODE, OTHER)
+    )
+    phases = (PhaseStart(Phase.FINAL, 1),)
+    return RoundState(
+        task,
+        number,
+        Phase.FINAL,
+        parent,
+        (),
+        phases,
+        aggregate_digest=model(task, number),
+        proposals=proposals,
+    )
+
+
+@pytest.fixture
+def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
+    """Task 1 took NODE's updates in rounds 1 and 3. 2 goes on from its end, 3 from that, 4 from round 2."""
+    rig = Rig(tmp_path, databases.new(tmp_path))
+    with rig.records.write() as unit:
+        save = unit[ProjectionRepository].save
+        for task, genesis in enumerate((model(1, 0), model(1, 4), model(2, 1), model(1, 2)), start=1):
+            save(TaskState(task, task_terms(spec_digest=model(task, 99), genesis_digest=genesis), genesis))
+        for number, accepted in enumerate((NODE, OTHER, NODE, OTHER), start=1):
+            save(final(1, number, model(1, number - 1), accepted))
+        save(final(2, 1, model(1, 4), OTHER), final(4, 1, model(1, 2), OTHER))
+        save(*(ApprovalState(1, node, model(0, 0), model(0, 0)) for node in (NODE, OTHER)))
+    yield rig
+    rig.close()
+
+
+def declare(rig: Rig, first_round: int, node: str = NODE) -> Any:
+    body = {"task": 1, "first_round": first_round, "records": 2}
+    return rig.operator(node).post(f"/v1/nodes/{node}/withdrawals", json=body)
+
+
+def places(answer: Any) -> list[tuple[int, int]]:
+    return [(each["task"], each["round"]) for each in answer["models"]]
+
+
+def test_models_follow_from_the_first_update_that_was_accepted(rig: Rig) -> None:
+    found = declare(rig, 2).json()
+    assert places(found) == [(1, 3), (1, 4), (2, 0), (2, 1), (3, 0)]
+    assert found["last_model_before"] == {"task": 1, "round": 2, "digest": model(1, 2)}
+    assert declare(rig, 1).json()["last_model_before"] == {"task": 1, "round": 0, "digest": model(1, 0)}
+    harmless = declare(rig, 4).json()
+    assert (harmless["models"], harmless["last_model_before"]) == ([], None)
+
+    with rig.records.write() as unit:
+        unit[ProjectionRepository].save(final(1, 5, model(1, 4), NODE))
+    assert places(rig.get("/v1/withdrawals/3")) == [(1, 5)], "the task went on"
+    with rig.records.read() as unit:
+        assert [each.id for each in withdrawals_touching(unit, digest=model(2, 1))] == [1, 2]
+        assert [each.id for each in withdrawals_touching(unit, task=4)] == [2]
+        assert withdrawals_touching(unit, digest=model(1, 0)) == []
+
+
+def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) -> None:
+    with rig.records.write() as unit:
+        aborted = replace(final(1, 5, model(1, 4), OTHER), phase=Phase.ABORTED, aggregate_digest=None)
+        unit[ProjectionRepository].save(aborted, replace(aborted, round=6, proposals=aborted.proposals[1:]))
+    found = declare(rig, 4).json()
+    assert (found["models"], found["published_rounds"]) == ([], [4, 5])
+    assert declare(rig, 6).json()["published_rounds"] == []
+    assert "4, 5" in words_of(rig.client_of(NODE).declare_withdrawal(NODE, task=1, first_round=4, records=2))
+
+
+def test_a_network_declares_and_sees_its_own_only(rig: Rig) -> None:
+    declare(rig, 2)
+    declare(rig, 2, OTHER)
+    body = {"task": 1, "first_round": 1, "records": 1}
+    assert rig.operator(OTHER).post(f"/v1/nodes/{NODE}/withdrawals", json=body).status_code == 403
+    assert declare(rig, 1, STRANGER).json()["code"] == "not_approved"
+    assert declare(rig, 9).status_code == 404
+    assert [each["id"] for each in rig.operator(OTHER).get("/v1/withdrawals").json()["items"]] == [2]
+    assert rig.operator(OTHER).get("/v1/withdrawals/1").status_code == 404
+    first = rig.auditor.get("/v1/withdrawals?limit=1").json()
+    assert rig.get(f"/v1/withdrawals?cursor={first['next_cursor']}")["items"][0]["id"] == 2
+
+
+def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
+    declare(rig, 2)
+
+    def record(**body: Any) -> Any:
+        return rig.admin.put("/v1/withdrawals/1/remedy", json=body)
+
+    for task in (2, 3):
+        assert record(remedy="retrained", next_task=task).json()["code"] == "genesis_is_affected"
+    assert record(remedy="continued", next_task=9).status_code == 404
+    assert record(remedy="continued", next_task=1).status_code == 422
+    assert record(remedy="continued").status_code == record(remedy="kept", reason=" ").status_code == 422
+    assert record(remedy="kept", reason="not in use").json()["reason"] == "not in use"
+    assert record(remedy="continued", next_task=4).is_success
+    with rig.records.read() as unit:
+        (found,) = withdrawals_touching(unit, task=4)
+    assert (found.remedy, found.next_task, found.reason) == ("continued", 4, None)
+
+
+def test_open_withdrawals_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(withdrawals, "MOST_OPEN", 1)
+    assert [declare(rig, 1, node).status_code for node in (NODE, NODE, OTHER)] == [201, 409, 201]
+    rig.admin.put("/v1/withdrawals/1/remedy", json={"remedy": "kept", "reason": "why not"})
+    assert declare(rig, 1).status_code == 201
+
+
+def test_a_node_finds_the_round_that_a_hospital_names_by_digests(rig: Rig) -> None:
+    hub = rig.client_of(NODE)
+    assert round_named(hub, model(1, 99), model(1, 2)) == round_named(hub, "1", "3") == (1, 3)
+    for task, first_round in (("1", "9"), (model(2, 99), model(1, 2)), ("one", "1")):
+        with pytest.raises(SetupError):
+            round_named(hub, task, first_round)
+    words = words_of(hub.declare_withdrawal(NODE, task=1, first_round=3, records=2))
+    assert f"that of round 2: {model(1, 2)}" in words

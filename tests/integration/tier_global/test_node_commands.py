@@ -1,0 +1,585 @@
+"""``collegium node …`` and the node's own view of the chain, against a real chain."""
+
+import json
+import os
+import signal
+import socket
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+from eth_account import Account
+from typer.testing import CliRunner
+
+from contracts.digests import sha256_digest
+from contracts.protocol.governance_actions import Dismiss
+from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
+from contracts.protocol.phase import Phase
+from contracts.protocol.views import NodeView
+from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
+from tests.chain.world import Script, World, usual_adapter
+from tests.support.flower_rig import until
+from tests.support.hub_double import TOKEN_TEXT, HubDouble
+from tests.support.node_settings import set_settings
+from tier_global.cli.cli import app
+from tier_global.errors import ChainUnavailable, NodeRefusal
+from tier_global.flower.bundle import installed_bundle
+from tier_global.keys import create_key, write_private
+from tier_global.node.assembly import open_record
+from tier_global.node.config import NodeConfig
+from tier_global.node.record import StoredAttestation, StoredProposal, StoredVote
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.hub_client import HttpHub
+from tier_global.rounds.stages import Stage
+from tier_global.signer.unix_socket import SocketSigner
+
+run = CliRunner()
+UNUSED_GROUPS = count(100)
+
+
+@pytest.fixture(scope="module")
+def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
+    with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
+    """One for all tests: each has a task and a node of its own."""
+    return World.build(anvil, tmp_path_factory.mktemp("world"), collateral=700)
+
+
+@pytest.fixture
+def deployment_file(world: World, tmp_path: Path) -> Path:
+    path = tmp_path / "deployment.json"
+    path.write_bytes(world.deployment.to_json())
+    return path
+
+
+def init(folder: Path, world: World, deployment_file: Path, address: str | None = None) -> "dict[str, str]":
+    """A node's key and settings; `collegium node init` is tried with the real hub."""
+    folder.mkdir()
+    address = address or create_key(folder / "node.key").address
+    site = {"name": "hospital-1", "data_folder": "records"}
+    set_settings(
+        folder / "node.toml",
+        address=address,
+        rpc_url=world.anvil.rpc_url,
+        hub_url="http://127.0.0.1:9",
+        deployment_file=str(deployment_file),
+        allowed_bundles=[installed_bundle()],
+        network={"name": "aurora", "sites": [site], "model_cache": "models"},
+    )
+    return {"address": address}
+
+
+# The chain view
+
+
+def test_a_played_round_is_read_with_its_verdicts(world: World) -> None:
+    task = world.create_task(gate=ZERO_ADDRESS)
+    number = world.play_round(task)
+    view = JsonRpcChainView(world.anvil.rpc_url, world.deployment).round(task, number)
+
+    assert view.phase == Phase.FINAL
+    assert [int(proposal.node, 16) for proposal in view.proposals] == sorted(
+        int(node, 16) for node in view.proposers
+    )
+    assert all(proposal.accepted for proposal in view.proposals)
+    assert {vote.node for vote in view.votes if vote.committed} == set(world.nodes)
+
+
+def test_tasks_and_nodes_are_read(world: World) -> None:
+    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+    task = world.create_task(gate=ZERO_ADDRESS)
+
+    assert set(chain.task(task).approved) == set(world.nodes)
+    for node in world.nodes.values():
+        facts = chain.node(node.address)
+        assert (facts.signer, facts.group, facts.admitted) == (node.address, node.group, True)
+
+
+def test_the_policy_of_the_newest_approval_is_read(world: World) -> None:
+    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+    task, other = world.create_task(gate=ZERO_ADDRESS), world.create_task(gate=ZERO_ADDRESS)
+    node = next(iter(world.nodes.values()))
+    before = chain.approved_policy_digest(task, node.address)
+    digest = "0x" + "ab" * 32
+    world.approve(task, node, policy_digest=digest)
+
+    assert before != digest == chain.approved_policy_digest(task, node.address)
+    assert chain.approved_policy_digest(other, node.address) == before
+    with pytest.raises(NodeRefusal, match="no approval"):
+        chain.approved_policy_digest(task, world.deployment.anchors)
+
+
+def test_a_chain_that_is_not_there_is_said_so(world: World) -> None:
+    chain = JsonRpcChainView("http://127.0.0.1:9", world.deployment)
+    with pytest.raises(ChainUnavailable):
+        chain.round(1, 1)
+
+
+def test_a_contract_that_is_not_there_is_said_so(world: World) -> None:
+    elsewhere = world.deployment.model_copy(update={"lens": world.deployment.anchors})
+    with pytest.raises(ChainUnavailable):
+        JsonRpcChainView(world.anvil.rpc_url, elsewhere).round(1, 1)
+
+
+# node approve
+
+
+@pytest.fixture
+def token_file(tmp_path: Path) -> Path:
+    path = tmp_path / "token"
+    path.write_text(TOKEN_TEXT + "\n")
+    return path
+
+
+def approve(config: Path, task: int, url: str, token_file: Path) -> "tuple[int, str]":
+    set_settings(config, hub_url=url)
+    result = run.invoke(
+        app,
+        [
+            *("approve", "--yes", "--no-doctor", "--config", str(config), "--task", str(task)),
+            *("--token-file", str(token_file)),
+        ],
+    )
+    return result.exit_code, result.stderr
+
+
+def test_an_approval_gets_to_the_chain(
+    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+) -> None:
+    node = init(tmp_path / "node", world, deployment_file)["address"]
+    task = world.create_task(gate=ZERO_ADDRESS)
+    config = tmp_path / "node" / "node.toml"
+    with HubDouble(world).serving() as url:
+        code, said = approve(config, task, url, token_file)
+        assert (code, "knows 0x0000" in said) == (3, True), said
+
+        world.admit(node, next(UNUSED_GROUPS))
+        assert approve(config, task, url, token_file)[0] == 0
+    assert node in world.lens.functions.taskOf(task).call().approved
+
+
+def test_a_spec_that_is_not_the_one_on_chain_is_not_approved(
+    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+) -> None:
+    node = init(tmp_path / "node", world, deployment_file)["address"]
+    world.admit(node, next(UNUSED_GROUPS))
+    task = world.create_task(gate=ZERO_ADDRESS)
+    spec_digest = "0x" + world.lens.functions.taskOf(task).call().terms.specDigest.hex()
+    world.artifact_path(spec_digest).write_bytes(b'{"schema": "another"}')
+
+    with HubDouble(world).serving() as url:
+        code, said = approve(tmp_path / "node" / "node.toml", task, url, token_file)
+
+    assert code == 3
+    assert "other bytes" in said
+    assert node not in world.lens.functions.taskOf(task).call().approved
+
+
+def test_a_task_that_was_never_created_is_not_approved(
+    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+) -> None:
+    node = init(tmp_path / "node", world, deployment_file)["address"]
+    world.admit(node, next(UNUSED_GROUPS))
+    with HubDouble(world).serving() as url:
+        code, said = approve(tmp_path / "node" / "node.toml", 99, url, token_file)
+    assert (code, "there is no task 99 on chain" in said) == (3, True), said
+
+
+# node approve in person, revoke, rotate
+
+
+class Operator:
+    """A network's operator at the command line, with a node that is admitted."""
+
+    def __init__(self, world: World, folder: Path, deployment_file: Path, token_file: Path) -> None:
+        self.world = world
+        self.folder = folder
+        self.config = folder / "node.toml"
+        self.token_file = token_file
+        self.url = ""
+        self.node = init(folder, world, deployment_file)["address"]
+        world.admit(self.node, 1)
+
+    def say(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
+        """The exit code, and what was said."""
+        set_settings(self.config, hub_url=self.url)
+        result = run.invoke(
+            app,
+            [
+                *(command, "--config", str(self.config), *["--no-doctor"] * (command == "approve")),
+                *("--token-file", str(self.token_file), *more),
+            ],
+            input=typed,
+        )
+        return result.exit_code, result.output
+
+    def facts(self) -> NodeView:
+        return JsonRpcChainView(self.world.anvil.rpc_url, self.world.deployment).node(self.node)
+
+
+@pytest.fixture
+def operator(world: World, deployment_file: Path, tmp_path: Path, token_file: Path) -> Iterator[Operator]:
+    operator = Operator(world, tmp_path / "node", deployment_file, token_file)
+    with HubDouble(world).serving() as url:
+        operator.url = url
+        yield operator
+
+
+def test_an_approval_is_taken_back(operator: Operator) -> None:
+    world, task = operator.world, operator.world.create_task(gate=ZERO_ADDRESS)
+    assert operator.say("revoke", "--task", str(task))[0] == 3, "nothing to take back yet"
+    assert operator.say("approve", "--task", str(task))[0] == 0
+    assert operator.say("revoke", "--task", str(task))[0] == 0
+    assert operator.node not in world.lens.functions.taskOf(task).call().approved
+
+
+def test_a_node_leaves_all_tasks_but_not_in_a_round(operator: Operator) -> None:
+    world = operator.world
+    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+    tasks = [world.create_task(gate=ZERO_ADDRESS) for _ in range(2)]
+    for task in tasks:
+        assert operator.say("approve", "--task", str(task))[0] == 0
+    assert operator.say("leave")[0] == 0
+    assert not any(operator.node in chain.task(task).approved for task in tasks)
+
+    seated = chain.round(tasks[0], world.open_round(tasks[0])).proposers[0]
+    set_settings(operator.config, address=seated)
+    write_private(operator.folder / "node.key", world.nodes[seated].key)
+    code, said = operator.say("leave")
+    assert (code, "has a seat in the open round" in said) == (3, True), said
+    assert all(seated in chain.task(task).approved for task in tasks)
+
+
+def test_the_adapter_that_the_chain_names_comes_home(
+    operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, out = operator.world, tmp_path / "at home"
+    task = world.create_task(gate=ZERO_ADDRESS)
+    # The double of the hub has no sign-in.
+    monkeypatch.setattr("tier_global.cli.hub_link.token_of", lambda *_: TOKEN_TEXT)
+    config = set_settings(operator.config, hub_url=operator.url)
+    fetch = ["fetch", "--config", str(config), "--task", str(task), "--out", str(out)]
+    assert "is final yet" in run.invoke(app, fetch).stderr
+    world.play_round(task)
+
+    assert run.invoke(app, fetch).exit_code == 0
+    facts = JsonRpcChainView(world.anvil.rpc_url, world.deployment).task(task)
+    assert sha256_digest((out / "task.json").read_bytes()) == facts.terms.spec_digest
+    assert sha256_digest((out / "adapter.safetensors").read_bytes()) == facts.parent_digest
+    world.artifact_path(facts.parent_digest).write_bytes(b"another adapter")
+    assert "other bytes" in run.invoke(app, fetch).stderr
+
+
+def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
+    task = str(operator.world.create_task(gate=ZERO_ADDRESS))
+    assert operator.say("approve", "--task", task)[0] == 0
+    monkeypatch.setattr(HttpHub, "hand_in", lambda *_: sys.stderr.write("DROPPED"))
+    monkeypatch.setattr("tier_global.cli.membership.BLOCK_PATIENCE_S", 0.0, raising=False)
+
+    for command in (
+        ("rotate", "--new-key-file", str(operator.folder / "new.key")),
+        ("revoke", "--task", task),
+    ):
+        code, said = operator.say(*command)
+        assert (code, "--payer-key-file" in said) == (1, True), said
+    assert said.index("can count as silence") < said.index("DROPPED")
+
+
+def test_a_node_approves_revokes_and_rotates_without_the_hub(
+    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+) -> None:
+    operator = Operator(world, tmp_path / "node", deployment_file, token_file)
+    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+    task = world.create_task(gate=ZERO_ADDRESS)
+    spec_file = world.artifact_path(chain.task(task).terms.spec_digest)
+    write_private(tmp_path / "payer", RICH_KEYS[0])
+    paid = ("--payer-key-file", tmp_path / "payer")
+
+    def say(code: int, *words: object) -> str:
+        result = run.invoke(app, [*map(str, words), "--config", str(operator.config)], input="y\n")
+        assert result.exit_code == code, result.output
+        return result.output
+
+    assert "127.0.0.1:9" in say(1, "revoke", "--task", task)
+    assert "--spec-file" in say(2, "approve", "--task", task, *paid)
+    assert "is not the spec" in say(3, "approve", "--task", task, *paid, "--spec-file", token_file)
+    say(0, "approve", "--no-doctor", "--task", task, *paid, "--spec-file", spec_file)
+    assert operator.node in chain.task(task).approved
+    say(0, "revoke", "--task", task, *paid)
+    assert operator.node not in chain.task(task).approved
+    say(0, "rotate", "--new-key-file", tmp_path / "new.key", *paid)
+    assert operator.facts().signer == Account.from_key((tmp_path / "new.key").read_text().strip()).address
+
+
+def test_a_dismissed_owner_hands_its_group_over_without_the_hub(
+    world: World, deployment_file: Path, tmp_path: Path
+) -> None:
+    owner = init(tmp_path / "node", world, deployment_file)["address"]
+    successor, payee = (create_key(tmp_path / name).address for name in ("successor", "payee"))
+    write_private(tmp_path / "payer", RICH_KEYS[0])
+
+    def group(code: int, *words: str) -> Any:
+        paid = () if words == ("show",) else ("--payer-key-file", str(tmp_path / "payer"))
+        config = ("--config", str(tmp_path / "node" / "node.toml"))
+        result = run.invoke(app, ["group", *words, *paid, *config, "--json"])
+        assert result.exit_code == code, result.output
+        return json.loads(result.stdout).get("data")
+
+    group(3, "show")
+    world.admit(owner, 77)
+    group(3, "set-payee", "--payee", "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAee")  # a wrong checksum
+    assert group(0, "set-payee", "--payee", payee)["payee"] == payee
+    world.order(Dismiss(node=owner))
+    assert group(0, "show") == {"group": 77, "owner": owner, "payee": payee, "is_pay_held": True}
+
+    group(3, "transfer", "--to", successor)
+    group(0, "consent", "--node", successor)
+    world.admit(successor, 77)
+    after = group(0, "transfer", "--to", successor)
+    assert after == {"group": 77, "owner": successor, "payee": successor, "is_pay_held": False}
+    group(3, "set-payee", "--payee", payee)
+
+
+def test_the_terms_are_shown_and_nothing_is_signed_without_a_yes(operator: Operator) -> None:
+    world, task = operator.world, operator.world.create_task(pool=12_345, rounds=7)
+
+    code, said = operator.say("approve", "--task", str(task), typed="")
+
+    assert (code, "nothing was signed" in said) == (3, True), said
+    sister = next(iter(world.nodes))
+    for words in (
+        "for 7 rounds",
+        "\n10. ",
+        "collateral of 700",
+        "pool holds 12,345",
+        f"paid to {sister}",
+        f"group belongs to {sister}",
+    ):
+        assert words in said
+    assert operator.node not in world.lens.functions.taskOf(task).call().approved
+
+
+@pytest.mark.parametrize("treasury", [None, "0x" + "77" * 20])
+def test_a_gate_that_is_not_the_treasury_is_refused(
+    operator: Operator, deployment_file: Path, treasury: str | None
+) -> None:
+    task = operator.world.create_task()
+    deployment_file.write_bytes(operator.world.deployment.model_copy(update={"treasury": treasury}).to_json())
+    code, said = operator.say("approve", "--task", str(task), "--yes")
+    assert (code, "not the treasury" in said) == (3, True), said
+
+
+def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> None:
+    new_key_file = operator.folder / "new.key"
+    code, said = operator.say("rotate", "--new-key-file", str(new_key_file))
+    assert code == 0, said
+    assert stat.S_IMODE(new_key_file.stat().st_mode) == 0o600
+    new_signer = Account.from_key(new_key_file.read_text().strip()).address
+    assert operator.facts().signer == new_signer
+    assert new_key_file.read_text().strip() not in said
+
+    # The old key is no signing key any more; the new one is, and the account's own still rotates.
+    task = str(operator.world.create_task(gate=ZERO_ADDRESS))
+    code, said = operator.say("approve", "--task", task)
+    assert (code, "as this node's signing key" in said) == (3, True), said
+    old_key_file = operator.folder / "node.key"
+    set_settings(operator.config, key_file=str(new_key_file))
+    assert operator.say("approve", "--task", task)[0] == 0
+    code, said = operator.say("rotate", "--new-key-file", str(old_key_file))
+    assert (code, "--owner-key-file" in said) == (3, True), said
+    code, said = operator.say(
+        "rotate", "--new-key-file", str(new_key_file), "--owner-key-file", str(old_key_file)
+    )
+    assert (code, "already" in said) == (3, True), said
+
+
+def test_a_wrong_token_is_refused(
+    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+) -> None:
+    node = init(tmp_path / "node", world, deployment_file)["address"]
+    world.admit(node, next(UNUSED_GROUPS))
+    task = world.create_task(gate=ZERO_ADDRESS)
+    token_file.write_text("another")
+
+    with HubDouble(world).serving() as url:
+        code, said = approve(tmp_path / "node" / "node.toml", task, url, token_file)
+
+    assert code == 3
+    assert "another" not in said
+
+
+# node hand-in
+
+
+def test_a_node_hands_in_every_answer_without_the_hub(
+    world: World, deployment_file: Path, tmp_path: Path
+) -> None:
+    chain, task = (
+        JsonRpcChainView(world.anvil.rpc_url, world.deployment),
+        world.create_task(gate=ZERO_ADDRESS),
+    )
+    node = chain.round(task, world.open_round(task)).proposers[0]
+    init(tmp_path / "node", world, deployment_file, node)
+    config, key_file, rich = (
+        tmp_path / "node" / "node.toml",
+        tmp_path / "node" / "node.key",
+        tmp_path / "payer",
+    )
+    write_private(key_file, world.nodes[node].key)
+    write_private(rich, RICH_KEYS[0])
+    own = frozenset({node})
+    others = Script(silent_proposers=own, unopened=own, silent_voters=own, silent_attesters=own)
+
+    def header() -> dict[str, Any]:
+        return {"node": node, "task": task, "round": 1, "context": chain.round(task, 1).context}
+
+    def keep(answer: Any) -> None:
+        with open_record(NodeConfig.load(config)) as record:
+            record.keep(answer, task, 1, header()["context"])
+
+    def hand_in(payer: Path = rich) -> str:
+        options = ("--config", str(config), "--task", str(task), "--payer-key-file", str(payer))
+        return run.invoke(app, ["hand-in", *options], catch_exceptions=False).output
+
+    def play(*steps: Any) -> None:
+        for step in steps:
+            assert "is on chain by transaction" in hand_in()
+            assert "is on chain already" in hand_in()
+            step(task, 1, others)
+            assert world.reader.is_due(task), "every answer is in"
+            world.close_phase(task)
+
+    assert "recorded no answer for phase training" in hand_in()
+    digest = world.store(usual_adapter(node, 1))
+    opening = Opening(**header(), adapter_digest=digest, report_digest=digest)
+    keep(StoredProposal(opening=opening, report="", seconds={}))
+    assert "wei for gas" in hand_in(payer=key_file)
+    play(world.propose_all, world.open_all)
+    (reveal,) = (each for each in world.reveals(task, 1, Script()) if each.node == node)
+    keep(StoredVote(commit=reveal.commit(), reveal=reveal, losses_nats={}, seconds={}))
+    play(world.commit_all, world.reveal_all)
+    digest = world.store(world.aggregate_of_accepted(task, 1))
+    attestation = Attestation(**header(), aggregate_digest=digest, score_micronats=1)
+    keep(StoredAttestation(attestation=attestation, seconds={}))
+    play(world.attest_all)
+
+    assert chain.round(task, 1).phase is Phase.FINAL
+    assert "no round of task" in hand_in()
+
+
+# node status and start
+
+
+def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, tmp_path: Path) -> None:
+    node = init(tmp_path / "node", world, deployment_file)["address"]
+    config = str(tmp_path / "node" / "node.toml")
+
+    before = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
+    world.admit(node, 9)
+    with open_record(NodeConfig.load(Path(config))) as record:
+        record.note_failure(
+            1, 2, Stage.TRAIN, "policy_refused", "hospital-1 does not allow more than 4 steps"
+        )
+    after = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
+
+    assert before["on_chain"] == "not admitted, or dismissed"
+    assert after["on_chain"] == "admitted to group 9"
+    assert after["answers"] == []
+    (failure,) = after["failures"]
+    assert (failure["round"], failure["stage"], failure["code"]) == (2, "train", "policy_refused")
+    said = run.invoke(app, ["status", "--config", config]).stdout
+    assert (
+        "task 1, round 2: train failed (policy_refused): hospital-1 does not allow more than 4 steps" in said
+    )
+
+
+def test_start_refuses_a_key_that_others_can_read(
+    world: World, deployment_file: Path, tmp_path: Path
+) -> None:
+    init(tmp_path / "node", world, deployment_file)
+    (tmp_path / "node" / "node.key").chmod(0o644)
+
+    result = run.invoke(app, ["start", "--config", str(tmp_path / "node" / "node.toml")])
+
+    assert result.exit_code == 2
+    assert "chmod 600" in result.stderr
+
+
+def test_start_refuses_a_port_that_is_taken(world: World, deployment_file: Path, tmp_path: Path) -> None:
+    init(tmp_path / "node", world, deployment_file)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        config = set_settings(tmp_path / "node" / "node.toml", supernode_port=port)
+        result = run.invoke(app, ["start", "--config", str(config)])
+
+    assert result.exit_code == 2
+    assert f"port {port}" in result.stderr
+
+
+# node signer
+
+
+def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
+    world: World, deployment_file: Path, tmp_path: Path
+) -> None:
+    task = world.create_task(training_s=3600)
+    number = world.open_round(task)
+    facts = JsonRpcChainView(world.anvil.rpc_url, world.deployment).round(task, number)
+    node = facts.proposers[0]
+    init(tmp_path / "node", world, deployment_file)
+    config = tmp_path / "node" / "node.toml"
+    (tmp_path / "node" / "node.key").write_text(world.nodes[node].key)
+    path = tmp_path / "signer" / "socket"
+    set_settings(config, address=node, signer_socket="../signer/socket")
+    fields = {
+        "node": node,
+        "task": task,
+        "round": number,
+        "context": facts.context,
+        "seal": "0x" + "ab" * 32,
+    }
+    proposal, another = Proposal.parse(fields), Proposal.parse(fields | {"seal": "0x" + "cd" * 32})
+    client = SocketSigner(node, path)
+
+    with running_signer(config, path) as signer:
+        signature = client.sign(proposal)
+        proposal.require_signer(world.deployment.rounds_domain, signature, node)
+        os.kill(signer.pid, signal.SIGKILL)
+        signer.wait()
+    with pytest.raises(NodeRefusal, match="no usable answer"):
+        client.sign(proposal)
+    with running_signer(config, path):
+        assert client.sign(proposal) == signature
+        with pytest.raises(NodeRefusal, match="another proposal was signed"):
+            client.sign(another)
+        with pytest.raises(NodeRefusal, match="round 7 of task"):
+            client.identify(task, 7, "0x" + "42" * 32)
+
+
+@contextmanager
+def running_signer(config: Path, path: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """`collegium node signer`, once it answers."""
+    command = [sys.executable, "-c", "from tier_global.cli.cli import app; app()", "signer"]
+    process = subprocess.Popen([*command, "--config", str(config)], stdin=subprocess.DEVNULL)
+    try:
+        until(lambda: process.poll() is not None or answers(path), 30.0, "the signer")
+        assert process.poll() is None
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def answers(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0

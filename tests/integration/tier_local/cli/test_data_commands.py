@@ -1,0 +1,141 @@
+"""From a file that people have to a task and a hospital's two files, by the commands."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.task import TaskSpec
+from contracts.task.data import ChatData, ChoicesData
+from deploy.demo import random_llama
+
+COLLEGIUM = Path(sys.executable).parent / "collegium"
+WARDS = ("heart", "skin")
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("models") / "tiny"
+    random_llama.write(folder)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def cache(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
+    """One for all, because a model is tried out when it comes into a cache, which takes seconds."""
+    return "--model-cache", str(tmp_path_factory.mktemp("cache"))
+
+
+def collegium(folder: Path, *arguments: object) -> subprocess.CompletedProcess[str]:
+    """Run a command in ``folder``; what libraries keep for themselves goes there too."""
+    homes = {name: str(folder / "home") for name in ("HOME", "TMPDIR", "HF_HOME", "XDG_CACHE_HOME")}
+    (folder / "home").mkdir(exist_ok=True)
+    return subprocess.run(
+        [COLLEGIUM, *map(str, arguments)],
+        cwd=folder,
+        env=os.environ | homes,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def test_from_a_table_to_a_task_and_a_hospitals_files(
+    tmp_path: Path, model: Path, cache: tuple[str, str]
+) -> None:
+    lines = [
+        f"Does Smith {number} need {'a pill ' * (number % 7)}now?;{'yes' if number % 3 else 'no'};{number}"
+        for number in range(60)
+    ]
+    (tmp_path / "notes.csv").write_text("Question;Answer;Number\r\n" + "\r\n".join(lines), encoding="utf-16")
+    drafted = collegium(
+        tmp_path, "task", "draft", "notes.csv", "--model", model, *cache, "--out", "task.toml"
+    )
+    assert drafted.returncode == 0, drafted.stderr
+    checked = collegium(
+        tmp_path,
+        *("local", "data", "check", "notes.csv", "--task", "task.toml", *cache, "--out", "site", "--json"),
+    )
+    assert checked.returncode == 0, checked.stderr
+    facts = json.loads(checked.stdout)["data"]
+    assert facts["usable"] == 60
+    assert {stratum["name"]: stratum["records"] for stratum in facts["strata"]} == {"no": 20, "yes": 40}
+    assert all(stratum["heldout"] for stratum in facts["strata"])
+    completed = collegium(tmp_path, "task", "genesis", "--draft", "task.toml", *cache, "--out", "task")
+    assert completed.returncode == 0, completed.stderr
+    spec = TaskSpec.parse((tmp_path / "task" / "task.json").read_bytes())
+    assert isinstance(spec.data, ChoicesData)
+    assert (spec.data.labels, spec.data.template) == (("no", "yes"), "plain")
+    whole = collegium(tmp_path, "local", "data", "check", "notes.csv", "--task", "task/task.json", *cache)
+    assert whole.returncode == 0, whole.stderr
+
+    spoken = drafted.stdout + drafted.stderr + checked.stdout + checked.stderr + whole.stdout + whole.stderr
+    assert "Smith" not in spoken
+    written = [path for folder in (tmp_path, Path(cache[1])) for path in folder.rglob("*") if path.is_file()]
+    holders = {path for path in written if b"Smith" in path.read_bytes()}
+    assert holders == {tmp_path / "site" / "train.jsonl", tmp_path / "site" / "heldout.jsonl"}
+
+
+def test_long_answers_in_wards_become_a_task_of_conversations(
+    tmp_path: Path, model: Path, cache: tuple[str, str]
+) -> None:
+    rows = [
+        {"question": f"{number}?", "answer": f"answer {number} " * 9, "stratum": WARDS[number % 2]}
+        for number in range(20)
+    ]
+    (tmp_path / "notes.json").write_text(json.dumps(rows))
+    drafted = collegium(
+        tmp_path, "task", "draft", "notes.json", "--model", model, *cache, "--out", "task.toml"
+    )
+    assert drafted.returncode == 0, drafted.stderr
+    again = collegium(tmp_path, "task", "draft", "notes.json", "--model", model, *cache, "--out", "task.toml")
+    assert again.returncode == 2
+    assert "a new file is needed" in again.stderr
+    shown = collegium(
+        tmp_path, "local", "data", "check", "notes.json", "--task", "task.toml", *cache, "--show", 3
+    )
+    assert shown.returncode == 0, shown.stderr
+    assert "⟦answer 2 " in shown.stdout
+    from tier_local.data.task_files import read_draft
+
+    data = read_draft(tmp_path / "task.toml").data
+    assert isinstance(data, ChatData)
+    assert data.strata == WARDS
+
+
+def test_a_file_without_a_usable_record_is_refused(
+    tmp_path: Path, model: Path, cache: tuple[str, str]
+) -> None:
+    draft: dict[str, Any] = {
+        "schema": "collegium.task/2",
+        "name": "tiny",
+        "base_model": {"source": {"kind": "folder", "name": "tiny"}},
+        "adapter": {"method": "lora", "rank": 1, "alpha": 2},
+        "data": {"kind": "choices", "template": "plain", "labels": ["a", "b"], "max_tokens": 99},
+        "training": {"steps": 1, "batch_records": 1, "learning_rate": 0.1, "seed": 1},
+        "aggregation": {"rule": "mean"},
+    }
+    (tmp_path / "draft.json").write_text(json.dumps(draft))
+    (tmp_path / "notes.tsv").write_text("text\tlabel\nSmith\tSmith\n")
+    check = ("local", "data", "check", "notes.tsv", "--task", "draft.json")
+    missing = collegium(tmp_path, *check, "--model-cache", "none")
+    assert missing.returncode == 2
+    assert "collegium local model add folder:tiny" in missing.stderr
+    added = collegium(tmp_path, "local", "model", "add", "folder:tiny", "--at", model, *cache)
+    assert added.returncode == 0, added.stderr
+    refused = collegium(tmp_path, *check, *cache)
+    assert refused.returncode == 2
+    assert "no record is usable" in refused.stderr
+    assert "1 not: label: not one of the task's labels (line 2)" in refused.stderr
+    assert "Smith" not in refused.stderr + refused.stdout
+
+    # What genesis refuses, in the same words.
+    (tmp_path / "draft.json").write_text(json.dumps(draft | {"data": draft["data"] | {"max_tokens": 513}}))
+    for command in (check, ("task", "genesis", "--draft", "draft.json", "--out", "task")):
+        refused = collegium(tmp_path, *command, *cache)
+        assert refused.returncode == 2
+        assert "records may have 513 tokens, and the base model reads 512" in refused.stderr

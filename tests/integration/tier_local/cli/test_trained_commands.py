@@ -1,0 +1,257 @@
+"""What an engineer does with a trained adapter: measure it, take it home, talk to it.
+
+On a tiny random Llama that is taught to answer everything with the same words.
+"""
+
+import json
+import os
+import random
+import re
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from contracts.task import TaskSpec
+from contracts.task.base_model import FolderSource
+from deploy.demo import random_llama
+from tests.support.local_world import draft, write_records
+from tests.support.task_specs import changed
+from tier_local.cli.local import app
+from tier_local.runners import commands
+from tier_local.training import model_cache
+from tier_local.training.encoding import Encoder, load_tokenizer
+from tier_local.training.learner import Learner
+from tier_local.training.records import read_records
+
+SAID = "Rest."
+TEMPLATE = (
+    "{% for message in messages %}{{ message.content }}"
+    "{{ '<|end|>' if message.role == 'assistant' else ' >' }}{% endfor %}"
+)
+ADAPTER = {"method": "lora", "rank": 8, "alpha": 16}
+CHAT = {"kind": "chat", "max_tokens": 64}
+TRAINING = {"steps": 60, "batch_records": 8, "learning_rate": 0.01, "seed": 7}
+REVISION = "5" * 40
+
+
+@dataclass(frozen=True)
+class Taught:
+    folder: Path
+    spec: TaskSpec
+
+    @property
+    def task(self) -> Path:
+        return self.folder / "task" / "task.json"
+
+    @property
+    def records(self) -> Path:
+        return self.folder / "records.jsonl"
+
+    @property
+    def adapter(self) -> Path:
+        return self.folder / "trained.safetensors"
+
+    @property
+    def cache(self) -> Path:
+        return self.folder / "models"
+
+    @property
+    def model(self) -> Path:
+        return model_cache.folder_of(self.spec.base_model.digest, self.cache)
+
+
+@pytest.fixture(scope="module")
+def taught(tmp_path_factory: pytest.TempPathFactory) -> Taught:
+    folder = tmp_path_factory.mktemp("taught")
+    random_llama.write(folder / "made")
+    config = json.loads((folder / "made" / "config.json").read_bytes())
+    # As with many published models, nothing but the chat template says how an answer ends.
+    config |= {"max_position_embeddings": 4096, "eos_token_id": 0}
+    (folder / "made" / "config.json").write_text(json.dumps(config))
+    (folder / "made" / "chat_template.jinja").write_text(TEMPLATE)
+    # And as with many, a value for sampling without the word that it is to be used.
+    (folder / "made" / "generation_config.json").write_text(json.dumps({"top_k": 1}))
+    model_cache.add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "made")
+    (folder / "draft.json").write_text(json.dumps(draft(adapter=ADAPTER, data=CHAT, training=TRAINING)))
+    spec = commands.genesis(folder / "draft.json", folder / "models", folder / "task")
+    found = Taught(folder, spec)
+    words = ["pain", "fever", "a cough", "a rash", "no sleep", "a cold", "itching", "worry"]
+    found.records.write_text("\n".join(map(record, words)))
+    encoder = Encoder(load_tokenizer(found.model), spec.data)
+    learner = Learner(found.model, spec, encoder, threads=1)
+    genesis = spec.manifest.decode((folder / "task" / "adapter.safetensors").read_bytes())
+    examples = encoder.encode(read_records(found.records, spec.data)).examples
+    trained = learner.train(genesis, examples, "seed", 1, lambda *_: None)
+    found.adapter.write_bytes(spec.manifest.encode(trained.tensors))
+    return found
+
+
+def record(word: str) -> str:
+    messages = [{"role": "user", "content": f"I have {word}"}, {"role": "assistant", "content": SAID}]
+    return json.dumps({"messages": messages})
+
+
+def local(*arguments: object, typed: str | None = None) -> str:
+    """What ``collegium local …`` prints."""
+    done = CliRunner().invoke(app, [str(argument) for argument in arguments], input=typed)
+    assert done.exit_code == 0, done.output
+    return done.stdout
+
+
+def measured(*arguments: object) -> Any:
+    return json.loads(local("evaluate", *arguments, "--json"))["data"]
+
+
+def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: Path) -> None:
+    files = ("--task", taught.task, "--records", taught.records, "--model-cache", taught.cache)
+    report = measured(*files, "--adapter", f"taught={taught.adapter}", "--answers", 2)
+    assert (report["records"], report["written"], report["too_long"]) == (8, 8, 0)
+    base, better = report["models"]["base"], report["models"]["taught"]
+    assert (base["exact_match"]["value"], better["exact_match"]["value"]) == (0.0, 1.0)
+    assert better["chrf"]["value"] == pytest.approx(100.0)
+    difference = better["loss_nats"]["minus_base"]
+    assert difference["value"] == pytest.approx(better["loss_nats"]["value"] - base["loss_nats"]["value"])
+    assert difference["value"] < 0 < better["exact_match"]["minus_base"]["low"] < 1
+    assert [shown["written"]["taught"] for shown in report["answers"]] == [SAID, SAID]
+    # The same from a table.
+    lines = [json.loads(line)["messages"][0]["content"] for line in taught.records.read_text().splitlines()]
+    (tmp_path / "test.csv").write_text("\n".join(["Frage;Antwort", *(f"{line};{SAID}" for line in lines)]))
+    table = ("--records", tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
+    words = local("evaluate", *files, *table, "--adapter", f"taught={taught.adapter}")
+    assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   against base: \+1\.000", words)
+    assert "100.000 [too few unlike values]" in words
+
+
+def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path: Path) -> None:
+    (tmp_path / "draft.json").write_text(json.dumps(draft()))
+    commands.genesis(tmp_path / "draft.json", taught.cache, tmp_path)
+    write_records(tmp_path / "test.jsonl", 21, random.Random(5))
+    report = measured(
+        *(
+            "--task",
+            tmp_path / "task.json",
+            "--records",
+            tmp_path / "test.jsonl",
+            "--model-cache",
+            taught.cache,
+        ),
+        *("--adapter", f"zero={tmp_path / 'adapter.safetensors'}", "--limit", 20),
+    )
+    assert (report["records"], report["always_commonest"]) == (20, 0.5)
+    base, zero = report["models"]["base"], report["models"]["zero"]
+    assert {name: zero[name]["value"] for name in zero} == {name: base[name]["value"] for name in base}
+    strata = report["strata"]["zero"]
+    assert [each["records"] for each in strata] == [10, 10]
+    assert sum(each["correct"] for each in strata) == round(20 * zero["accuracy"]["value"])
+    assert zero["accuracy"]["minus_base"] == pytest.approx(
+        {"value": 0, "low": -0.126, "high": 0.126}, abs=1e-3
+    )
+
+
+def test_a_medical_set_is_scored_both_ways(taught: Taught, tmp_path: Path) -> None:
+    rows = [
+        {
+            "question": f"Which is number {n}?",
+            "options": ["one", "two", "three", "four"],
+            "answer": "ABCA"[n % 4],
+        }
+        for n in range(8)
+    ]
+    (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    report = measured(
+        *("--task", taught.task, "--records", tmp_path / "set.jsonl", "--model-cache", taught.cache),
+        *("--medical-set", "medqa", "--adapter", f"taught={taught.adapter}", "--answers", 8),
+    )
+    assert (report["records"], report["always_commonest"]) == (8, 0.5)
+    for name, figures in report["models"].items():
+        assert figures.keys() == {"accuracy", "board_accuracy"}
+        said = [(shown["written"][name], shown["right"]) for shown in report["answers"]]
+        # The board lets a model say as much as one letter is: here one byte.
+        assert all(len(written) <= 1 for written, _ in said)
+        right = sum(written.upper() == letter for written, letter in said)
+        assert figures["board_accuracy"]["value"] == right / 8
+
+
+def asked_by_its_card(folder: Path, **environment: str) -> str:
+    """What the example in the model card prints, in a new process that knows nothing of Collegium's."""
+    (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
+    done = subprocess.run(
+        [sys.executable, "-I", "-c", code.replace("Your question", "I have a headache")],
+        cwd=folder,
+        env=os.environ | {"HF_HUB_OFFLINE": "1"} | environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_an_adapter_taken_home_finds_its_base_by_name_and_ends_its_answers(
+    taught: Taught, tmp_path: Path
+) -> None:
+    hub = {"kind": "hub", "name": "clinic/tiny", "revision": REVISION}
+    spec = changed(taught.spec, base_model={"source": hub, "digest": taught.spec.base_model.digest})
+    (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    files = ("--task", tmp_path / "task.json", "--adapter", taught.adapter, "--model-cache", taught.cache)
+    local("export", *files, "--out", tmp_path / "home", "--rounds", 3)
+    # What another machine has when it has fetched the model by that name.
+    shutil.copytree(taught.model, tmp_path / "hub" / "models--clinic--tiny" / "snapshots" / REVISION)
+    assert asked_by_its_card(tmp_path / "home", HF_HUB_CACHE=str(tmp_path / "hub")) == f"{SAID}\n"
+    card = (tmp_path / "home" / "README.md").read_text()
+    assert card.startswith(
+        '---\nbase_model: "clinic/tiny"\nbase_model_relation: adapter\nlibrary_name: peft\n'
+    )
+    assert spec.base_model.digest in card
+    assert "in 3 rounds" in card
+    assert str(taught.folder) not in (tmp_path / "home" / "adapter_config.json").read_text()
+
+
+def test_a_merged_model_needs_no_base(taught: Taught, tmp_path: Path) -> None:
+    files = ("--task", taught.task, "--adapter", taught.adapter, "--model-cache", taught.cache)
+    local("export", *files, "--out", tmp_path / "home", "--merged")
+    assert asked_by_its_card(tmp_path / "home") == f"{SAID}\n"
+
+
+def test_a_model_of_choices_needs_no_token_that_ends_an_answer(tmp_path: Path) -> None:
+    random_llama.write(tmp_path / "made")
+    for file, name in (("config.json", "eos_token_id"), ("tokenizer_config.json", "eos_token")):
+        fields = json.loads((tmp_path / "made" / file).read_bytes())
+        del fields[name]
+        (tmp_path / "made" / file).write_text(json.dumps(fields))
+    cache = tmp_path / "models"
+    model_cache.add(FolderSource(kind="folder", name="random-llama"), cache, tmp_path / "made")
+    (tmp_path / "draft.json").write_text(json.dumps(draft()))
+    commands.genesis(tmp_path / "draft.json", cache, tmp_path / "task")
+    files = (
+        "--task",
+        tmp_path / "task" / "task.json",
+        "--adapter",
+        tmp_path / "task" / "adapter.safetensors",
+    )
+    local("export", *files, "--model-cache", cache, "--out", tmp_path / "home", "--merged")
+    assert asked_by_its_card(tmp_path / "home")
+
+
+def test_a_base_that_only_this_machine_knows_needs_a_name(taught: Taught, tmp_path: Path) -> None:
+    files = ("--task", taught.task, "--adapter", taught.adapter, "--model-cache", taught.cache)
+    arguments = ["export", *map(str, files), "--out", str(tmp_path / "home")]
+    done = CliRunner().invoke(app, arguments)
+    assert done.exit_code == 2
+    assert "say with --base what it is called there, or take --merged" in done.stderr
+    local(*arguments, "--base", taught.model)
+    assert asked_by_its_card(tmp_path / "home") == f"{SAID}\n"
+
+
+def test_a_question_by_a_pipe_is_answered(taught: Taught) -> None:
+    files = ("--task", taught.task, "--model-cache", taught.cache, "--adapter", taught.adapter)
+    assert local("chat", *files, typed="I have a headache\n") == f"{SAID}\n"
+    both = local("chat", *files, "--compare", typed="I have a headache\n")
+    assert both.startswith("base: ")
+    assert both.endswith(f"adapter: {SAID}\n")

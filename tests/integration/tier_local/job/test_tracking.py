@@ -1,0 +1,178 @@
+"""A network's figures in MLflow and in TensorBoard: real ones, read back with their own tools."""
+
+import logging
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+from contracts.digests import ZERO_DIGEST
+from tests.support.task_specs import task_spec
+from tier_local.job import tracking
+from tier_local.network import Network, Site
+from tier_local.report import EvaluateReport, TrainReport
+
+SERVER = """
+import sys
+from mlflow.server import app
+app.run(host="127.0.0.1", port=int(sys.argv[1]))
+"""
+START_SECONDS = 120.0
+SPEC = task_spec()
+
+
+def network(place: str | None) -> Network:
+    sites = (Site(name="north-1", data_folder=Path("records")),)
+    return Network(name="north", sites=sites, model_cache=Path("models"), tracking=place)
+
+
+def trained(loss_nats: float) -> TrainReport:
+    return TrainReport(
+        task_digest=SPEC.digest,
+        network="north",
+        parent_digest=ZERO_DIGEST,
+        adapter_digest=ZERO_DIGEST,
+        adapter_bytes=1,
+        sites=1,
+        sites_left_out={},
+        records=48,
+        records_too_long=0,
+        trainer="builtin",
+        precision="float32",
+        sites_on_gpu=0,
+        steps_per_site=6,
+        batch_records=8,
+        micro_batch_records=8,
+        checkpointing=False,
+        learning_rate=0.1,
+        schedule=SPEC.training.schedule,
+        learnt_tokens=48,
+        first_loss_nats=None,
+        last_loss_nats=loss_nats,
+        seconds=1.0,
+    )
+
+
+EVALUATED = EvaluateReport(
+    task_digest=SPEC.digest,
+    network="north",
+    parent_digest=ZERO_DIGEST,
+    candidates={"all": ZERO_DIGEST},
+    losses_nats={"parent": 2.0, "all": 1.5},
+    sites=1,
+    sites_left_out={},
+    records=16,
+    strata=2,
+    seconds=1.0,
+)
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port: int = listener.getsockname()[1]
+        return port
+
+
+@pytest.fixture(scope="module")
+def mlflow(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of an MLflow tracking server with a database of its own."""
+    folder, port = tmp_path_factory.mktemp("mlflow"), free_port()
+    environment = {
+        "MLFLOW_DISABLE_TELEMETRY": "true",
+        "_MLFLOW_SERVER_FILE_STORE": f"sqlite:///{folder / 'mlflow.sqlite3'}",
+        "_MLFLOW_SERVER_ARTIFACT_ROOT": str(folder),
+    }
+    with (folder / "log").open("wb") as log:
+        server = subprocess.Popen(
+            [sys.executable, "-c", SERVER, str(port)], env=environment, stdout=log, stderr=log, cwd=folder
+        )
+    try:
+        address, end = f"http://127.0.0.1:{port}", time.monotonic() + START_SECONDS
+        while not _answers(address):
+            assert server.poll() is None, (folder / "log").read_text()
+            assert time.monotonic() < end, (folder / "log").read_text()
+            time.sleep(0.1)
+        yield address
+    finally:
+        server.terminate()
+        server.wait()
+
+
+def _answers(address: str) -> bool:
+    """Whether the server runs; its first look into the database is slow, and makes the tables."""
+    try:
+        found = httpx.post(
+            f"{address}/api/2.0/mlflow/experiments/search", json={"max_results": 1}, timeout=START_SECONDS
+        )
+    except httpx.ConnectError:
+        return False
+    return found.is_success
+
+
+def test_rounds_are_one_run_in_mlflow(mlflow: str) -> None:
+    for round_number, loss_nats in ((1, 3.0), (2, 2.5)):
+        tracking.track(network(f"mlflow:{mlflow}"), SPEC, round_number, trained(loss_nats))
+    tracking.track(network(f"mlflow:{mlflow}"), SPEC, 2, EVALUATED)
+    api = httpx.Client(base_url=f"{mlflow}/api/2.0/mlflow/")
+    found = api.get("experiments/get-by-name", params={"experiment_name": SPEC.name}).json()
+    experiment = found["experiment"]["experiment_id"]
+    (run,) = api.post("runs/search", json={"experiment_ids": [experiment]}).json()["runs"]
+    assert run["info"]["run_name"] == "north"
+    latest = {metric["key"]: metric["value"] for metric in run["data"]["metrics"]}
+    assert latest["heldout_loss_nats/all"] == 1.5
+    assert "training_loss_nats/first_steps" not in latest
+    wanted = {"run_id": run["info"]["run_id"], "metric_key": "training_loss_nats/last_steps"}
+    curve = api.get("metrics/get-history", params=wanted).json()["metrics"]
+    assert sorted((point["step"], point["value"]) for point in curve) == [(1, 3.0), (2, 2.5)]
+
+
+def test_rounds_are_one_curve_in_tensorboard(tmp_path: Path) -> None:
+    place = network(f"tensorboard:{tmp_path}")
+    for round_number, loss_nats in ((1, 3.0), (2, 2.5)):
+        tracking.track(place, SPEC, round_number, trained(loss_nats))
+    tracking.track(place, SPEC, 2, EVALUATED)
+    events = EventAccumulator(str(tmp_path / SPEC.name / "north"))
+    events.Reload()
+    curve = [(point.step, point.value) for point in events.Scalars("training_loss_nats/last_steps")]
+    assert curve == [(1, 3.0), (2, 2.5)]
+    assert [point.value for point in events.Scalars("heldout_loss_nats/parent")] == [2.0]
+
+
+def test_what_one_of_several_hospitals_answered_stays_in_the_house(tmp_path: Path) -> None:
+    alone = {"sites_left_out": {"north-2": "no answer"}}
+    for report in (trained(3.0), EVALUATED):
+        tracking.track(network(f"tensorboard:{tmp_path}"), SPEC, 1, report.model_copy(update=alone))
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_relative_folder_starts_at_the_networks_file(tmp_path: Path) -> None:
+    file = tmp_path / "network.json"
+    file.write_text(network("tensorboard:curves").model_dump_json(exclude_none=True))
+    assert Network.read(file).tracking == f"tensorboard:{tmp_path.resolve() / 'curves'}"
+
+
+def test_a_tracker_that_is_down_is_only_said_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    tracking.track(network(f"mlflow:http://user:secret@127.0.0.1:{free_port()}"), SPEC, 1, EVALUATED)
+    assert caplog.messages == ["the round's figures did not reach mlflow: ConnectError"]
+
+
+def test_a_tracker_that_does_not_answer_is_left_alone(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tracking, "_MOST_SECONDS", 0.2)
+    caplog.set_level(logging.WARNING)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        port = silent.getsockname()[1]
+        tracking.track(network(f"mlflow:http://127.0.0.1:{port}"), SPEC, 1, EVALUATED)
+        for thread in threading.enumerate():
+            if thread.name == "tracking":
+                thread.join()
+    assert caplog.messages
+    assert all("did not reach mlflow" in message for message in caplog.messages)

@@ -1,0 +1,115 @@
+"""A hospital's kit, made by commands: it keeps its key, and both borders compare a fingerprint."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import Result
+from typer import Typer
+from typer.testing import CliRunner
+
+from deploy.network import hospital_cli, node_cli
+from deploy.network.units import hospital_units
+from tests.support.node_settings import set_settings
+from tests.unit.tier_global.test_node_files import CONFIG
+from tier_local.errors import BadInput
+from tier_local.job.exchange import SiteFile
+from tier_local.provisioning import provision
+from tier_local.provisioning.hospital import Hospital, ready_kit
+from tier_local.provisioning.kit import Role
+
+NOBODYS = "SHA256:" + ":".join(["00"] * 32)
+NETWORK = "St. Aurora-North"
+"""NVFlare takes no such name."""
+
+
+def command(app: Typer, *arguments: object) -> Result:
+    return CliRunner().invoke(app, [*map(str, arguments), "--json"], catch_exceptions=False)
+
+
+def data_of(done: Result) -> dict[str, Any]:
+    assert done.exit_code == 0, done.output
+    found: dict[str, Any] = json.loads(done.stdout)["data"]
+    return found
+
+
+def words_of(refused: Result) -> str:
+    assert refused.exit_code == 2, refused.output
+    words: str = json.loads(refused.stdout)["error"]["message"]
+    return words
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The settings of a node that has an authority."""
+    folder = tmp_path_factory.mktemp("node")
+    provision.create_authority(folder / "authority", NETWORK, "localhost", 8102)
+    sites = [{"name": "hospital-1"}, {"name": "hospital-2"}]
+    network = {"name": NETWORK, "environment": "production", "admin_kit": "admin", "sites": sites}
+    return set_settings(folder / "node.toml", **CONFIG, authority_folder="authority", network=network)
+
+
+def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:
+    return command(
+        node_cli.app, "certify", name, "--request", request, "--fingerprint", fingerprint, "--config", node
+    )
+
+
+def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> None:
+    authority = provision.authority_fingerprint(node.with_name("authority"))
+    init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
+    assert "--data-folder is missing" in words_of(command(hospital_cli.app, *init))
+    init += ["--data-folder", tmp_path, "--authority"]
+    assert "authority" in words_of(command(hospital_cli.app, *init, "12:34"))
+    asked = data_of(command(hospital_cli.app, *init, NOBODYS))
+    assert data_of(command(hospital_cli.app, *init, authority)) == asked
+    file = Path(asked["config"])
+    at_home = Hospital.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
+    assert "ProtectHome=read-only" in hospital_units(file, at_home)["collegium-hospital.service"]
+    with pytest.raises(BadInput, match="has no certificate yet"):
+        ready_kit(Hospital.read(file), file)
+
+    assert "ask the requester again" in words_of(certify(node, "hospital-1", asked["request"], NOBODYS))
+    answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["answer"]
+    Path(answer).rename(asked["answer"])
+    with pytest.raises(BadInput, match="is not the answer of the authority"):
+        ready_kit(Hospital.read(file), file)
+    hospital = Hospital.read(set_settings(file, authority=authority.lower().removeprefix("sha256:")))
+    assert not hospital.has_kit
+    kit = ready_kit(hospital, file)
+    assert (kit.role, kit.name, kit.server_address()) == (Role.SITE, "hospital-1", ("localhost", 8102))
+    assert SiteFile.at(kit.site_files_folder, "hospital-1").policy_file == Path(asked["policy"])
+    assert json.loads((kit.folder / "local" / "resources.json").read_bytes())["allow_log_streaming"] is False
+
+    old_key = kit.key_file.read_bytes()
+    again = data_of(command(hospital_cli.app, "renew", "--config", file))
+    assert ready_kit(hospital, file).key_file.read_bytes() == old_key
+    answer = data_of(certify(node, "hospital-1", again["request"], again["fingerprint"]))["answer"]
+    Path(answer).rename(again["answer"])
+    assert ready_kit(hospital, file).key_file.read_bytes() != old_key
+    assert kit.certificate().matches(kit.key_file)
+
+
+@pytest.mark.parametrize(
+    ("name", "role"),
+    [("hospital-2", Role.SITE), ("localhost", Role.SITE), ("one@aurora.example", Role.ADMIN)],
+)
+def test_nobody_is_certified_as_another(node: Path, tmp_path: Path, name: str, role: Role) -> None:
+    """A hospital whose request says that it is its neighbour, or the server, or a node."""
+    request = provision.request(tmp_path / "request", NETWORK, name, role)
+    key = provision.read_request(request).public_key_sha256
+    assert f"asks to be the {role} {name}, not hospital-1" in words_of(
+        certify(node, "hospital-1", request, key)
+    )
+    if name != "hospital-2":
+        assert "is not among the sites" in words_of(certify(node, name, request, key))
+
+
+def test_what_is_no_request_is_not_certified(node: Path, tmp_path: Path) -> None:
+    (tmp_path / "none.zip").write_bytes(b"not a zip")
+    assert "the request is no file that" in words_of(
+        certify(node, "hospital-1", tmp_path / "none.zip", NOBODYS)
+    )
+    with pytest.raises(BadInput, match="holds an authority already"):
+        provision.create_authority(node.with_name("authority"), NETWORK, "localhost", 8102)

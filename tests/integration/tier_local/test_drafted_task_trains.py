@@ -1,0 +1,70 @@
+"""From ``collegium models offer`` over a draft at the hub to a hospital's step, on the tiny random Llama."""
+
+import json
+import random
+from contextlib import closing
+from pathlib import Path
+
+from typer.testing import CliRunner
+
+from contracts.task.base_model import FolderSource
+from deploy.demo import random_llama
+from orchestrator.artifacts.checks import stored_spec
+from orchestrator.cli.main import app
+from tests.support.local_world import write_records
+from tests.support.one_hospital import ask, make_site
+from tests.support.orchestrator_double_rig import Rig
+from tests.support.orchestrator_server import serving
+from tier_local.job.exchange import failure_in, reply_in
+from tier_local.training.model_cache import add
+
+
+def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) -> None:
+    random_llama.write(tmp_path / "llama")
+    add(FolderSource(kind="folder", name="llama"), tmp_path / "models", tmp_path / "llama")
+    (tmp_path / "hub").mkdir()
+    with closing(Rig(tmp_path / "hub")) as rig, serving(rig) as url:
+        rig.admit_networks()
+        (tmp_path / "token").write_text(rig.admin.headers["Authorization"].removeprefix("Bearer "))
+        done = CliRunner().invoke(
+            app,
+            [
+                *(
+                    "models",
+                    "offer",
+                    "folder:llama",
+                    "--rank",
+                    "2",
+                    "--model-cache",
+                    str(tmp_path / "models"),
+                ),
+                *("--url", url, "--token-file", str(tmp_path / "token"), "--json"),
+            ],
+        )
+        assert done.exit_code == 0, done.output
+        offer = json.loads(done.stdout)["data"]
+        assert (offer["template"], offer["rank"], offer["max_tokens"]) == ("plain", 2, 512)
+        draft = {
+            "name": "letters",
+            "purpose": "Sorts.",
+            "offer": offer["offer"],
+            "steps": 1,
+            "batch_records": 2,
+        }
+        draft |= {
+            "kind": "choices",
+            "prompt": "{text}?",
+            "labels": ["a", "b"],
+            "example_text": "x",
+            "example_answer": "a",
+        }
+        terms = rig.post("/v1/drafts", draft)["file"]["order"]["action"]["terms"]
+        spec = stored_spec(rig.artifacts, terms["spec_digest"])
+        genesis = rig.artifacts.read(terms["genesis_digest"], offer["adapter_bytes"])
+
+    site = make_site(tmp_path, "builtin")
+    write_records(site.data_folder / "train.jsonl", 8, random.Random(1))
+    said = ask(site, spec, "train", genesis)
+    assert failure_in(said) is None
+    reply = reply_in(said)
+    assert (reply.records, reply.learnt_tokens, reply.adapter is None) == (8, 2, False)

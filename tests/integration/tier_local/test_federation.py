@@ -1,0 +1,537 @@
+"""Inner rounds in a provisioned federation: the same bytes, no code, once, and without the slow.
+
+One federation for all tests but those of POC: server and two sites live across the rounds, as in hospitals.
+"""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.protocol.network_policy import NetworkPolicy
+from tests.support.federation import (
+    SITES,
+    Federation,
+    allow_code_at_the_server,
+    another_kit,
+    own_listener,
+    provision,
+    with_code,
+)
+from tests.support.flower_rig import free_port
+from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
+from tests.support.willing_hospital import ATTACKS, FORGED
+from tier_local.errors import BadInput
+from tier_local.job.exchange import JobFile
+from tier_local.job.job_folder import write_job_folder
+from tier_local.network import Network
+from tier_local.nvflare_patches.messages import is_judged
+from tier_local.policy.egress import Departure, check_log, read_rows
+from tier_local.policy.schema import read_policy
+from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.kit_checks import server_checks
+from tier_local.provisioning.provision import (
+    approve,
+    authority_fingerprint,
+    install,
+    make_all,
+    read_request,
+    request,
+)
+from tier_local.runners.network_status import status_of
+from tier_local.runners.participant import LOG_FILE, AlreadyRunning, running_process, serve
+
+DEADLINE_SECONDS = 300.0
+MOST_SERVER_BYTES = 256 << 20
+"""Of any of its processes; an honest round takes less than half of it."""
+
+
+def wait_until(condition: Callable[[], Any], what: str, seconds: float = DEADLINE_SECONDS) -> None:
+    end = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < end, f"not within {seconds} s: {what}"
+        time.sleep(0.1)
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
+    return make_world(tmp_path_factory.mktemp("world"))
+
+
+@pytest.fixture(scope="module")
+def federation(world: LocalWorld) -> Iterator[Federation]:
+    federation = provision(world)
+    allow_code_at_the_server(federation.kits["server"])
+    for name in ("server", "hospital-1", "hospital-2"):
+        federation.start(name)
+    try:
+        # Its log first: to ask the server takes seconds of processor time.
+        wait_until(federation.all_sites_are_in, "both sites are let in")
+        wait_until(lambda: federation.connected_sites() == list(SITES), "both sites are connected")
+        yield federation
+    finally:
+        federation.stop()
+    for name in federation.kits:
+        assert federation.processes_of(name) == []
+
+
+@pytest.fixture(scope="module")
+def simulated(world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    out = tmp_path_factory.mktemp("simulated")
+    done = run(*world.job("train", out))
+    assert (done.returncode, done.stderr) == (0, "")
+    return out
+
+
+def arguments(federation: Federation, out: Path, purpose: str, network_file: Path | None = None) -> list[str]:
+    found = federation.world.job("train", out, "--purpose", purpose)
+    found[found.index("--network") + 1] = str(network_file or federation.network_file("deployed.json"))
+    return found
+
+
+def report_in(folder: Path) -> dict[str, Any]:
+    report: dict[str, Any] = json.loads((folder / "report.json").read_bytes())
+    return report
+
+
+def test_a_deployed_round_gives_the_bytes_of_a_simulated_one(
+    federation: Federation, simulated: Path, tmp_path: Path
+) -> None:
+    done = run(*arguments(federation, tmp_path, "round-1"))
+    assert (done.returncode, done.stderr) == (0, ""), done.stdout
+    assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
+    deployed, there = report_in(tmp_path), report_in(simulated)
+    assert deployed | {"seconds": 0} == there | {"seconds": 0}
+    assert deployed["sites_left_out"] == {}
+
+
+def test_a_poc_round_leaves_nothing_and_gives_the_same_bytes(
+    world: LocalWorld, simulated: Path, tmp_path: Path
+) -> None:
+    """Killed in the middle and asked again."""
+    network, temporary = tmp_path / "poc.json", tmp_path / "tmp"
+    network.write_text(json.dumps(json.loads(world.network_file.read_bytes()) | {"environment": "poc"}))
+    temporary.mkdir()
+    command = world.job("train", tmp_path / "out")
+    command[command.index("--network") + 1] = str(network)
+    mark = f"POC-{uuid.uuid4().hex}"
+    killed = start(command, TMPDIR=str(temporary), TEST_POC=mark)
+    wait_until(lambda: _stage(tmp_path / "out") == "training", "the federation works")
+    assert len(_marked(mark)) >= 1 + 2 * 3  # this command, and a server and two sites with a job each
+    killed.kill()
+    killed.wait()
+    wait_until(lambda: not _marked(mark), "no process is left")
+    wait_until(lambda: not list(temporary.iterdir()), "no file is left")
+
+    done = start(command, TMPDIR=str(temporary), TEST_POC=mark)
+    assert done.wait(DEADLINE_SECONDS) == 0, done.stderr and done.stderr.read()
+    assert (_marked(mark), list(temporary.iterdir())) == ([], [])
+    here = tmp_path / "out"
+    assert (here / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
+    assert report_in(here) | {"seconds": 0} == report_in(simulated) | {"seconds": 0}
+
+
+def _stage(out: Path) -> str | None:
+    progress = out / "progress.json"
+    return str(json.loads(progress.read_bytes())["stage"]) if progress.exists() else None
+
+
+def _marked(mark: str) -> list[int]:
+    """All processes of a command that was started with this mark."""
+    found = []
+    for folder in Path("/proc").iterdir():
+        try:
+            if f"TEST_POC={mark}".encode() in (folder / "environ").read_bytes().split(b"\0"):
+                found.append(int(folder.name))
+        except (OSError, ValueError):
+            continue
+    return found
+
+
+@pytest.mark.fault
+def test_a_round_is_picked_up_after_a_crash_and_not_run_twice(
+    federation: Federation, simulated: Path, tmp_path: Path
+) -> None:
+    with federation.session() as session:
+        jobs_before = len(session.list_jobs())
+    first = start(arguments(federation, tmp_path / "first", "round-2"))
+    progress = tmp_path / "first" / "progress.json"
+    wait_until(
+        lambda: progress.exists() and json.loads(progress.read_bytes())["stage"] == "training", "it runs"
+    )
+    first.kill()
+    first.wait()
+    again = run(*arguments(federation, tmp_path / "again", "round-2"))
+    assert (again.returncode, again.stderr) == (0, "")
+    adapter = (tmp_path / "again" / "adapter.safetensors").read_bytes()
+    assert adapter == (simulated / "adapter.safetensors").read_bytes()
+    # It is done now: who asks a third time gets the same at once.
+    assert run(*arguments(federation, tmp_path / "third", "round-2")).returncode == 0
+    assert (tmp_path / "third" / "adapter.safetensors").read_bytes() == adapter
+    with federation.session() as session:
+        jobs = session.list_jobs()
+    assert len(jobs) == jobs_before + 1
+
+
+@pytest.mark.fault
+def test_a_round_outlives_the_death_of_a_site_and_of_the_server(
+    federation: Federation, tmp_path: Path
+) -> None:
+    """Both forget their jobs, which NVFlare would have run for ever."""
+    without = start(arguments(federation, tmp_path / "without", "round-8"))
+    die_at_work(federation, "hospital-2")
+    assert without.wait(DEADLINE_SECONDS) == 1, without.stderr and without.stderr.read()
+
+    # The node asks again, once.
+    again = start(arguments(federation, tmp_path / "again", "round-8"))
+    die_at_work(federation, "server")
+    assert again.wait(DEADLINE_SECONDS) == 0, again.stderr and again.stderr.read()
+    assert report_in(tmp_path / "again")["sites"] == 2
+    with federation.session() as session:
+        assert all(job["status"].startswith("FINISHED") for job in session.list_jobs())
+
+
+def die_at_work(federation: Federation, name: str) -> None:
+    """Kill NVFlare's processes of a kit while hospital-2 works on a job; ``serve`` starts them again."""
+    process_file = federation.site_file("hospital-2").process_file
+    process_file.unlink(missing_ok=True)
+    wait_until(lambda: process_file.exists() and process_file.read_text(), "hospital-2 works")
+    federation.freeze(name, signal.SIGKILL)
+
+
+def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, tmp_path: Path) -> None:
+    marker = tmp_path / "was-here"
+    status, detail = _submit(federation, with_code(_job(federation, tmp_path), marker))
+    assert status != "FINISHED:COMPLETED"
+    for site in ("hospital-1", "hospital-2"):
+        assert f"{site}: a job brings something else than this version's configuration" in detail
+    assert not marker.exists()
+
+
+@pytest.mark.fault
+def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
+    network = federation.network_file("patient.json", least_sites=1, answer_seconds=90)
+    process_file = federation.site_file("hospital-2").process_file
+    process_file.unlink(missing_ok=True)
+    job = start(arguments(federation, tmp_path / "without", "round-3", network))
+    wait_until(process_file.exists, "hospital-2 works")
+    frozen = federation.processes_of("hospital-2")
+    try:
+        for process in frozen:
+            os.kill(process, signal.SIGSTOP)
+        assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
+        # It is still frozen: the next round does not even begin with it.
+        again = run(*arguments(federation, tmp_path / "again", "round-3-again", network))
+    finally:
+        for process in frozen:
+            os.kill(process, signal.SIGCONT)
+    report = report_in(tmp_path / "without")
+    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no answer"})
+
+    assert (again.returncode, again.stderr) == (0, "")
+    assert report_in(tmp_path / "again") | {"seconds": 0} == report | {"seconds": 0}
+
+
+@pytest.mark.fault
+def test_a_site_whose_work_dies_is_left_out_of_the_one_job(federation: Federation, tmp_path: Path) -> None:
+    """NVFlare would end the job, which the other site can do alone."""
+    network = federation.network_file("patient.json", least_sites=1, answer_seconds=90)
+    with federation.session() as session:
+        jobs_before = len(session.list_jobs())
+    process_file = federation.site_file("hospital-2").process_file
+    process_file.unlink(missing_ok=True)
+    job = start(arguments(federation, tmp_path, "round-7", network))
+    wait_until(lambda: process_file.exists() and process_file.read_text(), "hospital-2 works")
+    os.kill(int(process_file.read_text()), signal.SIGKILL)
+    assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
+    report = report_in(tmp_path)
+    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no answer"})
+    with federation.session() as session:
+        assert len(session.list_jobs()) == jobs_before + 1
+
+
+@pytest.mark.fault
+def test_a_finished_job_whose_files_are_lost_is_run_again(federation: Federation, tmp_path: Path) -> None:
+    """NVFlare calls a job finished also when it could not keep what came of it."""
+    first = run(*arguments(federation, tmp_path / "first", "lost-1"))
+    assert (first.returncode, first.stderr) == (0, "")
+    stored = [path for path in federation.kits["server"].folder.rglob("workspace") if path.is_file()]
+    assert stored
+    for path in stored:
+        path.unlink()
+    again = run(*arguments(federation, tmp_path / "again", "lost-1"))
+    assert (again.returncode, again.stderr) == (0, "")
+    assert report_in(tmp_path / "again")["sites"] == 2
+
+
+def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: Path) -> None:
+    """Refused by a rule, refused without a policy, and permitted again under what the network approved."""
+    federation.change_policy("hospital-2", least_records=25)
+    refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
+    said = "site hospital-2: policy rule least_records: there are fewer records than the policy demands"
+    assert (refused.returncode, refused.stderr) == (3, f"tier_local: {said}\n")
+    failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
+    assert failure == {"message": said, "rule": "least_records", "site": "hospital-2"}
+    assert _last_departure(federation, "hospital-2").parts[0].what == "refusal"
+
+    site, folder = federation.site_file("hospital-2"), federation.kits["hospital-2"].site_files_folder
+    site.model_copy(update={"policy_file": None, "state_folder": None}).write(folder / "hospital-2.json")
+    try:
+        without = run(*arguments(federation, tmp_path / "without", "round-4"))
+    finally:
+        site.write(folder / "hospital-2.json")
+    assert without.returncode == 3
+    assert without.stderr.startswith("tier_local: site hospital-2: policy rule policy_file: ")
+
+    federation.change_policy("hospital-2")
+    digests = {name: read_policy(federation.policy_file(name)).digest for name in SITES}
+    network = federation.network_file(
+        "approved.json", sites=[{"name": name, "policy_digest": digests[name]} for name in SITES]
+    )
+    approved = ("--policy-digest", NetworkPolicy(sites=digests).digest)
+    # For the same purpose: what was refused before is asked again.
+    done = run(*arguments(federation, tmp_path / "done", "round-4", network), *approved)
+    assert (done.returncode, done.stderr) == (0, "")
+    departure = _last_departure(federation, "hospital-2")
+    assert (departure.recipient, departure.parts[0].what) == ("the server of aurora", "adapter")
+    assert departure.policy_digest == digests["hospital-2"]
+
+    federation.change_policy("hospital-2", least_records=2)
+    try:
+        changed = run(*arguments(federation, tmp_path / "changed", "round-6", network), *approved)
+    finally:
+        federation.change_policy("hospital-2")
+    assert changed.returncode == 3
+    assert changed.stderr.startswith("tier_local: site hospital-2: policy rule approved: ")
+
+
+def _last_departure(federation: Federation, site: str) -> Departure:
+    state_folder = federation.site_file(site).state_folder
+    assert state_folder is not None
+    rows = read_rows(state_folder)
+    assert check_log(state_folder, rows) == ()
+    departure = rows[-1].entry
+    assert isinstance(departure, Departure)
+    return departure
+
+
+def test_all_processes_of_nvflare_are_confined(federation: Federation) -> None:
+    for name in ("server", *SITES):
+        for process in federation.processes_of(name):
+            status = Path(f"/proc/{process}/status").read_text().split("\n")
+            assert {"NoNewPrivs:\t1", "Seccomp:\t2"} <= set(status), name
+
+
+def test_the_doctors_find_the_server_and_its_certificate(federation: Federation) -> None:
+    for name in ("hospital-1", "admin"):
+        found = server_checks(federation.kits[name], datetime.now(UTC), must_run=True)
+        assert [(check.name, check.state) for check in found] == [
+            ("server", "ok"),
+            ("certificate of the server", "ok"),
+        ]
+
+
+def test_the_status_says_who_is_connected(federation: Federation) -> None:
+    sites = [{"name": "hospital-1"}, {"name": "away"}]
+    status = status_of(Network.read(federation.network_file("status.json", sites=sites)))
+    assert [site.ailment for site in status.sites] == [None, "not_connected"]
+    ends = federation.kits["server"].certificate().valid_until
+    assert time.time() < (status.certificate_ends_unix_s or 0) <= ends.timestamp()
+
+
+def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path: Path) -> None:
+    """The admin's kit of a federation whose server was never started."""
+    folder = tmp_path / "other"
+    make_all(folder, "boreas", "localhost", free_port(), [])
+    network = tmp_path / "network.json"
+    fields = {"name": "boreas", "environment": "production", "sites": [{"name": "hospital-1"}]}
+    network.write_text(json.dumps(fields | {"admin_kit": str(folder / "admin")}))
+    command = world.job("train", tmp_path / "out")
+    command[command.index("--network") + 1] = str(network)
+    done = run(*command, "--deadline-unix-s", str(time.time() + 8))
+    assert done.returncode == 1
+    assert done.stderr.count("\n") == 1
+    assert "does not answer" in done.stderr
+
+
+def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path) -> None:
+    done = run(*arguments(federation, tmp_path, "round-5"), "--deadline-unix-s", str(time.time() + 8))
+    assert done.returncode == 4
+    assert "the deadline passed" in done.stderr
+    with federation.session() as session:
+        wait_until(
+            lambda: all(job["status"].startswith("FINISHED") for job in session.list_jobs()), "all jobs end"
+        )
+
+
+def test_a_kit_is_served_once(federation: Federation) -> None:
+    kit = federation.kits["hospital-1"]
+    assert running_process(kit) == federation.processes["hospital-1"].pid
+    with pytest.raises(AlreadyRunning, match="runs already, as process"):
+        serve(kit)
+    with pytest.raises(BadInput, match="only a server and a site are started"):
+        serve(federation.admin)
+
+
+def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: LocalWorld) -> None:
+    kit = federation.kits["hospital-1"]
+    folder = world.folder / "federation"
+    before, key = kit.certificate(), kit.key_file.read_bytes()
+    asked = request(kit.folder / "request", "aurora", kit.name, kit.role)
+    fingerprint = read_request(asked).public_key_sha256
+    answer = folder / "renewed.signed.zip"
+    with pytest.raises(BadInput, match="ask the requester again"):
+        approve(folder / "authority", asked, kit.name, "00" * 32, answer)
+    for other in ("hospital-2", "localhost"):
+        with pytest.raises(BadInput, match=f"asks to be the site hospital-1, not {other}"):
+            approve(folder / "authority", asked, other, fingerprint, answer)
+    approve(folder / "authority", asked, kit.name, fingerprint, answer, days=400)
+    authority = authority_fingerprint(folder / "authority")
+    with pytest.raises(BadInput, match="nvflare package"):
+        install(kit.folder / "request", answer, "SHA256:" + "00:" * 31 + "00", kit.folder)
+    renewed = install(kit.folder / "request", answer, authority, kit.folder).certificate()
+    assert renewed.valid_until > before.valid_until
+    assert kit.key_file.read_bytes() != key
+    assert renewed.matches(kit.key_file)
+    assert not before.matches(kit.key_file)
+    assert Kit.at(kit.folder) == kit
+
+
+def test_a_hostile_hospital_is_refused_and_ends_no_round(
+    federation: Federation, simulated: Path, tmp_path: Path
+) -> None:
+    """It is to take part in a round; one of the others is held up until it has tried everything."""
+    kit = another_kit(federation.world.folder / "federation", "aurora", "hospital-3")
+    sites = [{"name": site} for site in (*SITES, kit.name)]
+    network = federation.network_file("hostile.json", sites=sites, least_sites=2, answer_seconds=200)
+    port = own_listener(federation.kits["hospital-2"])
+    hostile = subprocess.Popen(
+        [sys.executable, "-m", "tests.support.hostile_hospital", kit.folder, "hospital-2", str(port)],
+        cwd=REPOSITORY,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        text=True,
+    )
+    working = {site: federation.site_file(site).process_file for site in SITES}
+    for file in working.values():
+        file.unlink(missing_ok=True)
+    try:
+        wait_until(lambda: federation.times_let_in(kit.name), "it has signed in")
+        job = start(arguments(federation, tmp_path, "round-8", network))
+        wait_until(lambda: all(file.exists() and file.read_text() for file in working.values()), "both work")
+        held_up = int(working["hospital-1"].read_text())
+        os.kill(held_up, signal.SIGSTOP)
+        try:
+            with federation.session() as session:
+                job_id = next(job["job_id"] for job in session.list_jobs() if job["status"] == "RUNNING")
+            attempts = json.loads(hostile.communicate(f"{job_id}\n", DEADLINE_SECONDS)[0])
+        finally:
+            os.kill(held_up, signal.SIGCONT)
+    finally:
+        hostile.kill()
+        hostile.wait()
+    assert attempts.pop() == {"reads": ""}
+    assert len(attempts) > 1000
+    relayed = [attempt for attempt in attempts if "what" in attempt]
+    assert [attempt for attempt in relayed if attempt["told"] != ["unauthenticated", "refused"]] == []
+    assert {attempt["told"][0] for attempt in attempts} & {"ok", None} == set()
+
+    assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
+    assert report_in(tmp_path)["sites_left_out"] == {kit.name: "no answer"}
+    assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
+
+
+@pytest.fixture(scope="module")
+def willing(federation: Federation) -> Kit:
+    """Of a hospital that takes part, and is up to something."""
+    return another_kit(federation.world.folder / "federation", "aurora", "hospital-4")
+
+
+@pytest.mark.fault
+@pytest.mark.parametrize("attack", ATTACKS)
+def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
+    federation: Federation, willing: Kit, simulated: Path, tmp_path: Path, attack: str
+) -> None:
+    sites = [{"name": site} for site in (*SITES, willing.name)]
+    network = federation.network_file("willing.json", sites=sites, least_sites=1, answer_seconds=100)
+    times_let_in = federation.times_let_in(willing.name)
+    hostile = subprocess.Popen(
+        [sys.executable, "-m", "tests.support.willing_hospital", willing.folder, attack],
+        cwd=REPOSITORY,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    try:
+        wait_until(lambda: federation.times_let_in(willing.name) > times_let_in, "it has signed in")
+        job = start(arguments(federation, tmp_path, attack, network))
+        memory_bytes = [0]
+
+        def is_over() -> bool:
+            memory_bytes.append(federation.most_memory_bytes("server"))
+            return job.poll() is not None
+
+        wait_until(is_over, "the round ends")
+        assert job.returncode == 0, job.stderr and job.stderr.read()
+        told = json.loads(hostile.communicate(timeout=DEADLINE_SECONDS)[0])
+    finally:
+        hostile.kill()
+        hostile.wait()
+    assert told != [], "it did not attack"
+    assert report_in(tmp_path)["sites_left_out"].keys() == {willing.name}
+    assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
+    assert max(memory_bytes) < MOST_SERVER_BYTES
+    ended = (FORGED, "Exception in thread")
+    assert [line for line in federation.logged_lines("server") if line.startswith(ended)] == []
+
+
+def test_nvflare_answers_nothing_that_nobody_has_judged(federation: Federation) -> None:
+    """Of all processes of the federation, those of jobs included."""
+    logs = "".join((federation.kits[name].folder / LOG_FILE).read_text() for name in ("server", *SITES))
+    assert re.findall("not judged: .*", logs) == []
+    topics = set(re.findall("registered aux handler for topic (.*)", logs))
+    assert "__end_run__" in topics
+    assert {topic for topic in topics if not is_judged("aux_communication", topic)} == set()
+    # And none of them is refused what a round needs.
+    refusals = re.findall("refused(?: from|:) .*", logs)
+    # An answer that comes after its asker has given up, or died, is one that no round needs.
+    expected = re.compile(
+        "refused from (hospital-[34]: |.*: nobody waits for this answer)|refused: a job brings something else"
+    )
+    assert {line for line in refusals if not expected.match(line)} == set()
+
+
+def _job(federation: Federation, folder: Path) -> Path:
+    job = JobFile(
+        kind="train",
+        spec_file="spec.json",
+        parent_digest=federation.world.spec.genesis_digest,
+        round_number=1,
+        sites=("hospital-1", "hospital-2"),
+        least_sites=2,
+        answer_by_unix_s=None,
+        adapters={},
+    )
+    return write_job_folder(folder, job, federation.world.spec_file.read_bytes(), {})
+
+
+def _submit(federation: Federation, job: Path) -> tuple[str, str]:
+    """Submit as the network's own admin; the final status and what the server says of the deployment."""
+    with federation.session() as session:
+        job_id = session.submit_job(str(job))
+        wait_until(lambda: session.get_job_status(job_id).startswith("FINISHED"), "the job is over")
+        # NVFlare writes it after the status.
+        wait_until(lambda: "job_deploy_detail" in session.get_job_meta(job_id), "what sites said of it")
+        meta = session.get_job_meta(job_id)
+        return str(meta["status"]), json.dumps(meta)

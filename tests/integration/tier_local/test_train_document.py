@@ -1,0 +1,54 @@
+"""The commands of docs/train.md, run as they stand there, one after the other."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from deploy.demo import random_llama
+from tests.support.paths import REPOSITORY
+
+DOCUMENT = REPOSITORY / "docs" / "train.md"
+
+
+def write_records(file: Path, columns: str, encoding: str) -> None:
+    lines = [f"How much for patient {number}?;{'one tablet ' * (number % 9 + 1)}" for number in range(60)]
+    file.write_text("\r\n".join([columns, *lines]), encoding=encoding)
+
+
+@pytest.mark.timeout(900)  # a dozen commands, of which most load a model, and a round of NVFlare's
+def test_every_command_of_the_document_works(tmp_path: Path) -> None:
+    random_llama.write(tmp_path / "my-model")
+    config = json.loads((tmp_path / "my-model" / "config.json").read_bytes())
+    # A byte is a token to this model, and an exam's question has more than 512.
+    config["max_position_embeddings"] = 4096
+    (tmp_path / "my-model" / "config.json").write_text(json.dumps(config))
+    exam = {"question": "Which is a metal?", "options": ["iron", "wood", "milk", "rain"], "answer": "A"}
+    (tmp_path / "medqa.jsonl").write_text(json.dumps(exam))
+    write_records(tmp_path / "notes.csv", "Question;Answer", "utf-8-sig")
+    write_records(tmp_path / "letters.csv", "Frage;Antwort", "cp1252")
+    blocks = re.findall(r"^```sh\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
+    done = subprocess.run(
+        ["bash", "-euo", "pipefail", "-c", "\n".join(blocks)],
+        cwd=tmp_path,
+        # One thread each: other tests run beside this one.
+        env=os.environ
+        | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout[-2_000:] + done.stderr
+    assert "60 of 60 records are usable" in done.stdout
+    assert "⟦one tablet" in done.stdout
+    assert (tmp_path / "hospital" / "heldout.jsonl").is_file()
+    assert (tmp_path / "task" / "task.json").is_file()
+    assert list((tmp_path / "curves").rglob("events.out.tfevents.*"))
+    assert "against base: " in done.stdout
+    assert "always the commonest answer: accuracy 1.000" in done.stdout
+    assert (tmp_path / "my-trained-model" / "model.safetensors").is_file()
+    assert (tmp_path / "my-adapter" / "adapter_model.safetensors").is_file()

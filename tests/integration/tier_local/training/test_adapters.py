@@ -1,0 +1,244 @@
+"""Every adapter method on several families: it goes on from its file as if it had never been written."""
+
+import json
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+import typer
+from transformers import AutoConfig, AutoModelForCausalLM, PreTrainedModel
+
+from contracts.adapter.manifest import Manifest, Tensors
+from contracts.errors import InvalidTaskSpec
+from contracts.task import TaskSpec
+from contracts.task.adapter import Ia3, Lora, PrefixTuning
+from contracts.task.base_model import Precision
+from tests.integration.tier_local.training.test_families import FAMILIES, GPT, TINY, TOKENS_BT, model_of
+from tests.support.memory import peak_bytes
+from tests.support.task_specs import document, task_spec
+from tier_local.cli.output import telling
+from tier_local.errors import BadInput
+from tier_local.training.adapters import AttachedAdapter, attach, genesis
+from tier_local.training.language_model import LanguageModel, load
+from tier_local.training.peft_alone import peft
+
+OF_EACH_KIND = ("llama", "gemma2", "gpt2", "phi3")
+METHODS: dict[str, dict[str, Any]] = {
+    "lora": {"rank": 2, "alpha": 4},
+    "rslora": {"rank": 2, "alpha": 4},
+    "dora": {"rank": 2, "alpha": 4},
+    "ia3": {},
+    "prompt_tuning": {"virtual_tokens": 3},
+    "prefix_tuning": {"virtual_tokens": 3},
+    "full": {},
+}
+CHANGES_NOTHING = ("lora", "rslora", "dora", "ia3", "full")
+"""Methods whose first adapter leaves the base model as it is."""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _one_thread() -> Iterator[None]:
+    """For products this small a second thread is only waited for."""
+    before = torch.get_num_threads()
+    torch.set_num_threads(1)
+    yield
+    torch.set_num_threads(before)
+
+
+@pytest.fixture(scope="module")
+def folders(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Path]:
+    """A model of each family."""
+    folders = {family: tmp_path_factory.mktemp(family) for family in OF_EACH_KIND}
+    for family, folder in folders.items():
+        model = model_of(family)
+        if family == "gpt2":
+            # The tiny families' common settings have it, a GPT-2 does not, and PEFT would believe it.
+            del model.config.num_key_value_heads
+        model.save_pretrained(folder)
+    return folders
+
+
+@pytest.fixture
+def llama(folders: Mapping[str, Path]) -> Path:
+    return folders["llama"]
+
+
+def base(folder: Path, precision: Precision = "float32") -> PreTrainedModel:
+    return load(folder, precision, torch.device("cpu"))
+
+
+def adapted(
+    folder: Path, method: str, tensors: Tensors, precision: Precision = "float32"
+) -> tuple[AttachedAdapter, LanguageModel]:
+    """The model with an adapter of these values."""
+    model = base(folder, precision)
+    attached = attach(model, spec_of(method, tensors).adapter)
+    attached.load(tensors)
+    return attached, LanguageModel(model, attached.outer)
+
+
+def spec_of(method: str, tensors: Tensors) -> TaskSpec:
+    return task_spec(Manifest.of(tensors), adapter={"method": method} | METHODS[method])
+
+
+def first(folder: Path, method: str, seed: int = 1) -> Tensors:
+    spec = task_spec(adapter={"method": method} | METHODS[method])
+    return genesis(spec.adapter, base(folder), seed)
+
+
+def logits(model: LanguageModel) -> torch.Tensor:
+    return model.logits(model.hidden(TOKENS_BT).flatten(0, 1))
+
+
+def train(attached: AttachedAdapter, model: LanguageModel) -> None:
+    """Two steps, as a round has them: the optimiser remembers nothing of earlier ones."""
+    optimizer = torch.optim.AdamW(list(attached.parameters.values()), lr=0.01)
+    for _ in range(2):
+        optimizer.zero_grad()
+        torch.nn.functional.cross_entropy(logits(model), TOKENS_BT.roll(-1, 1).flatten()).backward()
+        optimizer.step()
+
+
+@pytest.mark.parametrize("family", OF_EACH_KIND)
+@pytest.mark.parametrize("method", METHODS)
+def test_it_goes_on_from_its_file_as_if_without_a_break(
+    folders: Mapping[str, Path], family: str, method: str, tmp_path: Path
+) -> None:
+    begun = first(folders[family], method)
+    manifest = Manifest.of(begun)
+    attached, model = adapted(folders[family], method, begun)
+    train(attached, model)
+    tensors = attached.extract()
+    saved = manifest.encode(tensors)
+    assert saved != manifest.encode(begun)
+    with torch.inference_mode():
+        ours = logits(model)
+    train(attached, model)
+
+    again, fresh = adapted(folders[family], method, manifest.decode(saved))
+    train(again, fresh)
+    assert manifest.encode(again.extract()) == manifest.encode(attached.extract()) != saved
+
+    if method != "full":
+        (tmp_path / "adapter_model.safetensors").write_bytes(saved)
+        config = attached.outer.peft_config["default"]
+        config.base_model_name_or_path = str(folders[family])
+        config.save_pretrained(tmp_path)
+        with torch.inference_mode():
+            theirs = peft.AutoPeftModelForCausalLM.from_pretrained(tmp_path)(TOKENS_BT).logits
+        torch.testing.assert_close(theirs[:, -TOKENS_BT.shape[1] :].flatten(0, 1), ours)
+
+
+@pytest.mark.parametrize("method", sorted(METHODS.keys() - {"full"}))
+def test_it_learns_beside_a_base_in_4_bits(llama: Path, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # As on the newest processors, whichever this one is.
+    monkeypatch.setattr("bitsandbytes.nn.modules.has_avx512bf16", lambda: True)
+    spec = task_spec(adapter={"method": method} | METHODS[method])
+    begun = genesis(spec.adapter, base(llama, "nf4"), seed=1)
+    attached, model = adapted(llama, method, begun, "nf4")
+    train(attached, model)
+    assert bytes_of(attached.extract()) != bytes_of(begun)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_the_base_model_alone_is_the_adapter_switched_off(llama: Path, method: str) -> None:
+    begun = first(llama, method)
+    attached, model = adapted(llama, method, begun)
+    with torch.inference_mode():
+        plain = logits(LanguageModel(base(llama)))
+        if method in CHANGES_NOTHING:
+            torch.testing.assert_close(logits(model), plain)
+    train(attached, model)
+    trained = attached.extract()
+    with torch.inference_mode():
+        attached.load(None)
+        assert torch.equal(logits(model), plain)
+        attached.load(trained)
+        assert not torch.allclose(logits(model), plain)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_the_seed_decides_how_a_task_begins(llama: Path, method: str) -> None:
+    one, again, other = (bytes_of(first(llama, method, seed)) for seed in (1, 1, 2))
+    assert one == again
+    assert (one != other) is (method not in ("ia3", "full"))
+
+
+def bytes_of(tensors: Tensors) -> bytes:
+    return Manifest.of(tensors).encode(tensors)
+
+
+@pytest.mark.parametrize(
+    ("parts", "reason"),
+    [
+        ({"adapter": {"method": "p_tuning", "virtual_tokens": 3}}, "p_tuning"),
+        ({"adapter": {"method": "prefix_tuning", "virtual_tokens": 3, "prefix_projection": True}}, "Extra"),
+        ({"adapter": {"method": "full"}, "base_model": {"precision": "bfloat16"}}, "float32"),
+        (
+            {
+                "adapter": {"method": "prefix_tuning", "virtual_tokens": 3},
+                "training": {"checkpointing": True},
+            },
+            "do not go together",
+        ),
+    ],
+)
+def test_what_would_not_go_on_exactly_is_no_task(parts: Mapping[str, Any], reason: str) -> None:
+    fields = document()
+    for name, part in parts.items():
+        fields[name] = part if name == "adapter" else fields[name] | part
+    with pytest.raises(InvalidTaskSpec, match=reason):
+        TaskSpec.parse(json.dumps(fields).encode())
+
+
+def test_layers_that_peft_refuses_are_not_adapted() -> None:
+    config = AutoConfig.for_model("mamba", vocab_size=64, hidden_size=16, num_hidden_layers=2, state_size=4)
+    model = AutoModelForCausalLM.from_config(config).requires_grad_(False)
+    with pytest.raises(BadInput, match="no linear layer 'out_proj' there; it has dt_proj, in_proj, x_proj"):
+        attach(model, Lora(method="lora", rank=2, alpha=4, modules=("out_proj",)))
+    adapted = {name.split(".")[-3] for name in genesis(Lora(method="lora", rank=2, alpha=4), model, 1)}
+    assert adapted == {"dt_proj", "in_proj", "x_proj"}
+
+
+def test_too_little_memory_is_no_fault_of_the_method(llama: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    model = base(llama)
+
+    def allocate(*_: object, **__: object) -> None:
+        torch.empty(1 << 60)
+
+    monkeypatch.setattr(model.get_decoder(), "forward", allocate)
+    with pytest.raises(RuntimeError, match="allocate") as caught:
+        genesis(Lora(method="lora", rank=2, alpha=4), model, 1)
+    with pytest.raises(typer.Exit), telling(as_json=False):
+        raise caught.value
+
+
+@pytest.mark.parametrize(
+    ("family", "options"),
+    [
+        ("gptj", GPT | {"rotary_dim": 4}),
+        ("mpt", {"d_model": 32, "n_heads": 4, "n_layers": 4}),
+        ("minicpm3", FAMILIES["minicpm3"]),
+        ("granitemoehybrid", {"layer_types": ["attention"] * 4, "num_local_experts": 0, "mamba_n_heads": 4}),
+    ],
+)
+def test_ia3_finds_its_layers_whatever_their_names(family: str, options: dict[str, Any]) -> None:
+    config = AutoConfig.for_model(family, **(TINY | options))
+    model = AutoModelForCausalLM.from_config(config).requires_grad_(False)
+    # Keys, values or both, and the inner units.
+    assert len(genesis(Ia3(method="ia3"), model, 1)) >= 2 * 4
+
+
+@pytest.mark.parametrize("family", ["mamba", "falcon_h1"])
+def test_a_method_by_which_a_family_cannot_learn_is_bad_input(family: str) -> None:
+    """One has no keys and values, the other has them in some blocks."""
+    model = AutoModelForCausalLM.from_config(AutoConfig.for_model(family, **TINY)).requires_grad_(False)
+    with pytest.raises(BadInput, match=f"the method prefix_tuning does not fit a {family}; "):
+        genesis(PrefixTuning(method="prefix_tuning", virtual_tokens=3), model, 1)
+
+
+def test_the_difference_of_all_weights_is_not_in_memory(llama: Path) -> None:
+    attached, _ = adapted(llama, "full", first(llama, "full"))
+    assert peak_bytes(attached.extract) < sum(weight.nbytes for weight in attached.parameters.values()) / 2

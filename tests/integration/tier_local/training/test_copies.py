@@ -1,0 +1,52 @@
+"""Nothing of a record stays outside the hospital's folders, the caches of libraries included."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.local_world import REPOSITORY
+from tests.support.one_hospital import RECORDS, WORD
+
+CACHES = ("HOME", "TMPDIR", "XDG_CACHE_HOME", "HF_HOME", "HF_DATASETS_CACHE", "TORCH_HOME", "MPLCONFIGDIR")
+
+
+@pytest.fixture(scope="module")
+def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The example of a trainer of one's own, installed into this folder."""
+    folder = tmp_path_factory.mktemp("site-packages")
+    options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--target", str(folder)]
+    example = REPOSITORY / "docs" / "examples" / "trl-trainer"
+    subprocess.run([sys.executable, "-m", "pip", "install", *options, str(example)], check=True)
+    return folder
+
+
+@pytest.mark.parametrize("trainer", ["builtin", "trl"])
+def test_no_copy_of_a_record_is_left(tmp_path: Path, package: Path, trainer: str) -> None:
+    watched, hospital = tmp_path / "watched", tmp_path / "hospital"
+    folders = {name: str(watched / name.lower()) for name in CACHES}
+    for folder in folders.values():
+        Path(folder).mkdir(parents=True)
+    hospital.mkdir(mode=0o700)
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.support.one_hospital", str(hospital), trainer],
+        env=os.environ | folders | {"PYTHONPATH": f"{REPOSITORY}{os.pathsep}{package}"},
+        cwd=watched,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    # TRL writes a line of its own, which is not JSON.
+    trained, evaluated = (json.loads(line) for line in done.stdout.splitlines() if line.startswith('{"'))
+    assert (trained["records"], trained["adapter"] is None) == (RECORDS, False)
+    assert evaluated["sums"]["parent"]["records"] == [RECORDS]
+
+    # A copy could be compressed, or tokens: there may be no new file at all where libraries keep theirs.
+    assert [file for file in watched.rglob("*") if not file.is_dir()] == []
+    others = [file for file in hospital.rglob("*") if file.is_file() and file.parent.name != "records"]
+    assert [file for file in others if WORD.encode() in file.read_bytes()] == []
+    assert f"trained by {trainer}" in (hospital / "state" / "site.log").read_text()

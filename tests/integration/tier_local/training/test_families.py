@@ -1,0 +1,138 @@
+"""Tiny random models of many families: the halves of a forward pass give the very bits of the whole."""
+
+from typing import Any
+
+import pytest
+import torch
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, PreTrainedModel
+
+from contracts.task.adapter import Lora
+from tier_local.training.adapters import attach
+from tier_local.training.adapters.blocks import blocks_of
+from tier_local.training.language_model import LanguageModel
+from tier_local.training.shared_blocks import SharedBlocks
+
+TINY = {
+    "vocab_size": 128,
+    "hidden_size": 32,
+    "intermediate_size": 64,
+    "num_hidden_layers": 4,
+    "num_attention_heads": 4,
+    "num_key_value_heads": 2,
+    "max_position_embeddings": 64,
+    "pad_token_id": 0,
+}
+GPT = {"n_embd": 32, "n_layer": 4, "n_head": 4, "n_positions": 64}
+MIXED = {"head_dim": 8, "sliding_window": 4}
+"""Of two kinds of attention in turn, the local one sees four tokens."""
+
+FAMILIES: dict[str, dict[str, Any]] = {
+    "llama": {},
+    "mistral": {"sliding_window": 4},
+    "mistral3": {"model_type": "mistral", "head_dim": 8},
+    "mixtral": {"num_local_experts": 4},
+    "qwen2": {},
+    "qwen3": {"head_dim": 8},
+    "qwen3_moe": {"num_experts": 4, "moe_intermediate_size": 32, "head_dim": 8, "num_experts_per_tok": 2},
+    "gemma": {"head_dim": 8},
+    "gemma2": MIXED | {"query_pre_attn_scalar": 8},
+    "gemma3_text": MIXED | {"query_pre_attn_scalar": 8},
+    "phi": {},
+    "phi3": {},
+    "cohere2": {"sliding_window": 4},
+    "gpt_oss": MIXED | {"num_local_experts": 4},
+    "olmo2": {},
+    "granite": {"logits_scaling": 8.0},
+    "minicpm3": {
+        "dim_model_base": 8,
+        "q_lora_rank": 16,
+        "kv_lora_rank": 16,
+        "qk_nope_head_dim": 8,
+        "qk_rope_head_dim": 8,
+        "v_head_dim": 8,
+        "num_key_value_heads": 4,
+    },
+    # Beside its experts, and in its first block, are layers that are called as experts once were.
+    "deepseek_v3": {
+        "first_k_dense_replace": 1,
+        "n_routed_experts": 4,
+        "num_experts_per_tok": 2,
+        "moe_intermediate_size": 32,
+        "n_group": 1,
+        "topk_group": 1,
+        "q_lora_rank": 16,
+        "kv_lora_rank": 16,
+        "qk_nope_head_dim": 8,
+        "qk_rope_head_dim": 8,
+        "v_head_dim": 8,
+        "num_key_value_heads": 4,
+    },
+    "phimoe": {"num_local_experts": 4},
+    "llama4_text": {"num_local_experts": 4, "intermediate_size_mlp": 64, "head_dim": 8},
+    "gpt2": GPT,
+    "gpt_neox": {},
+    "falcon": {"alibi": False},
+}
+TOKENS_BT = torch.randint(1, 127, (3, 12), generator=torch.Generator().manual_seed(1))
+
+
+def model_of(family: str) -> PreTrainedModel:
+    torch.manual_seed(1)
+    if family == "mistral3":
+        whole = AutoConfig.for_model(family, text_config=TINY | FAMILIES[family], vision_config=dict(TINY))
+        return AutoModelForImageTextToText.from_config(whole).eval().requires_grad_(False)
+    config = AutoConfig.for_model(family, **(TINY | FAMILIES[family]))
+    return AutoModelForCausalLM.from_config(config).eval().requires_grad_(False)
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
+    model = model_of(family)
+    with torch.inference_mode():
+        whole = model(input_ids=TOKENS_BT, use_cache=False).logits
+        plain = LanguageModel(model)
+        hidden = plain.hidden(TOKENS_BT)
+        assert torch.equal(plain.logits(hidden.flatten(0, 1)).view_as(whole), whole)
+
+    adapted = attach(model, Lora(method="lora", rank=2, alpha=4, blocks=(2, 3)))
+    language_model = LanguageModel(model, adapted.outer)
+    shared = SharedBlocks(language_model, blocks_of(model), adapted.first_block)
+    with torch.inference_mode():
+        below = shared.below(TOKENS_BT)
+        for seed in (1, 2):
+            torch.manual_seed(seed)
+            for parameter in adapted.parameters.values():
+                parameter.copy_(torch.randn_like(parameter) / 10)
+            there = language_model.hidden(TOKENS_BT)
+            assert torch.equal(shared.above(TOKENS_BT, below), there)
+            assert not torch.equal(there, hidden)
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
+    """Hidden states and gradients are those of rows read alone, but for rounding."""
+    beginnings_BT = TOKENS_BT[:1, :5].expand(7, -1)
+    own_BT = torch.randint(1, 127, (7, 4), generator=torch.Generator().manual_seed(2))
+    tokens_BT = torch.cat([beginnings_BT, own_BT], dim=1)
+    model = model_of(family)
+    adapted = attach(model, Lora(method="lora", rank=2, alpha=4, blocks=(2, 3)))
+    language_model = LanguageModel(model, adapted.outer)
+
+    def hidden_and_gradients() -> list[torch.Tensor]:
+        hidden_BTH = language_model.hidden(tokens_BT)
+        # Not a plain sum: that of a normalised state is always the same.
+        weights_H = torch.linspace(-1, 1, hidden_BTH.shape[-1])
+        parameters = list(adapted.parameters.values())
+        return [hidden_BTH, *torch.autograd.grad((hidden_BTH * weights_H).sum(), parameters)]
+
+    alone = hidden_and_gradients()
+    read: list[torch.Size] = []
+    model.get_input_embeddings().register_forward_hook(lambda _, tokens, __: read.append(tokens[0].shape))
+    language_model.pack()
+    read.clear()
+    together = hidden_and_gradients()
+    # A pack is no longer than the window of the families that have one: of four tokens here.
+    has_window = "sliding_window" in FAMILIES[family]
+    assert read[0].numel() == 7 * 9 if has_window else read[0].numel() < 7 * 9
+    for one, other in zip(alone, together, strict=True):
+        assert (one - other).norm() <= 1e-5 * one.norm()

@@ -1,0 +1,82 @@
+"""What a hospital says and leaves behind when a task, a library or a trainer does not do as it should."""
+
+import logging
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from contracts.adapter.manifest import Manifest
+from contracts.task import TaskSpec
+from tests.support.one_hospital import WORD, ask, make_site, make_task
+from tests.support.task_specs import changed
+from tier_local.job.exchange import SiteFile, failure_in, reply_in
+from tier_local.training.learner import Learner
+
+
+@pytest.fixture(scope="module")
+def task(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, TaskSpec]:
+    """A folder with a model in its cache, and a task for it."""
+    folder = tmp_path_factory.mktemp("hospital")
+    return folder, make_task(folder, "builtin")
+
+
+@pytest.fixture(scope="module")
+def site(task: tuple[Path, TaskSpec]) -> SiteFile:
+    return make_site(task[0], "builtin")
+
+
+def test_a_manifest_of_another_adapter_is_said(task: tuple[Path, TaskSpec], site: SiteFile) -> None:
+    """Who writes a task can say any manifest; only the hospitals have the model that it must fit."""
+    _, spec = task
+    tensors = {tensor.name: np.zeros((1, *tensor.shape), np.float32) for tensor in spec.manifest.tensors}
+    manifest = Manifest.of(tensors)
+    other = changed(spec, manifest=manifest.model_dump(mode="json"), aggregation={"rule": "mean"})
+    failure = failure_in(ask(site, other, "evaluate", manifest.encode(tensors)))
+    assert failure is not None
+    assert "the task's manifest is not that of its adapter" in failure[1]
+
+
+def test_a_hospital_works_with_the_parent_that_its_log_names(
+    task: tuple[Path, TaskSpec], site: SiteFile
+) -> None:
+    """A server that sends another, to find out more of the records, would leave no trace."""
+    _, spec = task
+    other = {tensor.name: np.full(tensor.shape, 0.01, np.float32) for tensor in spec.manifest.tensors}
+    for kind in ("train", "evaluate"):
+        failure = failure_in(ask(site, spec, kind, spec.manifest.encode(other), spec.genesis_digest))
+        assert failure is not None
+        assert "do not have the digest" in failure[1]
+
+
+def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
+    task: tuple[Path, TaskSpec],
+    site: SiteFile,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    folder, spec = task
+
+    def fails(*_: object) -> None:
+        raise ValueError(f"cannot tokenise {WORD}")
+
+    monkeypatch.setattr(Learner, "measure", fails)
+    genesis = (folder / "task" / "adapter.safetensors").read_bytes()
+    with caplog.at_level(logging.ERROR):
+        failure = failure_in(ask(site, spec, "evaluate", genesis))
+    assert failure is not None
+    assert "ValueError" not in failure[1]
+    assert "ValueError in test_learning_hostile_tasks.py line " in (folder / "state" / "site.log").read_text()
+    assert "in fails" in caplog.text
+    assert WORD not in caplog.text + (folder / "state" / "site.log").read_text()
+
+
+def test_what_a_killed_trainer_left_goes_with_the_next_work(
+    task: tuple[Path, TaskSpec], site: SiteFile
+) -> None:
+    folder, spec = task
+    left = folder / "trainer-hospital-1" / "cache"
+    left.mkdir(parents=True)
+    (left / "records").write_text(WORD)
+    reply_in(ask(site, spec, "evaluate", (folder / "task" / "adapter.safetensors").read_bytes()))
+    assert not left.parent.exists()

@@ -1,0 +1,315 @@
+"""The model at work: PEFT, shared blocks, determinism. On the tiny random Llama, no federation."""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from transformers import PreTrainedModel
+
+from contracts.adapter.manifest import FloatArray, Manifest
+from contracts.task import TaskSpec
+from contracts.task.adapter import Lora
+from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource
+from contracts.task.training import Schedule, Training
+from deploy.demo import random_llama
+from tests.support.local_world import draft
+from tests.support.task_specs import changed
+from tier_local.errors import BadInput
+from tier_local.runners import commands
+from tier_local.training import adapters, model_cache
+from tier_local.training.adapters import attach
+from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.training.language_model import load
+from tier_local.training.learner import Learner, batch_seed, endless_batches, learning_rate
+from tier_local.training.records import Message, Record
+
+TOKENS_BT = torch.tensor([[5, 6, 7, 8], [9, 10, 0, 0]])
+LORA = Lora(method="lora", rank=4, alpha=8, modules=("q_proj", "down_proj"), blocks=(2, 3))
+SOURCE = FolderSource(kind="folder", name="random-llama")
+CHAT = {"kind": "chat", "template": "plain", "max_tokens": 100}
+
+
+@pytest.fixture(scope="module")
+def cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("models")
+    random_llama.write(folder / "made")
+    model_cache.add(SOURCE, folder / "cache", folder / "made")
+    return folder / "cache"
+
+
+@pytest.fixture(scope="module")
+def digest(cache: Path) -> str:
+    return model_cache.digest_from(SOURCE, cache)
+
+
+@pytest.fixture(scope="module")
+def folder(cache: Path, digest: str) -> Path:
+    return model_cache.folder_of(digest, cache)
+
+
+@pytest.fixture
+def spec(cache: Path, tmp_path: Path) -> TaskSpec:
+    (tmp_path / "draft.json").write_text(json.dumps(draft()))
+    return commands.genesis(tmp_path / "draft.json", cache, tmp_path / "task")
+
+
+def base(folder: Path) -> PreTrainedModel:
+    return load(folder, "float32", torch.device("cpu"))
+
+
+def trained_like(tensors: Mapping[str, FloatArray], seed: int) -> dict[str, FloatArray]:
+    """An adapter with something in all of its tensors."""
+    random = np.random.RandomState(seed)
+    return {
+        name: random.uniform(-0.3, 0.3, array.shape).astype(np.float32) for name, array in tensors.items()
+    }
+
+
+def questions(count: int) -> list[Record]:
+    """What the text's last letter says is the answer."""
+    texts = [("mno"[: 1 + i % 3] + "xy"[i % 2], i % 2) for i in range(count)]
+    return [Record((Message(role="user", content=text),), label) for text, label in texts]
+
+
+def answered(records: list[Record], answers: tuple[str, str]) -> list[Record]:
+    """The same questions as conversations."""
+    return [
+        Record((*record.messages, Message(role="assistant", content=answers[record.stratum])), 0)
+        for record in records
+    ]
+
+
+def learner_of(folder: Path, spec: TaskSpec) -> tuple[Learner, Encoder]:
+    encoder = Encoder(load_tokenizer(folder), spec.data)
+    return Learner(folder, spec, encoder, threads=1), encoder
+
+
+def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:
+    # Recorded once: whoever changes the recipe changes the digest of every task that uses it.
+    assert digest == "0x8230cd87d3a3934ca8ab80d9e186877f2af2ecff279d98cd9f784d8ccebc7a1e"
+
+
+def test_a_model_that_is_not_there_is_refused_with_the_command_that_gets_it(cache: Path) -> None:
+    wanted = BaseModelSpec(source=SOURCE, digest="0x" + "00" * 32)
+    with pytest.raises(BadInput, match="collegium local model add folder:random-llama --at FOLDER"):
+        model_cache.find(wanted, cache)
+
+
+def test_a_site_that_may_only_read_the_cache_says_how_to_get_a_package(tmp_path: Path) -> None:
+    # Nobody can take this lock, not even root.
+    (tmp_path / ".lock").mkdir()
+    wanted = BaseModelSpec(source=PackageSource(kind="package", name="numpy"), digest="0x" + "00" * 32)
+    with pytest.raises(BadInput, match="collegium local model add package:numpy"):
+        model_cache.find(wanted, tmp_path)
+
+
+def test_a_models_files_are_its_own(tmp_path: Path) -> None:
+    """An unpacked archive can hold links: what they name would lie in the cache, a hospital's records say."""
+    random_llama.write(tmp_path / "snapshots" / "made")
+    elsewhere = tmp_path / "blobs"
+    elsewhere.mkdir()
+    for name in ("tokenizer.json", "config.json"):
+        file = (tmp_path / "snapshots" / "made" / name).rename(elsewhere / name)
+        (tmp_path / "snapshots" / "made" / name).symlink_to(file)
+    # So does a hub's own cache hold a model.
+    model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "snapshots" / "made")
+    with pytest.raises(BadInput, match="is a link out of the folder"):
+        model_cache.add(
+            SOURCE, tmp_path / "cache", (tmp_path / "snapshots").rename(tmp_path / "mine") / "made"
+        )
+
+
+def test_who_goes_on_with_their_own_model_changes_no_tasks(tmp_path: Path) -> None:
+    random_llama.write(tmp_path / "made")
+    digest = model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+    for file in (tmp_path / "made").iterdir():
+        file.write_bytes(b"another model")
+    model_cache.find(BaseModelSpec(source=SOURCE, digest=digest), tmp_path / "cache")
+
+
+@pytest.mark.parametrize(
+    "name", ["model.safetensors", "tokenizer.json", "tokenizer_config.json", "config.json"]
+)
+def test_any_changed_file_is_noticed_although_its_digest_is_remembered(tmp_path: Path, name: str) -> None:
+    random_llama.write(tmp_path / "made")
+    digest = model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+    wanted = BaseModelSpec(source=SOURCE, digest=digest)
+    file = model_cache.find(wanted, tmp_path / "cache") / name
+    content = bytearray(file.read_bytes())
+    content[-2] ^= 1
+    file.write_bytes(content)
+    with pytest.raises(BadInput, match=r"was changed: .* delete that folder, and get the model again"):
+        model_cache.find(wanted, tmp_path / "cache")
+
+
+def test_genesis_is_reproducible_and_changes_nothing(folder: Path) -> None:
+    first = adapters.genesis(LORA, base(folder), seed=1)
+    again = adapters.genesis(LORA, base(folder), seed=1)
+    other = adapters.genesis(LORA, base(folder), seed=2)
+    manifest = Manifest.of(first)
+    assert manifest.encode(first) == manifest.encode(again) != manifest.encode(other)
+    with torch.inference_mode():
+        plain = base(folder)(TOKENS_BT).logits
+        adapted = attach(base(folder), LORA)
+        adapted.load(first)
+        torch.testing.assert_close(adapted.outer(TOKENS_BT).logits, plain, rtol=0, atol=0)
+
+
+def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
+    tensors = trained_like(adapters.genesis(LORA, base(folder), seed=1), seed=3)
+    adapted = attach(base(folder), LORA)
+    adapted.load(tensors)
+    out = adapted.extract()
+    assert Manifest.of(out).encode(out) == Manifest.of(tensors).encode(tensors)
+    assert "base_model.model.model.layers.2.self_attn.q_proj.lora_A.weight" in out
+    assert len(out) == 2 * 2 * 2
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"blocks": (4,)}, "adapts block 4, the base model has 4"),
+        ({"modules": ("nothing",)}, "no linear layer 'nothing' there; it has down_proj, gate_proj"),
+    ],
+)
+def test_an_adapter_that_does_not_fit_the_model_is_refused(
+    folder: Path, change: dict[str, object], reason: str
+) -> None:
+    with pytest.raises(BadInput, match=reason):
+        attach(base(folder), LORA.model_copy(update=change))
+
+
+def test_losses_do_not_depend_on_what_shares_the_batch(folder: Path, spec: TaskSpec) -> None:
+    learner, encoder = learner_of(folder, spec)
+    adapter = {"x": trained_like(adapters.genesis(spec.adapter, base(folder), seed=1), seed=5)}
+    several = encoder.encode(questions(9)).examples
+    together = learner.measure(adapter, several, lambda *_: None)["x"]
+    alone = [learner.measure(adapter, [example], lambda *_: None)["x"] for example in several]
+    assert together.loss_sums == pytest.approx(sum(one.loss_sums for one in alone), abs=1e-5)
+
+
+@pytest.mark.parametrize("kind", ["one token", "words", "chat"])
+def test_training_learns_and_the_same_seed_gives_the_same_bytes(
+    folder: Path, spec: TaskSpec, kind: str
+) -> None:
+    words = {"a": "left", "b": "right"}
+    data = {
+        "one token": spec.data.model_dump(mode="json"),
+        "words": spec.data.model_dump(mode="json") | {"shown": words},
+        "chat": CHAT,
+    }[kind]
+    training = spec.training.model_dump(mode="json") | {"steps": 40}
+    spec = changed(spec, data=data, training=training)
+    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    records = questions(24)
+    if kind == "chat":
+        records = answered(records, ("left", "right"))
+
+    def train(seed: str) -> tuple[bytes, float, float]:
+        learner, encoder = learner_of(folder, spec)
+        examples = encoder.encode(records).examples
+        trained = learner.train(parent, examples, seed, 1, lambda *_: None)
+        before, after = (
+            learner.measure({"x": tensors}, examples, lambda *_: None)["x"]
+            for tensors in (parent, trained.tensors)
+        )
+        assert after.loss_nats(1) < before.loss_nats(1) / 2
+        assert learner.measure_each({"x": trained.tensors}, examples, lambda *_: None)["x"].right.all()
+        return spec.manifest.encode(trained.tensors), trained.first_loss_nats, trained.last_loss_nats
+
+    adapter, first, last = train("one")
+    assert last < first / 2
+    assert train("one")[0] == adapter
+    assert train("two")[0] != adapter
+
+
+@pytest.mark.parametrize("option", [{"micro_batch_records": 3}, {"checkpointing": True}])
+def test_what_saves_memory_changes_no_result_but_by_rounding(
+    folder: Path, spec: TaskSpec, option: dict[str, object]
+) -> None:
+    """Answers of different lengths: a mean of the parts' means would be another loss."""
+    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    records = answered(questions(12), ("no", "yes, surely"))
+
+    def trained(**more: object) -> dict[str, FloatArray]:
+        training = spec.training.model_dump(mode="json", exclude_unset=True) | {"steps": 3} | more
+        learner, encoder = learner_of(folder, changed(spec, data=CHAT, training=training))
+        return learner.train(parent, encoder.encode(records).examples, "s", 1, lambda *_: None).tensors
+
+    plain, saving = trained(), trained(**option)
+    for name, tensor in plain.items():
+        np.testing.assert_allclose(saving[name], tensor, atol=2e-5)
+    assert any(np.abs(plain[name] - parent[name]).max() > 1e-3 for name in plain)
+
+
+@pytest.mark.parametrize("precision", ["bfloat16", "nf4"])
+@pytest.mark.parametrize("checkpointing", [False, True])
+def test_a_smaller_precision_learns_too(
+    folder: Path, spec: TaskSpec, precision: str, checkpointing: bool
+) -> None:
+    base_model = spec.base_model.model_dump(mode="json") | {"precision": precision}
+    training = spec.training.model_dump(mode="json", exclude_unset=True) | {"steps": 40}
+    spec = changed(spec, base_model=base_model, training=training | {"checkpointing": checkpointing})
+    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    learner, encoder = learner_of(folder, spec)
+    examples = encoder.encode(questions(24)).examples
+    trained = learner.train(parent, examples, "s", 1, lambda *_: None)
+    assert trained.last_loss_nats < trained.first_loss_nats / 2
+    assert all(tensor.dtype == np.float32 for tensor in trained.tensors.values())
+
+
+def test_a_hospital_can_end_the_work_within_a_batch(folder: Path, spec: TaskSpec) -> None:
+    """A task may ask for batches of 4096 records that each take a second."""
+    training = {"steps": 1, "batch_records": 4, "micro_batch_records": 1, "learning_rate": 0.1, "seed": 1}
+    learner, encoder = learner_of(folder, changed(spec, training=training))
+    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    looks: list[tuple[int, int]] = []
+    learner.train(parent, encoder.encode(questions(4)).examples, "s", 1, lambda *look: looks.append(look))
+    assert looks == [(0, 1)] * 4 + [(1, 1)]
+
+
+def test_hospitals_and_rounds_have_seeds_of_their_own() -> None:
+    seeds = {batch_seed(1, site, parent) for site in ("a", "b") for parent in ("0x1", "0x2")}
+    assert len(seeds) == 4
+
+
+def example(stratum: int, length: int = 1) -> Example:
+    return Example(np.arange(length, dtype=np.int32), np.zeros(length, dtype=np.bool_), stratum)
+
+
+def test_every_example_comes_once_per_pass() -> None:
+    batches = endless_batches([example(i, 1 + i % 5) for i in range(32)], 4, "seed")
+    seen = [each.stratum for _ in range(8) for each in next(batches)]
+    assert sorted(seen) == list(range(32))
+    assert seen != list(range(32))
+
+
+def test_fewer_examples_than_a_batch_make_a_smaller_batch() -> None:
+    batch = next(endless_batches([example(i) for i in range(3)], 16, "seed"))
+    assert sorted(each.stratum for each in batch) == [0, 1, 2]
+
+
+def test_the_learning_rate_goes_over_the_whole_task() -> None:
+    def rates(schedule: Schedule) -> list[float]:
+        training = Training(steps=5, batch_records=1, learning_rate=0.1, schedule=schedule, seed=1)
+        return [learning_rate(training, step) for step in (0, 1, 2, 6, 10, 50)]
+
+    constant = rates(Schedule(warmup_steps=2))
+    assert constant == [0.05, 0.1, 0.1, 0.1, 0.1, 0.1]
+    cosine = rates(Schedule(warmup_steps=2, shape="cosine", rounds=2))
+    assert cosine == pytest.approx([0.05, 0.1, 0.1, 0.055, 0.01, 0.01])
+
+
+def test_all_weights_keep_no_gradients_and_a_result_outlasts_the_next(folder: Path, spec: TaskSpec) -> None:
+    spec = changed(spec, adapter={"method": "full"}, aggregation={"rule": "mean"})
+    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    learner, encoder = learner_of(folder, spec)
+    examples, manifest = encoder.encode(questions(8)).examples, Manifest.of(parent)
+    first = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
+    saved = manifest.encode(first)
+    second = learner.train(first, examples, "2", 2, lambda *_: None).tensors
+    assert manifest.encode(first) == saved != manifest.encode(second)
+    assert all(weight.grad is None for weight in learner.with_adapter(None).parameters())

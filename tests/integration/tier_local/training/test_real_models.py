@@ -1,0 +1,93 @@
+"""Real models from the hub, each at one commit: a GPT-2, and of other families in ``make check-deep``."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+import torch
+from transformers import AutoConfig
+
+from contracts.adapter.manifest import Manifest
+from contracts.task.base_model import HubSource
+from tests.support.task_specs import task_spec
+from tier_local.errors import BadInput
+from tier_local.training import model_cache, model_sources
+from tier_local.training.adapters import attach, genesis
+from tier_local.training.adapters.blocks import blocks_of
+from tier_local.training.encoding import Batch, Encoder, load_tokenizer
+from tier_local.training.language_model import LanguageModel, load
+from tier_local.training.learner import Learner
+from tier_local.training.records import Message, Record
+from tier_local.training.shared_blocks import SharedBlocks
+
+MODEL = HubSource(
+    kind="hub", name="distilbert/distilgpt2", revision="2290a62682d06624634c1f46a6ad5be0f47f38aa"
+)
+OTHER_FAMILIES = (
+    HubSource(
+        kind="hub",
+        name="HuggingFaceTB/SmolLM2-135M-Instruct",
+        revision="12fd25f77366fa6b3b4b768ec3050bf629380bac",
+    ),
+    HubSource(kind="hub", name="EleutherAI/pythia-70m", revision="a39f36b100fe8a5377810d56c3f4789b9c53ac42"),
+    HubSource(
+        kind="hub", name="ibm-granite/granite-4.0-350m", revision="bd8a1497065c0d6ba1ef19af6b0d2b14bacf71c2"
+    ),
+)
+MODELS = (MODEL, *OTHER_FAMILIES) if os.environ.get("COLLEGIUM_DEEP") == "1" else (MODEL,)
+ANSWERS = {
+    "What is the capital of France?": "The capital of France is Paris.",
+    "How many legs does a spider have?": "A spider has eight legs.",
+}
+
+
+@pytest.mark.parametrize("source", MODELS, ids=lambda source: source.name)
+def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None:
+    folder = model_cache.folder_of(model_cache.add(source, tmp_path), tmp_path)
+    tokenizer, blocks = load_tokenizer(folder), AutoConfig.from_pretrained(folder).num_hidden_layers
+    template = "plain" if tokenizer.chat_template is None else "model"
+    spec = task_spec(
+        adapter={"method": "lora", "rank": 8, "alpha": 16, "blocks": [blocks - 2, blocks - 1]},
+        data={"kind": "chat", "template": template, "max_tokens": 128},
+        training={"steps": 8, "batch_records": 2, "learning_rate": 1e-3, "seed": 1},
+    )
+    parent = genesis(spec.adapter, load(folder, "float32", torch.device("cpu")), seed=1)
+    encoder = Encoder(tokenizer, spec.data)
+    learner = Learner(folder, spec, encoder, threads=2)
+    records = [
+        Record((Message(role="user", content=asked), Message(role="assistant", content=said)), 0)
+        for asked, said in ANSWERS.items()
+    ]
+    examples = encoder.encode(records).examples
+    trained = learner.train(parent, examples, "1", 1, lambda *_: None)
+    found = learner.measure({"base": None, "trained": trained.tensors}, examples, lambda *_: None)
+    # By chance it would be the logarithm of some 50,000 tokens: 10.8 nats.
+    assert found["base"].loss_nats(1) < 4
+    assert found["trained"].loss_nats(1) < found["base"].loss_nats(1) / 2
+    assert Manifest.of(trained.tensors) == Manifest.of(parent)
+
+    model = load(folder, "float32", torch.device("cpu"))
+    adapted = attach(model, spec.adapter)
+    shared = SharedBlocks(LanguageModel(model, adapted.outer), blocks_of(model), adapted.first_block)
+    with torch.inference_mode():
+        assert shared.holds_for(torch.from_numpy(Batch.of(examples).tokens))
+
+
+def test_a_hubs_model_is_taken_at_its_newest_commit(tmp_path: Path) -> None:
+    source = model_cache.source_in(f"hub:{MODEL.name}", tmp_path)
+    assert isinstance(source, HubSource)
+    (tmp_path / "sources.json").write_text(json.dumps({str(MODEL): "0x"}))
+    assert model_cache.source_in(f"hub:{MODEL.name}", tmp_path) == MODEL
+
+
+def test_a_model_of_a_wrong_kind_is_refused_before_its_weights_come(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked, get = [], model_sources._fetch
+    monkeypatch.setattr(
+        model_sources, "_fetch", lambda name, file, **where: asked.append(file) or get(name, file, **where)
+    )
+    with pytest.raises(BadInput, match="a t5 is no causal language model"):
+        model_cache.add(model_cache.source_in("hub:google-t5/t5-small", tmp_path), tmp_path)
+    assert "model.safetensors" not in asked

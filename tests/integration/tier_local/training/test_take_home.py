@@ -1,0 +1,122 @@
+"""What is taken home computes what was trained, for every method; loaded by PEFT and transformers alone."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
+
+from contracts.adapter.manifest import Manifest
+from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
+from contracts.task.base_model import BaseModelSpec, FolderSource
+from contracts.task.data import ChatData
+from deploy.demo import random_llama
+from tests.integration.tier_local.training.test_families import TINY
+from tests.support.task_specs import task_spec
+from tests.unit.tier_local.training.test_encoding import tokenizer_of
+from tier_local.errors import BadInput
+from tier_local.training import adapters, model_cache
+from tier_local.training.export import BaseName, write_adapter, write_merged
+from tier_local.training.language_model import load_as_stored
+from tier_local.training.peft_alone import peft
+
+TOKENS_BT = torch.tensor([[5, 6, 7, 8]])
+DATA = ChatData(kind="chat", template="plain", max_tokens=64)
+WEIGHTS: list[Adapter] = [
+    Lora(method="lora", rank=4, alpha=8),
+    Lora(method="dora", rank=4, alpha=8),
+    Ia3(method="ia3"),
+]
+BEFORE_RECORDS: list[Adapter] = [
+    PromptTuning(method="prompt_tuning", virtual_tokens=4),
+    PrefixTuning(method="prefix_tuning", virtual_tokens=4),
+]
+FULL = FullFineTuning(method="full")
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("model")
+    random_llama.write(folder)
+    (folder / "LICENSE.md").write_text("Only for research.")
+    return folder
+
+
+class Trained:
+    """A task with an adapter that changes something, and what the model computes with it."""
+
+    def __init__(self, method: Adapter, model: Path) -> None:
+        begin = adapters.genesis(method, load_as_stored(model), seed=1)
+        random = np.random.RandomState(2)
+        self.tensors = {
+            name: (value + random.normal(0, 0.02, value.shape)).astype(np.float32)
+            for name, value in begin.items()
+        }
+        source = FolderSource(kind="folder", name="random-llama")
+        base_model = BaseModelSpec(source=source, digest=task_spec().base_model.digest)
+        parts = {"adapter": method, "data": DATA, "base_model": base_model}
+        written = {name: part.model_dump(mode="json", exclude_unset=True) for name, part in parts.items()}
+        self.spec = task_spec(Manifest.of(self.tensors), **written)
+        attached = adapters.attach(load_as_stored(model), method)
+        attached.load(self.tensors)
+        self.logits = logits(attached.outer)
+
+
+def logits(model: torch.nn.Module) -> torch.Tensor:
+    with torch.inference_mode():
+        found: torch.Tensor = model(input_ids=TOKENS_BT).logits
+        return found
+
+
+@pytest.mark.parametrize("method", [*WEIGHTS, *BEFORE_RECORDS], ids=lambda method: method.method)
+def test_an_adapter(method: Adapter, model: Path, tmp_path: Path) -> None:
+    trained = Trained(method, model)
+    write_adapter(trained.spec, trained.tensors, model, BaseName(str(model)), None, tmp_path)
+    loaded = peft.AutoPeftModelForCausalLM.from_pretrained(tmp_path)
+    torch.testing.assert_close(logits(loaded), trained.logits)
+    assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
+
+
+@pytest.mark.parametrize("method", [*WEIGHTS, FULL], ids=lambda method: method.method)
+def test_a_merged_model(method: Adapter, model: Path, tmp_path: Path) -> None:
+    trained = Trained(method, model)
+    write_merged(trained.spec, trained.tensors, model, None, tmp_path)
+    loaded = AutoModelForCausalLM.from_pretrained(tmp_path)
+    torch.testing.assert_close(logits(loaded), trained.logits, atol=1e-4, rtol=1e-4)
+    assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
+
+
+def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = TINY | {"vocab_size": 300, "model_type": "mistral", "head_dim": 8, "max_position_embeddings": 128}
+    vision = {"hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 4, "num_attention_heads": 4}
+    config = AutoConfig.for_model("mistral3", text_config=text, vision_config=vision)
+    base, adapter, merged = tmp_path / "base", tmp_path / "adapter", tmp_path / "merged"
+    torch.manual_seed(1)
+    AutoModelForImageTextToText.from_config(config).save_pretrained(base)
+    tokenizer_of().save_pretrained(base)
+    model_cache.named(str(base), tmp_path / "cache")
+    trained = Trained(WEIGHTS[0], base)
+    assert all(".language_model." in name for name in trained.tensors)
+    adapter.mkdir()
+    write_adapter(trained.spec, trained.tensors, base, BaseName(str(base)), None, adapter)
+    write_merged(trained.spec, trained.tensors, base, None, merged)
+    for folder in (adapter, merged):
+        monkeypatch.chdir(folder)
+        (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
+        names: dict[str, Any] = {}
+        exec(code, names)
+        torch.testing.assert_close(logits(names["model"]), trained.logits, atol=1e-4, rtol=1e-4)
+
+
+def test_what_cannot_be_is_said_with_a_way_out(model: Path, tmp_path: Path) -> None:
+    full = Trained(FULL, model)
+    with pytest.raises(BadInput, match="take --merged"):
+        write_adapter(full.spec, full.tensors, model, BaseName("x"), None, tmp_path)
+    prompt = Trained(BEFORE_RECORDS[0], model)
+    with pytest.raises(BadInput, match="leave out --merged"):
+        write_merged(prompt.spec, prompt.tensors, model, None, tmp_path)

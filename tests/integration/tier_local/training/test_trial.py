@@ -1,0 +1,142 @@
+"""Models that cannot be trained, or would learn nothing, are refused when they come to a machine."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import torch
+from safetensors.torch import load_file, save_file
+from transformers import AutoConfig, AutoModelForCausalLM
+
+from contracts.task.base_model import FolderSource
+from deploy.demo import random_llama
+from tests.integration.tier_local.training.test_families import GPT, TINY
+from tests.support.local_world import draft
+from tests.unit.tier_local.training.test_encoding import tokenizer_of
+from tier_local.errors import BadInput
+from tier_local.runners import commands
+from tier_local.training import model_cache
+from tier_local.training.encoding import Encoder, load_tokenizer
+from tier_local.training.learner import Learner
+from tier_local.training.records import Message, Record
+
+SOURCE = FolderSource(kind="folder", name="random-llama")
+
+
+def write(folder: Path, family: str, **options: object) -> None:
+    """A tiny random model of a family, with a tokenizer of bytes."""
+    torch.manual_seed(1)
+    config = AutoConfig.for_model(family, **(TINY | {"vocab_size": 300} | options))
+    AutoModelForCausalLM.from_config(config).save_pretrained(folder)
+    tokenizer_of().save_pretrained(folder)
+
+
+def cut_off(folder: Path) -> None:
+    with (folder / "model.safetensors").open("r+b") as file:
+        file.truncate(100_000)
+
+
+def pointed_to(folder: Path) -> None:
+    (folder / "model.safetensors").write_text("version https://git-lfs.github.com/spec/v1\nsize 1\n")
+
+
+def of_another_size(folder: Path) -> None:
+    config = json.loads((folder / "config.json").read_text())
+    (folder / "config.json").write_text(json.dumps(config | {"intermediate_size": 96}))
+
+
+def quantised(folder: Path) -> None:
+    config = json.loads((folder / "config.json").read_text())
+    (folder / "config.json").write_text(json.dumps(config | {"quantization_config": {"quant_method": "fp8"}}))
+
+
+def an_adapter(folder: Path) -> None:
+    (folder / "config.json").rename(folder / "adapter_config.json")
+
+
+def with_another_tokenizer(folder: Path) -> None:
+    tokenizer = tokenizer_of()
+    tokenizer.add_tokens([f"word{number}" for number in range(9)])
+    tokenizer.save_pretrained(folder)
+
+
+def with_no_numbers(folder: Path) -> None:
+    tensors = load_file(folder / "model.safetensors")
+    save_file(
+        {name: tensor * torch.nan for name, tensor in tensors.items()},
+        folder / "model.safetensors",
+        metadata={"format": "pt"},
+    )
+
+
+def with_half_a_template(folder: Path) -> None:
+    tokenizer = tokenizer_of("{% for message in messages %}")
+    tokenizer.save_pretrained(folder)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "reason"),
+    [
+        (cut_off, "transformers cannot use the model"),
+        (pointed_to, "git lfs pull"),
+        (of_another_size, "has not the shape"),
+        (an_adapter, "has an adapter and no model"),
+        (quantised, "stored as fp8, .* take its version in bfloat16"),
+        (with_another_tokenizer, "do not belong together"),
+        (with_no_numbers, "are no numbers"),
+        (with_half_a_template, "is no template"),
+    ],
+)
+def test_a_spoilt_model_is_refused(tmp_path: Path, spoil: Callable[[Path], None], reason: str) -> None:
+    random_llama.write(tmp_path / "made")
+    spoil(tmp_path / "made")
+    with pytest.raises(BadInput, match=reason):
+        model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+    assert model_cache.known_sources(tmp_path / "cache") == {}
+
+
+def test_a_model_that_reads_ahead_is_refused(tmp_path: Path) -> None:
+    write(tmp_path / "made", "bert")
+    with pytest.raises(BadInput, match="a bert reads ahead"):
+        model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+
+
+def test_a_name_stands_for_one_model(tmp_path: Path) -> None:
+    for number in (1, 2):
+        folder = tmp_path / str(number) / "my model"
+        random_llama.write(folder)
+        (folder / "generation_config.json").write_text(json.dumps({"max_new_tokens": number}))
+    source = model_cache.named(str(tmp_path / "1" / "my model"), tmp_path / "cache")
+    assert str(source) == "folder:my-model"
+    assert model_cache.named(str(tmp_path / "1" / "my model"), tmp_path / "cache") == source
+    with pytest.raises(BadInput, match="folder:my-model is another model"):
+        model_cache.named(str(tmp_path / "2" / "my model"), tmp_path / "cache")
+
+
+def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
+    write(tmp_path / "made", "gpt2", **GPT, resid_pdrop=0.5)
+    model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+    chat = {"kind": "chat", "template": "plain", "max_tokens": 64}
+    steps = {"steps": 2, "batch_records": 2, "learning_rate": 0.01, "seed": 1}
+    record = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
+    learnt = []
+    for checkpointing in (False, True):
+        fields = draft(
+            adapter={"method": "lora", "rank": 2, "alpha": 4},
+            data=chat,
+            training=steps | {"checkpointing": checkpointing},
+        )
+        (tmp_path / "draft.json").write_text(json.dumps(fields))
+        spec = commands.genesis(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
+        folder = model_cache.folder_of(spec.base_model.digest, tmp_path / "cache")
+        encoder = Encoder(load_tokenizer(folder), spec.data)
+        first = spec.manifest.decode((tmp_path / "task" / "adapter.safetensors").read_bytes())
+        examples = encoder.encode([record]).examples
+        trained = Learner(folder, spec, encoder, threads=1).train(first, examples, "1", 1, lambda *_: None)
+        learnt.append(spec.manifest.encode(trained.tensors))
+    assert learnt[0] == learnt[1]
+
+    (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
+    with pytest.raises(BadInput, match="the base model reads 64"):
+        commands.genesis(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")

@@ -1,0 +1,227 @@
+"""A made-up consortium in the middle of its work, with something on every page; and the list of the pages."""
+
+from contextlib import nullcontext
+from dataclasses import dataclass
+
+from fastapi import FastAPI
+
+from contracts.api.identity import Role
+from contracts.api.status import EgressSummary, NetworkStatus
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol import events
+from contracts.protocol.governance_actions import Pause
+from contracts.protocol.messages import Enrolment
+from contracts.protocol.signatures import address_of
+from contracts.protocol.terms import DAY_S
+from contracts.task import TaskSpec
+from orchestrator.audit.self_check import AuditSelfCheck
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.drafts.drafting import offer_of
+from orchestrator.governance.enrolment.service import EnrolmentService, invite_digest
+from orchestrator.governance.members.status import StatusService
+from orchestrator.governance.members.withdrawals import WithdrawalService
+from orchestrator.identity.people import PeopleService, PersonOrder
+from orchestrator.identity.tokens import TokenService
+from orchestrator.rounds.comments.service import RemarkService, RemarkText
+from orchestrator.tasks.queries import SpecRepository
+from orchestrator.web.access.attempts import Attempt, Deed, attempting
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.services import Services
+from tests.support.dashboard_story import (
+    AARE,
+    BIRS,
+    CASSARATE,
+    DEPLOYMENT,
+    DOUBS,
+    HONEST,
+    MEMBER_KEYS,
+    NAMES,
+    POISONED,
+    SPEC,
+    TASK,
+    TERMS,
+    TOKEN,
+    WITHOUT_BIRS,
+    Story,
+    digest,
+)
+from tests.support.task_specs import changed
+
+NEWCOMER_KEY = bytes([9]) * 32
+MODEL = digest("aggregate 3")
+ADMIN = Principal("office (passkey)", "admin", 1 << 40)
+
+
+@dataclass(frozen=True)
+class Shown:
+    """A page, and who looks at it; an operator is that of Birs."""
+
+    name: str
+    path: str
+    role: Role = "admin"
+
+
+PAGES = (
+    Shown("overview", "/"),
+    Shown("networks", "/networks"),
+    Shown("network", f"/networks/{DOUBS}"),
+    Shown("invite", "/networks/invite"),
+    Shown("enrolment", "/enrolments/1"),
+    Shown("tasks", "/tasks"),
+    Shown("task", "/tasks/1"),
+    Shown("task-waiting", "/tasks/2"),
+    Shown("task-new", "/tasks/new"),
+    Shown("pause", "/tasks/1/pause"),
+    Shown("round", "/tasks/1/rounds/2"),
+    Shown("fault", f"/tasks/1/rounds/3/faults/{BIRS}"),
+    Shown("record", "/tasks/1/record"),
+    Shown("models", "/models"),
+    Shown("model", f"/models/{MODEL}"),
+    Shown("compare", f"/models/compare?model={digest('aggregate 1')}&model={MODEL}"),
+    Shown("withdrawal", "/withdrawals/1"),
+    Shown("remedy", "/withdrawals/1/remedy"),
+    Shown("council", "/council"),
+    Shown("resolution", "/council/{order}"),
+    Shown("hand-in", "/council/{order}/signatures"),
+    Shown("ledger", "/ledger"),
+    Shown("audit", "/audit", "auditor"),
+    Shown("people", "/settings/people"),
+    Shown("person-new", "/settings/people/new"),
+    Shown("access", "/settings/access"),
+    Shown("access-new", "/settings/access/new"),
+    Shown("messages", "/settings/messages"),
+    Shown("message-new", "/settings/messages/new"),
+    Shown("account", "/account"),
+    Shown("operator", "/", "operator"),
+    Shown("operator-network", f"/networks/{BIRS}", "operator"),
+    Shown("operator-approval", "/tasks/2/approval", "operator"),
+    Shown("operator-withdraws", "/withdrawals/new", "operator"),
+    Shown("sign-in", "/login"),
+)
+
+
+def operator_of(node: str) -> Principal:
+    """Who speaks for a network."""
+    return Principal(f"{NAMES.get(node, node).split()[0].lower()}-operations", "operator", 1 << 40, node)
+
+
+def by(who: Principal, operation: str, task: int | None = None, node: str | None = None) -> Attempt:
+    """What the audit log says of the next change."""
+    return Attempt(lambda: Deed(operation, "none", task, None, node), who.name, who.role)
+
+
+def declare(services: Services, node: str, ailment: str | None = None, days_left: int = 200) -> None:
+    """A network says how its two hospitals are."""
+    name = NAMES.get(node, "Some").split()[0]
+    sites = [
+        {"name": f"{name} General", "shares_summary": True},
+        {"name": f"{name} West", "ailment": ailment},
+    ]
+    ends_unix_s = services.clock.now_unix_s() + days_left * DAY_S
+    status = NetworkStatus.model_validate({"sites": sites, "certificate_ends_unix_s": ends_unix_s})
+    with attempting(by(operator_of(node), "declare_sites", node=node)):
+        services[StatusService].declare(operator_of(node), node, status)
+
+
+def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
+    """A network is invited, and asks to join."""
+    with attempting(by(ADMIN, "invite_network")):
+        secret = services[EnrolmentService].invite(ADMIN, name, 9, DAY_S).secret
+    node = address_of(key)
+    statement = Enrolment(
+        node=node,
+        signer=node,
+        network=name,
+        flower_key="",
+        certificate=ZERO_DIGEST,
+        invite=invite_digest(secret),
+    )
+    services[EnrolmentService].enrol(secret, statement, statement.sign(DEPLOYMENT.registry_domain, key))
+    return statement
+
+
+def offer(story: Story, spec: TaskSpec = SPEC) -> None:
+    """A spec's base model is on offer."""
+    with story.records.write() as unit:
+        unit[SpecRepository].note(spec.digest, spec.purpose).offer = offer_of(spec).model_dump(mode="json")
+
+
+def tell(story: Story, app: FastAPI) -> str:
+    """All of it; the digest of the order that waits."""
+    services: Services = app.state.services
+    story.found(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
+    offer(story)
+    story.evaluate(0, 17)
+    for number, scores, correct in ((1, HONEST, 64), (2, POISONED, 143), (3, WITHOUT_BIRS, 175)):
+        # The round that is shown step by step, so that each network has a time of its own.
+        with nullcontext() if number == 2 else story.at_once():
+            story.train(number)
+            story.vote(number, scores)
+        story.evaluate(number, correct)
+    story.fine(3, BIRS)
+    with attempting(by(operator_of(BIRS), "explain_fault", TASK, BIRS)):
+        said = RemarkText(reason="Power cut at Birs General from 19:30 to 21:10.")
+        services[RemarkService].on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
+    _second_task(story, services)
+    with attempting(by(operator_of(AARE), "declare_withdrawal", TASK, AARE)):
+        services[WithdrawalService].declare(operator_of(AARE), AARE, TASK, 3, 2)
+    apply(services)
+    with attempting(by(ADMIN, "pause_task", 2)):
+        order = services[OrderService].change_task(Pause(task=2), None)
+    services[OrderService].submit(order.file.signed(MEMBER_KEYS[0]), is_admin=False)
+    for name, role, node in (
+        ("office", "admin", None),
+        ("privacy", "auditor", None),
+        ("it", "operator", BIRS),
+    ):
+        with attempting(by(ADMIN, "add_person")):
+            services[PeopleService].add(ADMIN, PersonOrder(name=name, role=role, node=node))
+    services[TokenService].issue("auditor", "monitoring")
+    with story.at_once():
+        story.train(4)
+        story.commit(4, (AARE, DOUBS))
+    for node, ailment, days_left in ((AARE, None, 200), (BIRS, None, 150), (CASSARATE, None, 9)):
+        declare(services, node, ailment, days_left)
+    declare(services, DOUBS, "not_connected")
+    services[StatusService].declare_egress(operator_of(BIRS), BIRS, "Birs General", _summary(story))
+    services[AuditSelfCheck].run_once()
+    return order.order
+
+
+def _second_task(story: Story, services: Services) -> None:
+    terms = TERMS.model_copy(update={"spec_digest": _SECOND.digest})
+    story.artifacts.put(_SECOND.digest, [_SECOND.canonical_bytes()])
+    with story.records.write() as unit:
+        unit[NameRepository].set_name(_SECOND.digest, _SECOND.name)
+        unit[SpecRepository].note(_SECOND.digest, _SECOND.purpose)
+    story.happen(events.TaskCreated(2, _SECOND.digest, terms, story.time_unix_s))
+    story.happen(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
+    with attempting(by(operator_of(CASSARATE), "decline_task", 2, CASSARATE)):
+        said = RemarkText(reason="Our radiology writes no structured reports.")
+        services[RemarkService].decline(operator_of(CASSARATE), 2, CASSARATE, said)
+
+
+def _summary(story: Story) -> EgressSummary:
+    last = {"last_unix_s": story.time_unix_s - 200}
+    departures = [
+        {"kind": "update", "count": 2, "size_bytes": 13_107_400, "with_noise": 2, **last},
+        {"kind": "scores", "count": 3, "size_bytes": 2_900, "with_noise": 0, **last},
+    ]
+    spent = {"epsilon": 2.6, "delta": 1e-6}
+    task = {"spec_digest": SPEC.digest, "departures": departures, "privacy": spent}
+    return EgressSummary.model_validate({"tasks": [task], "budget": {**spent, "most_epsilon": 20.0}})
+
+
+_SECOND = changed(
+    SPEC,
+    name="radiology-findings",
+    purpose="Marks X-ray reports with a finding that somebody has to follow up.",
+    data={
+        "kind": "choices",
+        "prompt": "{text}\nIs a follow-up needed?",
+        "labels": ["yes", "no"],
+        "max_tokens": 128,
+    },
+    example={"text": "Small nodule in the right upper lobe, 6 mm.", "answer": "yes"},
+)

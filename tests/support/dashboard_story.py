@@ -1,0 +1,411 @@
+"""A consortium's life as the chain would tell it, for tests of what people are shown.
+
+Events go through the real indexer into a real database, calls into the real outbox; only the chain is a
+script.
+Time stands still between steps; ``Story.now_unix_s`` is the clock and the newest block's time.
+"""
+
+import json
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from hashlib import sha256
+from html import unescape
+from pathlib import Path
+from typing import Any
+
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
+
+from contracts.adapter.manifest import Manifest
+from contracts.api.identity import Role
+from contracts.api.ledger import IntentStatus
+from contracts.digests import sha256_digest
+from contracts.protocol import events, settlement
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault
+from contracts.protocol.signatures import address_of
+from contracts.protocol.terms import Terms
+from orchestrator.app import create_app
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.ports import Advance, Block, Call, IndexedEvent, RelayAttestation, RelayProposal
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.composition import WebhookOutlet
+from orchestrator.identity.sessions import SESSION_S, SessionService
+from orchestrator.models.evaluations import EvaluationService
+from orchestrator.models.tables import EvaluationRecord
+from orchestrator.options import AppOptions
+from orchestrator.tasks.queries import SpecRepository
+from orchestrator.web.access.principal import Principal
+from orchestrator.web.access.throttle import Limits
+from orchestrator.worker.indexer import Indexer
+from tests.support.databases import new_database, open_quick_records
+from tests.support.task_specs import task_spec
+
+TASK = 1
+TOKEN = 10**18
+START_UNIX_S = 1_795_000_000
+APPEAL_S = 3_600
+FINE = 50 * TOKEN
+MEMBER_KEYS = [bytes([number]) * 32 for number in (1, 2, 3)]
+SIGNATURE = "0x" + "11" * 65
+
+
+def digest(name: str) -> str:
+    """A digest that belongs to a name."""
+    return "0x" + sha256(name.encode()).hexdigest()
+
+
+def address(number: int) -> str:
+    """An address that ascends with its number."""
+    return "0x" + f"{number:02d}" * 20
+
+
+AARE, BIRS, CASSARATE, DOUBS = (address(number) for number in (11, 22, 33, 44))
+NAMES = {AARE: "Aare Clinics", BIRS: "Birs Hospitals", CASSARATE: "Cassarate Care", DOUBS: "Doubs Health"}
+PROPOSERS = (DOUBS, AARE, CASSARATE)
+VOTERS = (BIRS, DOUBS, AARE, CASSARATE)
+PROPOSED = (AARE, CASSARATE, DOUBS)
+"""Ascending: the order of scores."""
+
+CONTRACT = address(99)
+DEPLOYMENT = Deployment(
+    chain_id=31337,
+    council=CONTRACT,
+    registry=CONTRACT,
+    tasks=CONTRACT,
+    rounds=CONTRACT,
+    lens=CONTRACT,
+    anchors=CONTRACT,
+    settlement=CONTRACT,
+    randomness=CONTRACT,
+    treasury=CONTRACT,
+    block=0,
+)
+STRATA = ("breathing", "tumours", "injuries", "heart", "eyes")
+SPEC = task_spec(
+    Manifest.model_validate_json(
+        json.dumps({"tensors": [{"name": "a", "dtype": "F32", "shape": [1600, 1024]}]})
+    ),
+    name="discharge-codes",
+    purpose="Finds the chapter that a diagnosis in a discharge letter belongs to.",
+    base_model={"source": {"kind": "folder", "name": "SmolLM2-135M-Instruct"}, "digest": digest("base")},
+    genesis_digest=digest("genesis"),
+    data={"kind": "choices", "prompt": "{text}\nWhich chapter is this?", "labels": STRATA, "max_tokens": 128},
+    example={"text": "Acute bronchitis after a cold.", "answer": "breathing"},
+    training={"steps": 400, "batch_records": 16, "learning_rate": 0.001, "seed": 1},
+)
+REPORT = json.dumps(
+    {"network": "n", "sites": 2, "records": 22_150, "steps_per_site": 400}
+    | {"first_loss_nats": 1.74, "last_loss_nats": 1.38, "seconds": 290}
+).encode()
+TERMS = Terms(
+    spec_digest=SPEC.digest,
+    genesis_digest=digest("genesis"),
+    rounds=3,
+    proposers=3,
+    voters=4,
+    min_seats=4,
+    tolerance_micronats=250_000,
+    training_s=600,
+    committing_s=300,
+    revealing_s=60,
+    attesting_s=60,
+    appeal_s=APPEAL_S,
+    notice_s=APPEAL_S,
+    not_before_unix_s=0,
+    gate=ZERO_ADDRESS,
+)
+HONEST = {
+    BIRS: (113_400, 41_200, 248_100),
+    DOUBS: (98_000, 64_000, 0),
+    AARE: (0, 38_500, 252_700),
+    CASSARATE: (141_000, 0, 231_000),
+}
+"""Scores by voter, in the order of PROPOSED."""
+POISONED = {voter: (*scores[:2], -2_210_000) for voter, scores in HONEST.items()}
+"""The adapter of Doubs harms."""
+WITHOUT_BIRS = {voter: scores for voter, scores in HONEST.items() if voter != BIRS}
+
+
+@dataclass
+class ScriptedChain:
+    """A ``ChainReader`` over blocks that the test adds."""
+
+    made: list[Block] = field(default_factory=list)
+    indexed: list[IndexedEvent] = field(default_factory=list)
+
+    def add_block(self, timestamp_unix_s: int, happened: Sequence[events.Event]) -> None:
+        """One more block with these events."""
+        number = len(self.made)
+        block = Block(number, digest(f"block {number}"), digest(f"block {number - 1}"), timestamp_unix_s)
+        self.made.append(block)
+        self.indexed += [
+            IndexedEvent(event, number, block.hash, digest(f"transaction {number} {index}"), index)
+            for index, event in enumerate(happened)
+        ]
+
+    def head(self) -> Block:
+        """The newest block."""
+        return self.made[-1]
+
+    def block(self, number: int) -> Block:
+        """The block at a height."""
+        return self.made[number]
+
+    def blocks(self, first_block: int, last_block: int) -> Sequence[Block]:
+        """The blocks of a range."""
+        return self.made[first_block : last_block + 1]
+
+    def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
+        """The events of a range of blocks."""
+        return [each for each in self.indexed if first_block <= each.block_number <= last_block]
+
+    def is_due(self, task: int) -> bool:
+        """Not asked for here."""
+        raise NotImplementedError
+
+    def seats(self, task: int) -> tuple[str, ...]:
+        """Not asked for here."""
+        raise NotImplementedError
+
+
+class Story:
+    """Tells what happens, step by step; every step is on the page when its method returns."""
+
+    def __init__(self, folder: Path, database_url: str | None = None) -> None:
+        self.time_unix_s = START_UNIX_S
+        self.records = open_quick_records(database_url or new_database(folder))
+        self.artifacts = FolderArtifactStore(folder / "artifacts", 1 << 20)
+        for data in (SPEC.canonical_bytes(), REPORT):
+            self.artifacts.put(sha256_digest(data), [data])
+        self.chain = ScriptedChain()
+        self._indexer = Indexer(self.records, self.chain, self, first_block=0, confirmations=12)
+        self.parent = TERMS.genesis_digest
+        self._indexes = True
+
+    def now_unix_s(self) -> int:
+        """The story's time: it is its own ``Clock``."""
+        return self.time_unix_s
+
+    def happen(self, *happened: events.Event, after_s: int = 1) -> None:
+        """A block with these events, that many seconds later, indexed."""
+        self.time_unix_s += after_s
+        self.chain.add_block(self.time_unix_s, happened)
+        if self._indexes:
+            self._indexer.run_once()
+
+    @contextmanager
+    def at_once(self) -> Iterator[None]:
+        """Index the blocks of many steps together, which is quicker."""
+        self._indexes = False
+        yield
+        self._indexes = True
+        self._indexer.run_once()
+
+    def found(self, approved: Sequence[str] = tuple(NAMES), pool: int | None = None, **changes: int) -> None:
+        """Four networks are admitted, the task is created, and these approve it; with a pool it has money."""
+        terms = TERMS.model_copy(update={**changes, "gate": ZERO_ADDRESS if pool is None else CONTRACT})
+        with self.records.write() as unit:
+            for named, name in {**NAMES, TERMS.spec_digest: SPEC.name}.items():
+                unit[NameRepository].set_name(named, name)
+            unit[SpecRepository].note(SPEC.digest, SPEC.purpose)
+        with self.at_once():
+            self.seat_council()
+            for group, node in enumerate(NAMES, start=1):
+                self.happen(events.NodeAdmitted(node, node, group, self.time_unix_s))
+            self.happen(events.TaskCreated(TASK, TERMS.spec_digest, terms, self.time_unix_s))
+            for node in approved:
+                self.approve(node)
+            if pool:
+                deposits = (events.Deposited(TASK, node, 1000 * TOKEN) for node in approved)
+                self.happen(events.Funded(TASK, address(88), pool), *deposits)
+
+    def seat_council(self) -> None:
+        """Three members, of whom two must sign."""
+        self.happen(events.CouncilChanged(settlement.ascending(map(address_of, MEMBER_KEYS)), 2))
+
+    def approve(self, node: str) -> None:
+        """A node approves the task."""
+        self.happen(events.Approved(TASK, node, digest("policy"), 0, 0, "0x"))
+
+    def enter(self, number: int, phase: Phase, lasts_s: int = 0, after_s: int = 1) -> None:
+        """The round moves to a phase that may last so long."""
+        deadline = self.time_unix_s + after_s + lasts_s if lasts_s else 0
+        self.happen(events.PhaseChanged(TASK, number, phase, "0x" + "01" * 16, deadline), after_s=after_s)
+
+    def request(self, number: int) -> None:
+        """A round is requested."""
+        deadline = self.time_unix_s + TERMS.training_s
+        self.happen(events.RoundRequested(TASK, number, self.parent, 7, deadline, tuple(NAMES)))
+
+    def draw(self, number: int) -> None:
+        """Proposers and voters are drawn, and training begins."""
+        self.spend(number, "draw", Advance(TASK), 212_345)
+        self.happen(events.Drawn(TASK, number, digest("seed"), PROPOSERS, VOTERS), after_s=2)
+        self.enter(number, Phase.TRAINING, TERMS.training_s, after_s=0)
+
+    def propose(self, number: int, node: str) -> None:
+        """One proposer's seal; the hub holds what is behind it."""
+        adapter, report = digest(f"adapter {number} {node}"), sha256_digest(REPORT)
+        message = Opening(
+            node=node,
+            task=TASK,
+            round=number,
+            context="0x" + "01" * 16,
+            adapter_digest=adapter,
+            report_digest=report,
+        ).proposal(self.parent)
+        self.spend(number, f"proposal {node}", RelayProposal(message, SIGNATURE, adapter, report), 94_210)
+        self.happen(events.Proposed(TASK, number, node, message.seal, "0x"), after_s=29)
+
+    def open(self, number: int, nodes: Sequence[str] = PROPOSED) -> None:
+        """Training ends, and these seals are opened."""
+        self.enter(number, Phase.OPENING, TERMS.revealing_s)
+        for node in nodes:
+            self.happen(
+                events.Opened(TASK, number, node, digest(f"adapter {number} {node}"), sha256_digest(REPORT))
+            )
+
+    def train(self, number: int) -> None:
+        """A round from its request until all proposals are opened."""
+        self.request(number)
+        self.draw(number)
+        for node in PROPOSED:
+            self.propose(number, node)
+        self.open(number)
+
+    def commit(self, number: int, voters: Sequence[str] = VOTERS) -> None:
+        """Committing begins, and these voters commit."""
+        self.enter(number, Phase.COMMITTING, TERMS.committing_s)
+        for voter in voters:
+            self.happen(
+                events.Committed(TASK, number, voter, digest(f"commitment {voter}"), "0x"), after_s=10
+            )
+
+    def reveal(self, number: int, scores: settlement.Reveals) -> None:
+        """Revealing begins, and these voters show their scores."""
+        self.enter(number, Phase.REVEALING, TERMS.revealing_s)
+        for voter, given in scores.items():
+            self.happen(events.Revealed(TASK, number, voter, tuple(given), digest("salt")))
+
+    def tally(self, number: int, scores: settlement.Reveals) -> None:
+        """The votes are counted."""
+        tallies = settlement.tally(PROPOSED, VOTERS, scores, TERMS.tolerance_micronats)
+        standings, effects = zip(*((each.standing, each.effect_micronats) for each in tallies), strict=True)
+        self.happen(events.Tallied(TASK, number, PROPOSED, standings, effects))
+
+    def attest(self, number: int, voters: Sequence[str] = VOTERS) -> None:
+        """Attesting begins, and these voters attest the round's aggregate."""
+        self.enter(number, Phase.ATTESTING, TERMS.attesting_s, after_s=0)
+        for voter in voters:
+            self.happen(events.Attested(TASK, number, voter, digest(f"aggregate {number}"), 118_300, "0x"))
+
+    def close(self, number: int, phase: Phase, results: Sequence[settlement.Result] = ()) -> None:
+        """The round closes."""
+        if phase is Phase.FINAL:
+            self.parent = digest(f"aggregate {number}")
+        self.enter(number, phase)
+        settled = events.Settled(
+            TASK,
+            number,
+            tuple(each.node for each in results),
+            tuple(each.points for each in results),
+            tuple(each.fault for each in results),
+        )
+        self.happen(
+            settled, events.RoundClosed(TASK, number, phase, self.parent, self.time_unix_s), after_s=0
+        )
+
+    def vote(self, number: int, scores: settlement.Reveals = HONEST) -> None:
+        """From the opened proposals to a final round; a voter without scores commits and does not reveal."""
+        self.commit(number)
+        self.reveal(number, scores)
+        self.tally(number, scores)
+        self.attest(number)
+        faults = {voter: Fault.UNREVEALED for voter in VOTERS if voter not in scores}
+        votes = settlement.Votes(PROPOSED, VOTERS, PROPOSED, scores, TERMS.tolerance_micronats)
+        self.close(number, Phase.FINAL, settlement.results(settlement.points(votes), faults))
+
+    def play_round(self, number: int, scores: settlement.Reveals = HONEST) -> None:
+        """A whole round."""
+        with self.at_once():
+            self.train(number)
+            self.vote(number, scores)
+
+    def fine(self, number: int, node: str) -> None:
+        """The treasury fines a node that did not reveal."""
+        until_unix_s = self.time_unix_s + APPEAL_S
+        self.happen(events.Fined(TASK, number, node, Fault.UNREVEALED, FINE, until_unix_s), after_s=0)
+
+    def spend(self, number: int, key: str, call: Call, gas: int) -> None:
+        """A mined transaction of the round."""
+        with self.records.write() as unit:
+            intent = unit[OutboxRepository].add(f"{key} {number}", call, number, self.time_unix_s)
+            unit[OutboxRepository].save(
+                replace(intent, status=IntentStatus.MINED, gas_used=gas), IntentStatus.QUEUED
+            )
+
+    def refuse_attestation(self, number: int, node: str) -> None:
+        """The chain refuses a node's attestation."""
+        message = Attestation(
+            node=node,
+            task=TASK,
+            round=number,
+            context="0x" + "00" * 16,
+            aggregate_digest=digest(f"aggregate {number}"),
+            score_micronats=1,
+        )
+        with self.records.write() as unit:
+            call = RelayAttestation(message, SIGNATURE)
+            intent = unit[OutboxRepository].add(
+                f"attestation {number} {node}", call, number, self.time_unix_s
+            )
+            refused = replace(intent, status=IntentStatus.REFUSED, error="WrongPhase")
+            unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
+
+    def evaluate(self, number: int, correct: int | None, **changes: Any) -> None:
+        """A model is tested on 300 records; round 0 is the base model. The last stratum gets the least."""
+        shares = () if correct is None else (correct // 4 if correct < 240 else 60,) * 3
+        rest = (correct or 0) - sum(shares)
+        counts = (*shares, min(60, rest), rest - min(60, rest)) if shares else ()
+        fields: dict[str, Any] = {
+            "name": "federated",
+            "digest": TERMS.genesis_digest if number == 0 else digest(f"aggregate {number}"),
+            "records": 300,
+            "loss_nats": 2.0 - (correct or number) / 200,
+            "strata": [
+                {"name": name, "records": 60, "correct": n} for name, n in zip(STRATA, counts, strict=False)
+            ],
+        }
+        record = EvaluationRecord(task=TASK, round=number, correct=correct, **fields | changes)
+        EvaluationService(self.records, self).record(record)
+
+
+def words(html: str) -> str:
+    """The text that a reader sees, with single spaces."""
+    return unescape(re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", html)).strip())
+
+
+def session_of(story: Story, role: Role, node: str | None = None) -> str:
+    """The cookie of somebody who has signed in."""
+    holder = Principal(f"an-{role}", role, story.time_unix_s + SESSION_S, node)
+    return SessionService(story.records, story).open(holder)
+
+
+def browser_of(story: Story, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
+    """A browser without scripts, in which somebody is signed in."""
+    headers = {"origin": "http://hub.test", "accept": "text/html"}
+    client = TestClient(app, base_url="http://hub.test", headers=headers)
+    client.cookies.set("collegium_session", session_of(story, role, node))
+    return client
+
+
+def app_over(story: Story, outlet: WebhookOutlet | None = None, **options: Any) -> FastAPI:
+    """The hub's real application over the story's records."""
+    chosen = AppOptions(**{"limits": Limits(requests=None), **options})
+    return create_app(story.records, story.artifacts, DEPLOYMENT, story, outlet, chosen)

@@ -1,0 +1,154 @@
+"""The databases that the orchestrator supports: a test that takes ``databases`` runs on each."""
+
+import json
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import Any, Protocol
+
+from sqlalchemy import event, inspect
+
+from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database.engine import open_engine
+from orchestrator.migrations.migrate import migrate
+from tests.support.postgresql import PostgresqlServer
+from tests.support.postgresql_pool import DatabasePool
+
+
+class Databases(Protocol):
+    """One kind of database, and the databases that one test made."""
+
+    def empty(self, folder: Path) -> str:
+        """The URL of a new database without tables."""
+
+    def new(self, folder: Path) -> str:
+        """The URL of a new database of the present schema."""
+
+    def close(self) -> None:
+        """Remove what was made."""
+
+
+class SqliteDatabases:
+    """Files in the test's folder."""
+
+    def empty(self, folder: Path) -> str:
+        """A file that does not exist yet."""
+        return f"sqlite:///{folder}/hub.sqlite3"
+
+    def new(self, folder: Path) -> str:
+        """A copy of one that was migrated once."""
+        return new_database(folder)
+
+    def close(self) -> None:
+        """They go with their folder."""
+
+
+class PostgresqlDatabases:
+    """Databases of a running server."""
+
+    def __init__(self, pool: DatabasePool) -> None:
+        self._pool = pool
+        self._taken: list[str] = []
+        self._made: list[str] = []
+
+    def empty(self, folder: Path) -> str:
+        """A database made for this test."""
+        self._made.append(self._pool.server.create_database())
+        return self._pool.server.url(self._made[-1])
+
+    def new(self, folder: Path) -> str:
+        """One that was migrated once, and emptied since."""
+        self._taken.append(self._pool.take())
+        return self._pool.server.url(self._taken[-1])
+
+    def close(self) -> None:
+        """Drop what was made, empty what was taken."""
+        for name in self._made:
+            self._pool.server.drop_database(name)
+        for name in self._taken:
+            self._pool.give_back(name)
+
+
+def migrated_template(server: PostgresqlServer) -> str:
+    """The name of a new database of the present schema, to copy."""
+    name = server.create_database()
+    migrate(server.url(name))
+    return name
+
+
+@cache
+def _migrated_file() -> bytes:
+    """An empty SQLite database of the present schema; made once, because migrating takes a while."""
+    with tempfile.TemporaryDirectory() as folder:
+        migrate(f"sqlite:///{folder}/template.sqlite3")
+        return (Path(folder) / "template.sqlite3").read_bytes()
+
+
+def new_database(folder: Path) -> str:
+    """The URL of a new, migrated SQLite database."""
+    (folder / "hub.sqlite3").write_bytes(_migrated_file())
+    return f"sqlite:///{folder}/hub.sqlite3"
+
+
+def open_quick_records(database_url: str) -> DatabaseRecords:
+    """Records that do not wait for the disk at each commit: nobody pulls the plug of a test."""
+    records = open_records(database_url)
+    if database_url.startswith("sqlite"):
+        event.listen(records._reading, "connect", _do_not_sync)
+    return records
+
+
+def all_rows(database_url: str) -> dict[str, list[tuple[Any, ...]]]:
+    """Every row of every table, in an order that depends on the rows alone."""
+    engine = open_engine(database_url)
+    with engine.connect() as connection:
+        # As the driver gives them: describing the tables to SQLAlchemy takes longer than all else in a test.
+        rows = {
+            name: sorted(
+                (tuple(map(_as_text, row)) for row in connection.exec_driver_sql(f'SELECT * FROM "{name}"')),
+                key=repr,
+            )
+            for name in sorted(inspect(connection).get_table_names())
+        }
+    engine.dispose()
+    return rows
+
+
+@dataclass(frozen=True)
+class Statement:
+    """What was sent to the database; ``rows`` are those that it changed."""
+
+    text: str
+    rows: int
+
+    @property
+    def verb(self) -> str:
+        """Its first word."""
+        return self.text.split()[0]
+
+
+@contextmanager
+def statements(records: DatabaseRecords) -> Iterator[list[Statement]]:
+    """All that the records send to their database meanwhile."""
+    sent: list[Statement] = []
+
+    def note(_connection: object, cursor: Any, text: str, *_: object) -> None:
+        sent.append(Statement(text, cursor.rowcount))
+
+    event.listen(records._reading, "after_cursor_execute", note)
+    try:
+        yield sent
+    finally:
+        event.remove(records._reading, "after_cursor_execute", note)
+
+
+def _as_text(value: Any) -> Any:
+    """PostgreSQL's driver reads JSON on some connections, and on others it does not."""
+    return json.dumps(value) if isinstance(value, list | dict) else value
+
+
+def _do_not_sync(connection: Any, _: object) -> None:
+    connection.execute("PRAGMA synchronous = OFF")

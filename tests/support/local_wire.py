@@ -1,0 +1,31 @@
+"""A double of the way of adapters between the processes of a job."""
+
+from typing import BinaryIO
+
+from tier_local.errors import JobFailed
+from tier_local.job.exchange import OfferedFile
+
+
+class WireDouble:
+    """A ``Wire`` in memory, the same for all processes of a job."""
+
+    def __init__(self) -> None:
+        self._offered: dict[str, bytes] = {}
+
+    def offer(self, file: BinaryIO) -> OfferedFile:
+        """As in ``Wire``."""
+        file.seek(0)
+        reference = f"R{len(self._offered)}"
+        self._offered[reference] = file.read()
+        return OfferedFile(holder="double", reference=reference)
+
+    def fetch(self, offered: OfferedFile, into: BinaryIO, size_bytes: int) -> None:
+        """As in ``Wire``."""
+        data = self._offered.get(offered.reference)
+        if data is None or len(data) != size_bytes:
+            raise JobFailed("a file did not come")
+        into.write(data)
+
+    def close(self) -> None:
+        """Offer nothing any more."""
+        self._offered.clear()

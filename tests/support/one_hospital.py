@@ -1,0 +1,95 @@
+"""A hospital's process without a federation around it: trains, then evaluates, on records with a marked word.
+
+``python -m tests.support.one_hospital FOLDER TRAINER`` makes model, task and records in the folder.
+"""
+
+import json
+import sys
+from pathlib import Path
+
+from contracts.digests import sha256_digest
+from contracts.task import TaskSpec
+from contracts.task.base_model import FolderSource
+from deploy.demo import random_llama
+from tests.support.local_policies import policy_fields
+from tests.support.local_wire import WireDouble
+from tests.support.local_world import draft
+from tier_local.job.exchange import (
+    PARENT,
+    Assignment,
+    JobKind,
+    Meta,
+    SiteFile,
+    assignment_meta,
+    failure_in,
+    reply_in,
+)
+from tier_local.job.trainer import answer
+from tier_local.job.transfers import offer_adapter
+from tier_local.runners import commands
+from tier_local.training.model_cache import add
+
+WORD = "Zyxwvut"
+RECORDS = 8
+CHAT = {"kind": "chat", "template": "plain", "max_tokens": 64}
+
+
+def make_task(folder: Path, trainer: str) -> TaskSpec:
+    """The model in the folder's cache, and a task for it."""
+    random_llama.write(folder / "random-llama")
+    add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "random-llama")
+    training = {"steps": 2, "batch_records": 4, "learning_rate": 0.01, "seed": 7, "trainer": trainer}
+    (folder / "draft.json").write_text(json.dumps(draft(data=CHAT, training=training)))
+    return commands.genesis(folder / "draft.json", folder / "models", folder / "task")
+
+
+def make_site(folder: Path, trainer: str) -> SiteFile:
+    """The hospital's records and policy."""
+    record = {"messages": [{"role": "user", "content": WORD}, {"role": "assistant", "content": f"{WORD}!"}]}
+    (folder / "records").mkdir()
+    for name in ("train.jsonl", "heldout.jsonl"):
+        (folder / "records" / name).write_text((json.dumps(record) + "\n") * RECORDS)
+    policy = policy_fields(folder, trainers=[trainer])
+    (folder / "policy.json").write_text(json.dumps(policy))
+    return SiteFile(
+        site="hospital-1",
+        data_folder=folder / "records",
+        model_cache=folder / "models",
+        threads=1,
+        progress_file=folder / "progress.json",
+        process_file=folder / "process",
+        policy_file=folder / "policy.json",
+        state_folder=folder / "state",
+    )
+
+
+def ask(
+    site: SiteFile, spec: TaskSpec, kind: JobKind, parent: bytes, parent_digest: str | None = None
+) -> Meta:
+    """What the hospital answers when it is to train or evaluate this adapter, and is told its digest."""
+    wire = WireDouble()
+    offered = offer_adapter(wire, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
+    assignment = Assignment(
+        kind=kind,
+        spec=spec.canonical_bytes().decode(),
+        parent_digest=parent_digest or sha256_digest(parent),
+        round_number=1,
+        adapters={PARENT: offered},
+    )
+    return answer(site, assignment_meta(assignment), wire)
+
+
+def main(folder: Path, trainer: str) -> None:
+    """Do both, and fail where the hospital does."""
+    spec, site = make_task(folder, trainer), make_site(folder, trainer)
+    genesis = (folder / "task" / "adapter.safetensors").read_bytes()
+    kinds: tuple[JobKind, ...] = ("train", "evaluate")
+    for kind in kinds:
+        said = ask(site, spec, kind, genesis)
+        if (failure := failure_in(said)) is not None:
+            sys.exit(failure[1])
+        sys.stdout.write(reply_in(said).model_dump_json() + "\n")
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), sys.argv[2])

@@ -1,0 +1,355 @@
+"""A chain in memory behind the domain's ports: blocks, nonces, a pool, reorganisations.
+
+Its contracts are the Python reference, which the differential test holds to the Solidity. Blocks are made by
+the test alone, so it decides what happens between two steps. The first one creates the council.
+"""
+
+import json
+import pickle
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from contracts.digests import sha256_digest
+from contracts.protocol.events import CouncilChanged, Event
+from contracts.protocol.governance_actions import Action, CreateTask
+from contracts.protocol.messages import Rotation
+from contracts.protocol.settlement import ascending
+from contracts.protocol.signatures import address_of
+from orchestrator.chain import ports as chain
+from orchestrator.chain.outbox.rules import call_kind, decode_call, encode_call
+from orchestrator.chain.ports import (
+    Block,
+    Call,
+    CallRefused,
+    ChainError,
+    FeeMarket,
+    Fees,
+    IndexedEvent,
+    NonceUsed,
+    Receipt,
+    SignedBatch,
+    SignedTransaction,
+)
+from tests.chain.evm import FUNDERS, HELPER, Refused
+from tests.chain.reference import Reference, require
+from tests.support.orchestrator_rig import (
+    COLLATERAL,
+    COUNCIL_KEYS,
+    DEPLOYMENT,
+    FIRST_BLOCK_UNIX_S,
+    NETWORKS,
+    THRESHOLD,
+    signed_order,
+)
+
+BLOCK_S = 1
+GAS = 21_000
+TIP_WEI = 8
+MOST_IN_A_BATCH = 3
+MEMBERS = ascending(map(address_of, COUNCIL_KEYS))
+_FUNCTIONS = {
+    "approval": "approve",
+    "revocation": "revoke",
+    "rotation": "rotate",
+    "opening": "open",
+    "attestation": "attest",
+}
+"""Where a kind of call is not named as its function is."""
+
+
+class _Contracts(Reference):
+    """The state in one block; it is its own chain, as far as the reference reads one."""
+
+    deployment = DEPLOYMENT
+
+    def __init__(self) -> None:
+        super().__init__(self, MEMBERS, THRESHOLD, COLLATERAL)
+        self.block = self.fork = self.now_unix_s = 0
+        self.account_nonces: dict[str, int] = {}
+        self.anchored: list[chain.AnchorEpoch] = []
+
+    def block_hash(self, number: int) -> str:
+        return sha256_digest(f"{number} {self.fork}".encode())
+
+    def copy(self) -> "_Contracts":
+        # Several times as fast as deepcopy.
+        return pickle.loads(pickle.dumps(self))  # noqa: S301
+
+    def call(self, call: Call) -> None:
+        """Raises Refused, and then nothing is changed but the events."""
+        match call:
+            case chain.ExecuteOrder(file):
+                signers = ascending(file.signatures)
+                self.execute(file.order, signers, tuple(file.signatures[each] for each in signers))
+            case chain.AnchorEpoch(_, first, last):
+                behind = self.anchored[-1].last + 1 if self.anchored else first
+                require(first == behind and 0 < first <= last, "RowsOutOfOrder")
+                self.anchored.append(call)
+            case chain.RelayProposal():
+                self.propose(call.message, call.signature)
+            case _:
+                kind = call_kind(call)
+                getattr(self, _FUNCTIONS.get(kind, kind))(*vars(call).values())
+
+
+@dataclass(frozen=True)
+class _Mined:
+    """A block with what it did, and the state after it."""
+
+    block: Block
+    events: tuple[IndexedEvent, ...]
+    receipts: tuple[Receipt, ...]
+    state: _Contracts
+
+
+class ChainDouble:
+    """The chain itself, and its ``ChainReader``."""
+
+    def __init__(self) -> None:
+        self._pool: dict[tuple[str, int], SignedTransaction] = {}
+        self._fork = self._signed = 0
+        genesis = Block(0, sha256_digest(b"genesis"), sha256_digest(b"nothing"), FIRST_BLOCK_UNIX_S)
+        self._blocks = [_Mined(genesis, (), (), _Contracts())]
+        self.broken = False
+        """Whether every request fails, as with a node that is down."""
+        self.refuses_tasks = False
+        """Whether all terms are invalid."""
+        self.base_fee_wei = 100
+        """What the next blocks ask for a unit of gas."""
+        self.starves_batches = False
+        """Whether the last call of a batch runs out of gas."""
+
+    # --- the reader
+
+    def head(self) -> Block:
+        self._require_up()
+        return self._blocks[-1].block
+
+    def block(self, number: int) -> Block:
+        return self._mined(number).block
+
+    def blocks(self, first_block: int, last_block: int) -> Sequence[Block]:
+        return [self.block(number) for number in range(first_block, last_block + 1)]
+
+    def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
+        return [
+            event for number in range(first_block, last_block + 1) for event in self._mined(number).events
+        ]
+
+    def is_due(self, task: int) -> bool:
+        state = self._pending()
+        return task in state.tasks and state.is_due(state.tasks[task].latest)
+
+    def seats(self, task: int) -> tuple[str, ...]:
+        state = self._pending()
+        return state.next_seats(state.tasks[task]) if task in state.tasks else ()
+
+    # --- what a test does
+
+    @property
+    def state(self) -> _Contracts:
+        """The state after the newest block."""
+        return self._blocks[-1].state
+
+    @property
+    def pool_size(self) -> int:
+        """How many transactions wait."""
+        return len(self._pool)
+
+    @property
+    def all_events(self) -> list[Event]:
+        """Every event of the chain as it is."""
+        return [indexed.event for mined in self._blocks for indexed in mined.events]
+
+    def mine(self, blocks: int = 1, seconds: int = BLOCK_S) -> None:
+        """Make blocks; transactions of the pool go into the first."""
+        for _ in range(blocks):
+            self._append(self._next(seconds))
+
+    def reorganise(self, depth: int) -> None:
+        """Replace the newest blocks by empty ones, and forget their transactions."""
+        self.restore(depth)
+        self.mine(depth + 1)
+
+    def restore(self, depth: int) -> None:
+        """Go back to an earlier height, as a chain from a backup does."""
+        del self._blocks[-depth:]
+        self._fork += 1
+        self._pool.clear()
+
+    def forget_pool(self) -> None:
+        """Lose the transactions that wait, as a node that restarts does."""
+        self._pool.clear()
+
+    def use_nonce(self, sender: str) -> None:
+        """Another program sends a transaction from an account."""
+        self.state.account_nonces[sender] = self.state.account_nonces.get(sender, 0) + 1
+
+    def send(self, call: Call, sender: str = FUNDERS[0]) -> None:
+        """Make a block that has somebody else's call before those of the pool. Raises Refused."""
+        self._append(self._next(BLOCK_S, lambda state: state.call(call), sender))
+
+    def order(self, action: Action) -> None:
+        """The same with an order of the council."""
+        self.send(chain.ExecuteOrder(signed_order(action, salt=(1 << 32) + len(self._blocks))))
+
+    def rotate(self, node: str) -> None:
+        """The same with a node's new signing key: one event that changes one value."""
+        (key,) = (each.key for each in NETWORKS if each.address == node)
+        nonce = self.state.nonces[DEPLOYMENT.registry_domain, node]
+        message = Rotation(node=node, signer=f"0x{len(self._blocks):040}", nonce=nonce, expiry_unix_s=1 << 40)
+        self.send(chain.RelayRotation(message, message.sign(DEPLOYMENT.registry_domain, key)))
+
+    def pay_in(self, task: int, pool: int, nodes: Iterable[str]) -> None:
+        """The same with a task's pool and the collaterals of some nodes."""
+
+        def pay(state: _Contracts) -> None:
+            state.fund(task, pool)
+            for node in nodes:
+                state.deposit(task, node)
+
+        self._append(self._next(BLOCK_S, pay))
+
+    # --- inside, and for lanes
+
+    def _require_up(self) -> None:
+        if self.broken:
+            raise ChainError("the node is down")
+
+    def _mined(self, number: int) -> _Mined:
+        self._require_up()
+        if not 0 <= number < len(self._blocks):
+            raise ChainError(f"block {number} is not known")
+        return self._blocks[number]
+
+    def _pending(self) -> _Contracts:
+        self._require_up()
+        return self._next(BLOCK_S).state
+
+    def _append(self, mined: _Mined) -> None:
+        self._blocks.append(mined)
+        for place, transaction in list(self._pool.items()):
+            if any(each.transaction_hash == transaction.hash for each in mined.receipts):
+                del self._pool[place]
+
+    def _next(
+        self, seconds: int, first: Callable[[_Contracts], None] = lambda _: None, sender: str = FUNDERS[0]
+    ) -> _Mined:
+        """The block that would come now."""
+        last = self._blocks[-1]
+        state, number, now_unix_s = (
+            last.state.copy(),
+            last.block.number + 1,
+            last.block.timestamp_unix_s + seconds,
+        )
+        state.block, state.fork, state.now_unix_s, state.sender = number, self._fork, now_unix_s, sender
+        block_hash = sha256_digest(f"{self._fork} {last.block.hash}".encode())
+        if number == DEPLOYMENT.block:
+            state.events.append(CouncilChanged(MEMBERS, THRESHOLD))
+            state.name_helper(HELPER)
+        first(state)
+        hashes, receipts = [sha256_digest(block_hash.encode())] * len(state.events), []
+        for (account, nonce), transaction in sorted(self._pool.items()):
+            if transaction.fees.most_wei >= self.base_fee_wei and nonce == state.account_nonces.get(
+                account, 0
+            ):
+                state.account_nonces[account] = nonce + 1
+                calls = [decode_call(*each) for each in json.loads(transaction.raw)["calls"]]
+                receipt = Receipt(transaction.hash, number, block_hash, True, GAS * len(calls))
+                if len(calls) == 1:
+                    receipts.append(replace(receipt, succeeded=not self._refusals(state, account, calls)))
+                else:
+                    starved = {len(calls) - 1: ""} if self.starves_batches else {}
+                    refused = self._refusals(state, account, calls[: len(calls) - len(starved)])
+                    receipts.append(replace(receipt, skipped=refused | starved))
+                hashes += [transaction.hash] * (len(state.events) - len(hashes))
+        events = tuple(
+            IndexedEvent(event, number, block_hash, hashes[at], at) for at, event in enumerate(state.events)
+        )
+        state.events = []
+        return _Mined(Block(number, block_hash, last.block.hash, now_unix_s), events, tuple(receipts), state)
+
+    def _refusals(self, state: _Contracts, sender: str, calls: Sequence[Call]) -> dict[int, str]:
+        """Make calls; why those were refused that were, by their place."""
+        state.sender, refused = sender, {}
+        for place, call in enumerate(calls):
+            events_before = len(state.events)
+            creates = isinstance(call, chain.ExecuteOrder) and isinstance(call.file.order.action, CreateTask)
+            try:
+                require(not (creates and self.refuses_tasks), "InvalidTerms")
+                state.call(call)
+            except Refused as error:
+                del state.events[events_before:]
+                refused[place] = str(error)
+        return refused
+
+
+@dataclass(frozen=True)
+class LaneDouble:
+    """``TransactionLane`` of one account."""
+
+    chain: ChainDouble
+    sender: str = HELPER
+
+    def next_nonce(self) -> int:
+        return self.nonce_at(len(self.chain._blocks) - 1)
+
+    def nonce_at(self, block_number: int) -> int:
+        return self.chain._mined(block_number).state.account_nonces.get(self.sender, 0)
+
+    def knows(self, transaction_hash: str) -> bool:
+        waits = any(each.hash == transaction_hash for each in list(self.chain._pool.values()))
+        return waits or self.receipt(transaction_hash) is not None
+
+    def sign(self, call: Call, nonce: int) -> SignedTransaction:
+        batch = self.sign_batch([call], nonce)
+        if batch.transaction is None:
+            raise CallRefused(batch.refused[0])
+        return batch.transaction
+
+    def sign_batch(self, calls: Sequence[Call], nonce: int) -> SignedBatch:
+        refused = self.chain._refusals(self.chain._pending(), self.sender, calls)
+        taken = tuple(place for place in range(len(calls)) if place not in refused)[:MOST_IN_A_BATCH]
+        if not taken:
+            return SignedBatch(None, (), refused)
+        # As with real fees, signing the same call again gives other bytes.
+        self.chain._signed += 1
+        written = [(call_kind(calls[place]), encode_call(calls[place])) for place in taken]
+        fields = {"nonce": nonce, "signed": self.chain._signed, "calls": written}
+        return SignedBatch(
+            _priced(fields, Fees(2 * self.chain.base_fee_wei + TIP_WEI, TIP_WEI)), taken, refused
+        )
+
+    def market(self) -> FeeMarket:
+        self.chain._require_up()
+        return FeeMarket(self.chain.base_fee_wei, TIP_WEI)
+
+    def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
+        return _priced(json.loads(transaction.raw), fees)
+
+    def broadcast(self, transaction: SignedTransaction) -> None:
+        if self.receipt(transaction.hash) is not None:
+            return
+        if transaction.nonce < self.next_nonce():
+            raise NonceUsed(f"nonce {transaction.nonce} is used")
+        known = self.chain._pool.get((self.sender, transaction.nonce), transaction)
+        if known != transaction and not _may_replace(transaction.fees, known.fees):
+            raise ChainError("replacement transaction underpriced")
+        self.chain._pool[self.sender, transaction.nonce] = transaction
+
+    def receipt(self, transaction_hash: str) -> Receipt | None:
+        self.chain._require_up()
+        receipts = (receipt for mined in self.chain._blocks for receipt in mined.receipts)
+        return next((each for each in receipts if each.transaction_hash == transaction_hash), None)
+
+
+def _priced(fields: dict[str, Any], fees: Fees) -> SignedTransaction:
+    raw = json.dumps(fields | vars(fees)).encode()
+    return SignedTransaction(sha256_digest(raw), raw, fields["nonce"], fees)
+
+
+def _may_replace(offered: Fees, present: Fees) -> bool:
+    """Whether both fees are an eighth more."""
+    pairs = ((offered.most_wei, present.most_wei), (offered.tip_wei, present.tip_wei))
+    return all(8 * more >= 9 * less for more, less in pairs)

@@ -1,0 +1,395 @@
+"""The control plane in one process over a real database and a chain in memory."""
+
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import httpx
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
+
+from collegium.client.api import Client
+from contracts.digests import sha256_digest
+from contracts.protocol.governance_actions import Action, Admit, OrderFile
+from orchestrator.app import create_app
+from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.audit.anchoring import AuditAnchoring
+from orchestrator.chain.outbox.service import OutboxProcessor
+from orchestrator.chain.ports import ChainError, OutboxRules, TransactionLane
+from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.rules import SignatureClaim
+from orchestrator.composition import WebhookOutlet, build_deliveries
+from orchestrator.database import Records
+from orchestrator.database.lease.service import LeasedRecords, WorkerLease
+from orchestrator.identity.tokens import TokenService
+from orchestrator.options import AppOptions
+from orchestrator.rounds.flower.coordinators import Conductors
+from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
+from orchestrator.web.access.throttle import Limits
+from orchestrator.worker.indexer import Indexer
+from orchestrator.worker.loop import Worker
+from orchestrator.worker.metrics import WorkerMetrics
+from orchestrator.worker.reconciler.service import Reconciler
+from tests.chain.wallets import account_that_signed
+from tests.support.databases import new_database, open_quick_records
+from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
+from tests.support.orchestrator_rig import (
+    BY_ADDRESS,
+    COUNCIL_KEYS,
+    DEPLOYMENT,
+    FIRST_BLOCK_UNIX_S,
+    GENESIS,
+    NETWORKS,
+    POOL,
+    REPORT,
+    adapter,
+    task_spec,
+    task_terms,
+    terms_of,
+)
+
+DOMAIN = DEPLOYMENT.rounds_domain
+ARTIFACT_LIMIT_BYTES = 1 << 16
+NO_LIMITS = Limits(requests=None, contract_signatures="1000000/second", refusal_pause_s=0.0)
+"""A test asks as often as it likes, all from one address."""
+_NO_LIMITS = AppOptions(limits=NO_LIMITS)
+TURNS = 60
+LEASE_S = 15
+RULES = OutboxRules(confirmations=3)
+
+
+@dataclass
+class ClockDouble:
+    """Time that a test moves."""
+
+    unix_s: int = FIRST_BLOCK_UNIX_S
+
+    def now_unix_s(self) -> int:
+        """That time."""
+        return self.unix_s
+
+
+@dataclass
+class FlowerDouble:
+    """``FlowerRuns`` that remembers what it was asked for."""
+
+    submitted: list[tuple[int, int]] = field(default_factory=list)
+    statuses: dict[str, RunStatus] = field(default_factory=dict)
+    is_down: bool = False
+
+    def submit(self, task: int, round_number: int) -> str:
+        """Start a run."""
+        if self.is_down:
+            raise FlowerError("the SuperLink is down")
+        self.submitted.append((task, round_number))
+        run_id = str(len(self.submitted))
+        self.statuses[run_id] = "running"
+        return run_id
+
+    def status(self, run_id: str) -> RunStatus:
+        """Where a run stands."""
+        if run_id not in self.statuses:
+            raise FlowerRunNotFound(f"run {run_id} is not known")
+        return self.statuses[run_id]
+
+
+@dataclass
+class ContractSignersDouble:
+    """``ContractSigners`` whose contracts are wallets with one owner each, whose key signs for them."""
+
+    owners: dict[str, str] = field(default_factory=dict)
+    """Owner by wallet."""
+    questions: int = 0
+    is_down: bool = False
+
+    def have_signed(self, claim: SignatureClaim) -> bool:
+        """Whether the account's key, or that of the wallet's owner, signed."""
+        self.questions += 1
+        if self.is_down:
+            raise ChainError("the chain is down")
+        signer = account_that_signed(claim.digest, claim.signature)
+        return signer is not None and signer in (claim.account, self.owners.get(claim.account))
+
+
+def confirm_link(browser: TestClient, url: str) -> httpx.Response:
+    """Submit the form of a sign-in link's confirmation page."""
+    origin = {"Origin": str(browser.base_url).rstrip("/")}
+    return browser.post(
+        "/login/link", data={"ticket": url.partition("ticket=")[2]}, headers=origin, follow_redirects=False
+    )
+
+
+class Rig:
+    """Everything together; on a new SQLite database when none is given."""
+
+    def __init__(
+        self,
+        folder: Path,
+        database_url: str | None = None,
+        prepare: Callable[[FastAPI], None] = lambda _: None,
+        outlet: WebhookOutlet | None = None,
+        options: AppOptions = _NO_LIMITS,
+    ) -> None:
+        self.outlet = outlet or WebhookOutlet()
+        self.database_url = database_url or new_database(folder)
+        self.clock = ClockDouble()
+        self.chain = ChainDouble()
+        self.lane = LaneDouble(self.chain)
+        self.records = open_quick_records(self.database_url)
+        self.artifacts = FolderArtifactStore(folder / "artifacts", ARTIFACT_LIMIT_BYTES)
+        tokens = TokenService(self.records, self.clock)
+        self.signers = ContractSignersDouble()
+        self.app = create_app(
+            self.records,
+            self.artifacts,
+            DEPLOYMENT,
+            self.clock,
+            self.outlet,
+            options,
+            self.signers,
+        )
+        prepare(self.app)
+        self._open = ExitStack()
+        self.clients: dict[str, TestClient] = {
+            role: self._client(tokens.issue(role, role)) for role in ("admin", "conductor", "auditor")
+        }
+        self.anonymous = self._client("none")
+        del self.anonymous.headers["Authorization"]
+        self.flower = FlowerDouble()
+        self.anchoring = AuditAnchoring(self.records, self.clock, epoch_s=1 << 40, epoch_rows=1 << 20)
+        self.worker = self.new_worker()
+
+    @property
+    def admin(self) -> TestClient:
+        """A session that may all."""
+        return self.clients["admin"]
+
+    @property
+    def conductor(self) -> TestClient:
+        """The conductor's session."""
+        return self.clients["conductor"]
+
+    @property
+    def auditor(self) -> TestClient:
+        """A session that only reads."""
+        return self.clients["auditor"]
+
+    def operator(self, node: str) -> TestClient:
+        """The session of a node's operator."""
+        if node not in self.clients:
+            token = TokenService(self.records, self.clock).issue("operator", "operator", node=node)
+            self.clients[node] = self._client(token)
+        return self.clients[node]
+
+    def client_of(self, node: str) -> Client:
+        """The same, as the client that nodes have."""
+
+        def answer(request: httpx.Request) -> httpx.Response:
+            found = self.operator(node).request(
+                request.method,
+                str(request.url),
+                content=request.read(),
+                headers={"Content-Type": "application/json"},
+            )
+            return httpx.Response(found.status_code, content=found.content)
+
+        return Client("http://testserver", None, transport=httpx.MockTransport(answer))
+
+    def new_worker(self, lane: TransactionLane | None = None) -> Worker:
+        """A worker that has just been started, alone as far as it knows."""
+        return self._worker(self.records, lane or self.lane, self.flower, None, self.outlet)
+
+    def new_worker_among_others(self, name: str) -> Worker:
+        """A worker that has just been started and acts only while it has the lease."""
+        lease = WorkerLease(self.records, self.clock, name, LEASE_S)
+        records, lane = LeasedRecords(self.records, lease), lease.guard(self.lane, "broadcast")
+        outlet = replace(self.outlet, receivers=lease.guard(self.outlet.receivers, "post"))
+        return self._worker(records, lane, lease.guard(self.flower, "submit"), lease, outlet)
+
+    def _worker(
+        self,
+        records: Records,
+        lane: TransactionLane,
+        flower: FlowerRuns,
+        lease: WorkerLease | None,
+        outlet: WebhookOutlet,
+    ) -> Worker:
+        return Worker(
+            lease=lease,
+            indexer=Indexer(records, self.chain, self.clock, 1, RULES.confirmations),
+            reconciler=Reconciler(
+                records, self.chain, self.clock, conducts=True, treasury=DEPLOYMENT.treasury
+            ),
+            outbox=OutboxProcessor(records, lane, self.chain, self.clock, RULES),
+            conductors=Conductors(records, flower, self.clock, follow_every_s=10),
+            anchoring=self.anchoring,
+            poll_s=0.01,
+            metrics=WorkerMetrics(self.records, self.chain),
+            webhooks=build_deliveries(records, outlet, self.clock),
+            artifacts=self.artifacts,
+        )
+
+    def close(self) -> None:
+        """Let go of the database and the thread."""
+        assert self.worker.conductors is not None
+        self.worker.conductors.close()
+        if self.worker.webhooks is not None:
+            self.worker.webhooks.close()
+        self._open.close()
+        self.records.close()
+
+    def turn(self) -> None:
+        """The worker works, a block is made, the worker reads it."""
+        self.worker.run_once()
+        self.chain.mine()
+        self.clock.unix_s = max(self.clock.unix_s, self.chain.head().timestamp_unix_s)
+        self.worker.run_once()
+
+    def turn_until(self, look: Callable[[], Any]) -> Any:
+        """Turn until something is found."""
+        for _ in range(TURNS):
+            if found := look():
+                return found
+            self.turn()
+        raise AssertionError("it did not happen")
+
+    def get(self, path: str) -> Any:
+        """A resource."""
+        response = self.admin.get(path)
+        assert response.is_success, response.text
+        return response.json()
+
+    def put(self, data: bytes) -> str:
+        """Store an artifact; its digest."""
+        digest = sha256_digest(data)
+        response = self.conductor.put(f"/v1/artifacts/{digest}", content=data)
+        assert response.is_success, response.text
+        return digest
+
+    def post(self, path: str, body: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
+        """The answer to a post."""
+        response = self.admin.post(path, json=body, headers=headers)
+        assert response.is_success, response.text
+        return response.json()
+
+    def index_council(self) -> None:
+        """Let the hub know the council, which the first block creates."""
+        if self.chain.head().number == 0:
+            self.chain.mine()
+        self.worker.indexer.run_once()
+
+    def sign_order(self, drafted: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
+        """Two members sign an order that the hub drafted; the order afterwards."""
+        file = OrderFile.model_validate(drafted["file"]).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
+        self.index_council()
+        return self.post("/v1/orders", file.model_dump(mode="json"), headers)
+
+    def order(self, action: Action) -> None:
+        """The council has something done past the hub, and the worker takes a turn."""
+        self.chain.order(action)
+        self.worker.run_once()
+
+    def draft_admission(self, index: int) -> Any:
+        """Have the admission of a network drafted; the order."""
+        network = NETWORKS[index]
+        body = {"node": network.address, "signer": network.address, "group": index + 1, "name": network.name}
+        return self.post("/v1/nodes", body)
+
+    def order_admission(self, index: int) -> None:
+        """Have it drafted and signed."""
+        self.index_council()
+        self.sign_order(self.draft_admission(index))
+
+    def admit_networks(self) -> None:
+        """Admit every network past the hub, each in a block and a group of its own, and name them."""
+        with self.records.write() as unit:
+            for group, network in enumerate(NETWORKS, start=1):
+                self.chain.order(Admit(node=network.address, signer=network.address, group=group))
+                unit[NameRepository].set_name(network.address, network.name)
+        self.worker.indexer.run_once()
+
+    def order_task(self, **changes: Any) -> Any:
+        """Upload a task's artifacts, and have it drafted and signed; the order."""
+        spec = task_spec()
+        self.put(spec.canonical_bytes())
+        self.put(GENESIS)
+        self.index_council()
+        return self.sign_order(
+            self.post("/v1/tasks", {"name": spec.name, "terms": terms_of(spec, **changes)})
+        )
+
+    def start_task(self, **changes: Any) -> int:
+        """A task on chain that every network approves."""
+        self.admit_networks()
+        self.order_task(**changes)
+        self.turn_until(lambda: self.chain.state.tasks)
+        for network in NETWORKS:
+            body = network.approval(DEPLOYMENT, 1, task_terms(**changes).digest, self.clock.unix_s + 10_000)
+            self.post("/v1/tasks/1/approvals", body)
+        self.put(REPORT)
+        return 1
+
+    def start_task_with_money(self, **changes: Any) -> int:
+        """The same with ``POOL`` funded and every collateral paid."""
+        task = self.start_task(gate=DEPLOYMENT.treasury, **changes)
+        self.turn()
+        self.chain.pay_in(task, POOL, BY_ADDRESS)
+        return task
+
+    def round_in(self, phase: str, number: int = 1) -> Any:
+        """A round of task 1 once it is in a phase."""
+
+        def look() -> Any:
+            response = self.admin.get(f"/v1/tasks/1/rounds/{number}")
+            return response.json() if response.is_success and response.json()["phase"] == phase else None
+
+        return self.turn_until(look)
+
+    def propose_all(self, number: int = 1) -> Any:
+        """Every drawn proposer proposes; the round when it was training."""
+        state = self.round_in("training", number)
+        for node in state["proposers"]:
+            self.put(BY_ADDRESS[node].adapter(number))
+            self.post(f"/v1/tasks/1/rounds/{number}/proposals", BY_ADDRESS[node].proposal(DOMAIN, state))
+        return state
+
+    def commit_all(self, number: int = 1, silent: str | None = None) -> Any:
+        """Every drawn voter but the silent one commits; the round when it was committing."""
+        state = self.round_in("committing", number)
+        for node in (voter for voter in state["voters"] if voter != silent):
+            self.post(f"/v1/tasks/1/rounds/{number}/commits", BY_ADDRESS[node].commit(DOMAIN, state))
+        return state
+
+    def reveal_all(self, number: int = 1) -> Any:
+        """Everyone who committed reveals; the round when it was revealing."""
+        state = self.round_in("revealing", number)
+        for node in (vote["node"] for vote in state["votes"] if vote["committed"]):
+            self.post(f"/v1/tasks/1/rounds/{number}/reveals", BY_ADDRESS[node].reveal(state))
+        return state
+
+    def attest_all(self, number: int = 1) -> Any:
+        """Every drawn voter attests; the round when it was attesting."""
+        state = self.round_in("attesting", number)
+        digest = self.put(adapter(9.0 + number))
+        for node in state["voters"]:
+            body = BY_ADDRESS[node].attestation(DOMAIN, state, digest)
+            self.post(f"/v1/tasks/1/rounds/{number}/attestations", body)
+        return state
+
+    def play_round(self, number: int = 1, silent: str | None = None) -> Any:
+        """A whole round, in which one voter may stay silent; as it is when closed."""
+        self.propose_all(number)
+        self.commit_all(number, silent)
+        if silent is not None:
+            self.turn()
+            self.chain.mine(seconds=task_terms().committing_s + 1)
+        self.reveal_all(number)
+        self.attest_all(number)
+        return self.round_in("final", number)
+
+    def _client(self, token: str) -> TestClient:
+        client = self._open.enter_context(TestClient(self.app, raise_server_exceptions=False))
+        client.headers["Authorization"] = f"Bearer {token}"
+        return client

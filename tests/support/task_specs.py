@@ -1,0 +1,39 @@
+"""One task spec for all tests that need one and do not train."""
+
+import copy
+import json
+from typing import Any
+
+from contracts.adapter.manifest import Manifest
+from contracts.digests import ZERO_DIGEST
+from contracts.task import TaskSpec
+
+DOCUMENT: dict[str, Any] = {
+    "schema": "collegium.task/2",
+    "name": "tiny",
+    "base_model": {"source": {"kind": "package", "name": "none"}, "digest": ZERO_DIGEST},
+    "adapter": {"method": "lora", "rank": 1, "alpha": 1, "modules": ["q_proj"], "blocks": [0]},
+    "manifest": {"tensors": [{"name": "a", "dtype": "F32", "shape": [2, 3]}]},
+    "genesis_digest": ZERO_DIGEST,
+    "data": {"kind": "choices", "labels": ["a", "b"], "max_tokens": 8, "least_stratum_records": 1},
+    "training": {"steps": 1, "batch_records": 1, "learning_rate": 0.1, "seed": 1},
+    "aggregation": {"rule": "mean"},
+}
+
+
+def document(manifest: Manifest | None = None, **parts: Any) -> dict[str, Any]:
+    """The spec as JSON has it, with some of its parts replaced."""
+    changed = copy.deepcopy(DOCUMENT)
+    if manifest is not None:
+        changed["manifest"] = manifest.model_dump(mode="json")
+    return changed | parts
+
+
+def task_spec(manifest: Manifest | None = None, **parts: Any) -> TaskSpec:
+    """The spec, with some of its parts replaced."""
+    return TaskSpec.parse(json.dumps(document(manifest, **parts)).encode())
+
+
+def changed(spec: TaskSpec, **parts: Any) -> TaskSpec:
+    """``spec`` with some of its parts replaced, as if it had been written so."""
+    return TaskSpec.parse(json.dumps(json.loads(spec.canonical_bytes()) | parts).encode())

@@ -1,0 +1,334 @@
+"""A hospital that takes part in a job, and attacks it from there: ``willing_hospital.py KIT ATTACK``.
+
+It signs in, takes the next job as an honest one does, and makes one attack. Each has ended the rounds of a
+network once, or filled its server's memory or logs. Then it fails at the job's tasks, so that nobody waits
+for it. When its standard input ends, it prints what it was told, as JSON: nothing if it did not attack.
+"""
+
+import itertools
+import json
+import os
+import queue
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from nvflare.apis.dxo import DataKind
+from nvflare.apis.fl_constant import (
+    FLContextKey,
+    ReservedKey,
+    ReservedTopic,
+    ReturnCode,
+    ServerCommandKey,
+    ServerCommandNames,
+)
+from nvflare.apis.fl_context import FLContext
+from nvflare.apis.shareable import ReservedHeaderKey, Shareable
+from nvflare.fuel.f3.cellnet import cell as cell_module
+from nvflare.fuel.f3.cellnet.defs import CellChannel, CellChannelTopic, MessageHeaderKey, MessageType
+from nvflare.fuel.f3.cellnet.defs import ReturnCode as CellReturnCode
+from nvflare.fuel.f3.cellnet.utils import make_reply
+from nvflare.fuel.f3.message import Message
+from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
+from nvflare.private import admin_defs
+from nvflare.private.defs import (
+    CellMessageHeaderKeys,
+    JobFailureMsgKey,
+    RequestHeader,
+    SpecialTaskName,
+    TrainingTopic,
+    new_cell_message,
+)
+from nvflare.private.fed.utils.fed_utils import fobs_initialize
+from nvflare.private.scheduler_constants import ShareableHeader
+
+from tests.support.federation import NETWORK
+from tests.support.hostile_hospital import Hostile, repeated_cookie, written_as_a_data_class
+from tier_local.nvflare_patches.messages import STREAM, STREAM_RECEIPT
+from tier_local.provisioning.kit import Kit
+
+FORGED = "[E:forged]"
+"""How a line begins that no log of the server's may have."""
+
+_ORDER = "order"
+_SECONDS = 10.0
+_JOB_SECONDS = 60.0
+_TRY_AGAIN_SECONDS = 0.1
+_AT_A_TIME = 12
+
+
+class Willing(Hostile):
+    """Says yes to each order, but for the attack on its answers."""
+
+    def __init__(self, kit: Kit, spoils: str | None, spoil: Callable[["Willing", Message], None]) -> None:
+        self._spoils, self._spoil = spoils, spoil
+        self._jobs: queue.SimpleQueue[str] = queue.SimpleQueue()
+        self.told: list[Any] = []
+        super().__init__(kit, "hospital-1")
+        self.site.core_cell.add_outgoing_reply_filter("*", "*", self._spoil_answer)
+
+    def answer_order(self, order: Message) -> Message:
+        """Yes."""
+        topic, answer = order.payload.topic, admin_defs.ok_reply()
+        if topic == TrainingTopic.CHECK_RESOURCE:
+            self._jobs.put(order.payload.get_header(RequestHeader.JOB_ID))
+            can = Shareable()
+            can.set_header(ShareableHeader.IS_RESOURCE_ENOUGH, True)
+            can.set_header(ShareableHeader.RESOURCE_RESERVE_TOKEN, "T")
+            answer = admin_defs.Message("reply", can)
+        return new_cell_message({_ORDER: topic}, answer)
+
+    def _spoil_answer(self, answer: Message) -> None:
+        order = answer.headers.pop(_ORDER, None)
+        if order is not None and order == self._spoils:
+            self._spoil(self, answer)
+            self.told.append(order)
+
+    def join_job(self) -> None:
+        """Be there when the server's process of the next job is."""
+        self.take_aim(self._jobs.get(timeout=_JOB_SECONDS))
+        end = time.monotonic() + _JOB_SECONDS
+        heard = (CellReturnCode.OK, CellReturnCode.UNAUTHENTICATED)
+        while self.say(ReservedTopic.SYNC_RUNNER, seconds=1.0)[0] not in heard and time.monotonic() < end:
+            time.sleep(_TRY_AGAIN_SECONDS)
+
+    def said(self, code: str | None = None, run: str | None = None, **headers: Any) -> Shareable:
+        """What an honest process of the job says with each message, and more."""
+        own = {ReservedKey.IDENTITY_NAME: self.site.get_fqcn(), FLContextKey.CURRENT_RUN: run or self.job_id}
+        context, said = FLContext(), Shareable()
+        context.set_public_props(own)
+        said.set_peer_context(context)
+        said.set_peer_props(own)
+        if code is not None:
+            said.set_return_code(code)
+        for name, value in headers.items():
+            said.set_header(name, value)
+        return said
+
+    def say(
+        self, topic: str, what: Shareable | bytes | None = None, seconds: float = _SECONDS
+    ) -> tuple[Any, Any]:
+        """Say it to the server's process of the job, bytes as they are; how that ended, and the answer."""
+        is_command = topic in (ServerCommandNames.GET_TASK, ServerCommandNames.SUBMIT_UPDATE)
+        request = (
+            Message({StreamHeaderKey.PAYLOAD_ENCODING: "fobs"}, what)
+            if isinstance(what, bytes)
+            else new_cell_message({}, self.said() if what is None else what)
+        )
+        answer = self.job.send_request(
+            channel=CellChannel.SERVER_COMMAND if is_command else CellChannel.AUX_COMMUNICATION,
+            topic=topic,
+            target=f"server.{self.job_id}",
+            request=request,
+            timeout=seconds,
+        )
+        return answer.get_header(MessageHeaderKey.RETURN_CODE), answer.payload
+
+    def say_as_site(self, topic: str, what: Any, **headers: Any) -> Any:
+        """Say it to the server itself; how that ended."""
+        answer = self.site.send_request(
+            channel=CellChannel.SERVER_MAIN,
+            topic=topic,
+            target="server",
+            request=new_cell_message({CellMessageHeaderKeys.PROJECT_NAME: NETWORK, **headers}, what),
+            timeout=_SECONDS,
+        )
+        return answer.get_header(MessageHeaderKey.RETURN_CODE)
+
+    def fail_at(self, task: Shareable) -> Any:
+        """Answer a task by a failure; its name, which says whether it is one."""
+        name = task.get_header(ServerCommandKey.TASK_NAME)
+        if name not in (SpecialTaskName.END_RUN, SpecialTaskName.TRY_AGAIN):
+            failure = self.said(ReturnCode.EXECUTION_EXCEPTION, **{FLContextKey.TASK_NAME: name})
+            failure.set_cookie_jar(task.get_cookie_jar())
+            self.say(ServerCommandNames.SUBMIT_UPDATE, failure)
+        return name
+
+    def fail_at_tasks(self) -> None:
+        """Until there are none."""
+        end = time.monotonic() + _JOB_SECONDS
+        while time.monotonic() < end:
+            code, task = self.say(ServerCommandNames.GET_TASK)
+            if code != CellReturnCode.OK or self.fail_at(task) == SpecialTaskName.END_RUN:
+                return
+            time.sleep(_TRY_AGAIN_SECONDS)
+
+
+def _without_headers(_hospital: Willing, answer: Message) -> None:
+    answer.payload.headers = None
+
+
+def _without_a_body(_hospital: Willing, answer: Message) -> None:
+    del answer.payload.body
+
+
+def _as_goodbye(_hospital: Willing, answer: Message) -> None:
+    answer.payload = 7
+    answer.add_headers({MessageHeaderKey.CHANNEL: CellChannel.CELLNET, MessageHeaderKey.TOPIC: "bye"})
+
+
+def _as_undelivered(hospital: Willing, answer: Message) -> None:
+    answer.payload = 7
+    sent = {
+        MessageHeaderKey.DESTINATION: hospital.site.get_fqcn(),
+        MessageHeaderKey.MSG_TYPE: MessageType.REQ,
+        MessageHeaderKey.CHANNEL: CellChannel.CLIENT_MAIN,
+        MessageHeaderKey.TOPIC: CellChannel.CLIENT_MAIN,
+    }
+    answer.add_headers(
+        {MessageHeaderKey.MSG_TYPE: MessageType.RETURN, MessageHeaderKey.ORIGINAL_HEADERS: sent}
+    )
+
+
+def _after_signing_out(hospital: Willing, _answer: Message) -> None:
+    gone = Shareable()
+    gone.set_peer_context(FLContext())
+    hospital.say_as_site(CellChannelTopic.Quit, gone)
+
+
+ANSWERS: dict[str, tuple[str, Callable[[Willing, Message], None]]] = {
+    "deployed-without-headers": (TrainingTopic.DEPLOY, _without_headers),
+    "started-without-a-body": (TrainingTopic.START_JOB, _without_a_body),
+    "deployed-as-a-goodbye": (TrainingTopic.DEPLOY, _as_goodbye),
+    "deployed-as-undelivered": (TrainingTopic.DEPLOY, _as_undelivered),
+    "signs-out-while-it-says-yes": (TrainingTopic.CHECK_RESOURCE, _after_signing_out),
+}
+"""Attacks by the answer to an order of the server's."""
+
+
+def _fatal_return_code(hospital: Willing) -> None:
+    failure = hospital.said(ReturnCode.UNSAFE_JOB)
+    hospital.told.append(hospital.say(ServerCommandNames.SUBMIT_UPDATE, failure)[0])
+
+
+def _way_of_writing(hospital: Willing) -> None:
+    value = written_as_a_data_class(DataKind)
+    hospital.told.append(hospital.say(ReservedTopic.SYNC_RUNNER, value)[0])
+
+
+def _repeated_cookies(hospital: Willing) -> None:
+    """12 GB, if the server puts them all into its answer."""
+    props = {ReservedKey.IDENTITY_NAME: hospital.site.get_fqcn(), FLContextKey.CURRENT_RUN: hospital.job_id}
+    many = repeated_cookie(b"x" * (6 << 20), 2000, **{ReservedHeaderKey.PEER_PROPS: props})
+    read, cell_module.decode_payload = cell_module.decode_payload, lambda *_args, **_more: None
+    try:
+        hospital.told.append(hospital.say(ReservedTopic.SYNC_RUNNER, many)[0])
+    finally:
+        cell_module.decode_payload = read
+
+
+def _words_for_the_audit_log(hospital: Willing) -> None:
+    words = f"x]\n{FORGED}[U:admin][A:delete_job]" + "y" * 1_000_000
+    for _ in range(20):
+        answer = hospital.said(**{ReservedHeaderKey.AUDIT_EVENT_ID: words})
+        hospital.told.append(hospital.say(ServerCommandNames.SUBMIT_UPDATE, answer)[0])
+
+
+def _words_for_the_log(hospital: Willing) -> None:
+    """By all that NVFlare logs of what it is sent."""
+    words = f"x\n{FORGED}"
+    for said in (
+        hospital.said(words),
+        hospital.said(**{ReservedHeaderKey.TASK_ID: words}),
+        hospital.said(**{ReservedHeaderKey.COOKIE_JAR: {ReservedHeaderKey.WORKFLOW: words}}),
+        hospital.said(run=words),
+    ):
+        for topic in _TOPICS:
+            hospital.told.append(hospital.say(topic, said)[0])
+
+
+def _nonsense(hospital: Willing) -> None:
+    """In each part of each message, one at a time; while it has not asked for work, the job waits for it."""
+    for topic, part, value in itertools.product(_TOPICS, _PARTS, _NONSENSE):
+        hospital.told.append(hospital.say(topic, hospital.said(**{part: value}))[0])
+    for topic, value in itertools.product(_TOPICS_OF_A_SITE, _NONSENSE):
+        hospital.told.append(hospital.say_as_site(topic, value))
+        named = {CellMessageHeaderKeys.JOB_IDS: value, CellMessageHeaderKeys.CLIENT_TYPE: value}
+        hospital.told.append(hospital.say_as_site(topic, hospital.said(), **named))
+        report = {JobFailureMsgKey.JOB_ID: hospital.job_id, JobFailureMsgKey.CODE: value}
+        hospital.told.append(hospital.say_as_site(topic, report))
+
+
+def _no_answer_to_the_first_task(hospital: Willing) -> None:
+    """And one to the next, which comes while NVFlare still waits for the first."""
+    end, first = time.monotonic() + _JOB_SECONDS, None
+    while time.monotonic() < end:
+        _, task = hospital.say(ServerCommandNames.GET_TASK)
+        name = task.get_header(ReservedHeaderKey.TASK_ID)
+        first = first or name
+        if name != first:
+            hospital.told.append(hospital.fail_at(task))
+            return
+        time.sleep(_TRY_AGAIN_SECONDS)
+
+
+def _no_receipts(hospital: Willing) -> None:
+    """For answers; NVFlare keeps each for a second try, with room for much more."""
+    hospital.job.core_cell.add_outgoing_request_filter(
+        STREAM, STREAM_RECEIPT, lambda _receipt: make_reply(CellReturnCode.INVALID_REQUEST)
+    )
+
+    def ask(_: int) -> None:
+        hospital.told.append(hospital.say(ReservedTopic.JOB_HEART_BEAT, seconds=1.0)[0])
+
+    with ThreadPoolExecutor(_AT_A_TIME) as pool:
+        list(pool.map(ask, range(2000)))
+
+
+_TOPICS = (
+    *(ReservedTopic.SYNC_RUNNER, ReservedTopic.JOB_HEART_BEAT, ReservedTopic.TASK_CHECK),
+    ServerCommandNames.SUBMIT_UPDATE,
+)
+_TOPICS_OF_A_SITE = (
+    *(CellChannelTopic.HEART_BEAT, CellChannelTopic.REPORT_JOB_FAILURE),
+    *(CellChannelTopic.Challenge, CellChannelTopic.Register),
+)
+_PARTS = (
+    *(ReservedHeaderKey.PEER_PROPS, ReservedHeaderKey.PEER_CTX, ReservedHeaderKey.RC),
+    *(ReservedHeaderKey.COOKIE_JAR, ReservedHeaderKey.TASK_ID, FLContextKey.TASK_NAME),
+    *(ReservedHeaderKey.AUDIT_EVENT_ID, ReservedHeaderKey.MSG_ROOT_ID, ServerCommandKey.FL_CLIENT),
+)
+_NONSENSE = (None, b"x", 2**64 - 1, float("nan"), -1, [], {}, {"a": [7]}, "hospital-1", "x" * 1_000_000)
+
+
+REQUESTS: dict[str, Callable[[Willing], None]] = {
+    "fatal-return-code": _fatal_return_code,
+    "way-of-writing-a-type": _way_of_writing,
+    "repeated-cookies": _repeated_cookies,
+    "lines-for-the-audit-log": _words_for_the_audit_log,
+    "lines-for-the-log": _words_for_the_log,
+    "nonsense": _nonsense,
+    "no-receipts": _no_receipts,
+    "no-answer-to-the-first-task": _no_answer_to_the_first_task,
+}
+"""Attacks by what its process of the job says."""
+
+ATTACKS = (*ANSWERS, *REQUESTS)
+
+
+def take_part(hospital: Willing, attack: str) -> None:
+    """In the next job."""
+    hospital.join_job()
+    if attack in REQUESTS:
+        REQUESTS[attack](hospital)
+    hospital.fail_at_tasks()
+
+
+def main(kit: str, attack: str) -> None:
+    """Attack until the standard input ends."""
+    fobs_initialize()
+    hospital = Willing(Kit.at(Path(kit)), *ANSWERS.get(attack, (None, lambda *_: None)))
+    threading.Thread(target=take_part, args=(hospital, attack), daemon=True).start()
+    sys.stdin.read()
+    sys.stdout.write(json.dumps(hospital.told))
+    sys.stdout.flush()
+    # NVFlare's threads would not let it end.
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

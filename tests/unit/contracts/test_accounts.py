@@ -1,0 +1,23 @@
+"""Importing what sends transactions: the recursion limit stays as Python has it."""
+
+import subprocess
+import sys
+
+import pytest
+
+PROCESSES = (
+    "orchestrator.app",
+    "orchestrator.worker.loop",
+    "orchestrator.chain.reader",
+    "orchestrator.chain.rpc_health.endpoint",
+    "tier_global.supernode.client_app",
+    "tier_global.superlink.server_app",
+    "collegium.verify.cli",
+)
+
+
+@pytest.mark.parametrize("module", PROCESSES)
+def test_no_process_has_a_raised_recursion_limit(module: str) -> None:
+    script = f"import {module}, sys; print(sys.getrecursionlimit())"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert int(done.stdout) == 1000

@@ -1,0 +1,87 @@
+"""Adapters in files: the same refusals and the same aggregates as in memory, and little of it in memory."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from contracts.adapter.adapter_file import FileTensors
+from contracts.adapter.manifest import Manifest, TensorSpec
+from contracts.digests import sha256_digest
+from contracts.errors import InvalidAdapter, NotCanonical
+from tests.support.global_sim import GENESIS, MANIFEST, make_adapter
+
+NAN = np.float16("nan").tobytes()
+
+
+@pytest.mark.parametrize("piece_bytes", [1, 7, 1 << 20])
+@pytest.mark.parametrize(
+    ("data", "digest"),
+    [
+        (GENESIS[:-2] + NAN, None),
+        (GENESIS[:-2] + NAN, sha256_digest(GENESIS)),
+        (make_adapter(1), sha256_digest(GENESIS)),
+        (GENESIS[:-1], None),
+        (GENESIS + b" ", None),
+        (GENESIS.replace(b"layer.a", b"layer.c"), None),
+        (b"", None),
+    ],
+    ids=["NaN", "gone bad", "another", "short", "long", "other names", "empty"],
+)
+def test_pieces_are_refused_as_the_whole_is(data: bytes, digest: str | None, piece_bytes: int) -> None:
+    with pytest.raises(InvalidAdapter) as whole:
+        MANIFEST.decode(data, digest=digest)
+    pieces = [data[start : start + piece_bytes] for start in range(0, len(data), piece_bytes)]
+    with pytest.raises(type(whole.value)) as in_pieces:
+        MANIFEST.check_file(len(data), pieces, digest=digest)
+    assert str(in_pieces.value) == str(whole.value)
+
+
+def test_a_large_file_of_another_kind_is_not_read() -> None:
+    pieces = (bytes(1 << 20) for _ in range(1 << 10))
+    with pytest.raises(NotCanonical, match="has 1073741824 bytes"):
+        MANIFEST.check_file(1 << 30, pieces)
+    assert sum(1 for _ in pieces) == (1 << 10) - 1
+
+
+def test_a_tensor_stays_valid_while_others_are_asked_for(tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(GENESIS)
+    assert MANIFEST.encode(dict(FileTensors(MANIFEST, tmp_path / "file"))) == GENESIS
+
+
+FOLD = """
+import sys
+from pathlib import Path
+from contracts.adapter.adapter_file import FileTensors, write_tensors
+from contracts.aggregation import Contribution, aggregate_in_turn
+from contracts.aggregation.spec import NormClippedMean
+from contracts.adapter.manifest import Manifest
+
+def peak_kib():
+    return int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0])
+
+folder = Path(sys.argv[1])
+manifest, before_kib = Manifest.model_validate_json((folder / "manifest").read_text()), peak_kib()
+parent, *others = (FileTensors(manifest, folder / name) for name in "012")
+contributions = [Contribution(f"0x{place}", str(place), each) for place, each in enumerate(others)]
+rule = NormClippedMean(rule="norm_clipped_mean", max_norm_millionths=10**6)
+write_tensors(manifest, aggregate_in_turn(rule, contributions, parent=parent), folder / "aggregate")
+print(peak_kib() - before_kib)
+"""
+
+
+def test_an_aggregate_of_files_takes_less_memory_than_one_of_them(tmp_path: Path) -> None:
+    manifest = Manifest(
+        tensors=tuple(TensorSpec(name=f"t{n:02}", dtype="F32", shape=(1 << 18,)) for n in range(80))
+    )
+    (tmp_path / "manifest").write_text(manifest.model_dump_json())
+    for level in range(3):
+        tensors = dict.fromkeys((each.name for each in manifest.tensors), np.full(1 << 18, level, np.float32))
+        (tmp_path / str(level)).write_bytes(manifest.encode(tensors))
+
+    done = subprocess.run([sys.executable, "-c", FOLD, tmp_path], capture_output=True, text=True, check=True)
+
+    assert 1024 * int(done.stdout) < manifest.file_bytes * 3 / 4
+    assert 0 < FileTensors(manifest, tmp_path / "aggregate")["t79"][0] < 1

@@ -1,0 +1,158 @@
+"""The same bytes whatever the processor's vector units, and whatever a BLAS's kernels and threads.
+
+Each setting needs a process of its own, because NumPy chooses its code when it is loaded. The digests are
+committed too, so that another machine, another NumPy or another day has to agree with this one.
+"""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from hashlib import sha256
+from typing import Any
+
+import numpy as np
+import pytest
+from pydantic import TypeAdapter
+
+from contracts.adapter.manifest import Tensors
+from contracts.aggregation import Contribution, aggregate, inner_products, refit
+from contracts.aggregation.outer_optimiser import new_momentum, step
+from contracts.aggregation.spec import AggregationRule, Momentum, Nesterov
+
+EXPECTED = {
+    "mean": "c15f83a6d8d5d476b3900e5cf3294b3b94f1d783444d23fbe62e97437b981fd8",
+    "weighted_mean": "982a0474e14353d032b1641741b85cf12229bbe32f356aa7fddee266137566fe",
+    "coordinate_median": "f4a0b92e3b2f40d7f757fb4d51c54f5341e7f16363cc056c6be58dbd4be8e2fa",
+    "trimmed_mean": "17cbeb66bc1e0be3a67a8113a08c8adb4dd3c7a0c6b03bdd84a360be8f4faba8",
+    "norm_clipped_mean": "0c4e59edc154693e04bfb8969137bbfc1f88b38415ab4f1b07b871b14207bb5d",
+    "krum": "372c6ee60b314f1d1d2a91d972e4956647d97659ba6f10b64e505ed86f556f89",
+    "multi_krum": "7b966056a14f41d8f292c5ab4dedabf3fa9ce9c7410548a8f568d35010014c7c",
+    "geometric_median": "0247ece7b3b6f41de5adfa6886cf69da0ee1d4098d8d6b2edc3cc46409529a8f",
+    "mean of updates": "9bbf410e92e2beb0d56198f952560736a310296cd7c137b70bfb30de3ad9fca4",
+    "weighted_mean of updates": "606a06d7669e8e888576da17dcb4293b04d6ea0208e1adddd77c80c80c614db4",
+    "norm_clipped_mean of updates": "9ba75e7accbc40acdcb4bca0572325062a593ac22f2ee9c370d1a7d2e7801e9e",
+    "krum of updates": "81d10b4f671009ea9638ae880e2efdc19c6cadcc9c762e808115cef32f4bb949",
+    "multi_krum of updates": "834d9e161188f931db5c7ab64486e0dcc7fea19d0bb019052cde5f6b6ffa797b",
+    "geometric_median of updates": "00aa4ece4a78418af5f3a3004a02fc905c2999695aacef9d02e5a839b6b58660",
+    "momentum's momentum": "32bed4bd142d401e43f07a7f40d65ece0a82624368de3e0794466e051a44da31",
+    "momentum": "260d5c7ab03c4ff1a7e8af31333733918304f32a22a2407141abcf1df9064b04",
+    "nesterov's momentum": "32bed4bd142d401e43f07a7f40d65ece0a82624368de3e0794466e051a44da31",
+    "nesterov": "0936d0e2ecf180ac051bbaf49dc452f8d30a0496fcd526d484ffb0e7a29ed6e9",
+}
+
+READER = TypeAdapter[AggregationRule](AggregationRule)
+RULES: list[dict[str, Any]] = [
+    {"rule": "mean"},
+    {"rule": "weighted_mean"},
+    {"rule": "coordinate_median"},
+    {"rule": "trimmed_mean", "trim": 2},
+    {"rule": "norm_clipped_mean", "max_norm_millionths": 20_000_000},
+    {"rule": "krum", "byzantine": 2},
+    {"rule": "multi_krum", "byzantine": 2, "keep": 3, "weights": "improvement"},
+    {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10},
+]
+SETTINGS = {"momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
+SHAPES = {"a": ((17, 4001), np.float32), "b": ((33,), np.float16), "c": ((1,), np.float32)}
+"""Larger than a block and no multiple of anything, smaller than a vector register, and one element."""
+FACTORS = {
+    "x.lora_A.weight": ((5, 9001), np.float32),
+    "x.lora_B.weight": ((333, 5), np.float32),
+    "y.lora_A.weight": ((5, 64), np.float16),
+    "y.lora_B.weight": ((9001, 5), np.float16),
+}
+"""More columns than one exact sum has room for; enough work for a BLAS to start threads."""
+KERNELS = {"all": "Prescott", "all but the first": "Sandybridge", "none": ""}
+"""OpenBLAS's kernels: with neither wide registers nor fused operations, without the latter, and the best."""
+
+
+def numbers(seed: str, shapes: dict[str, Any] = SHAPES) -> Tensors:
+    """An adapter of numbers over many orders of magnitude, from a hash: the same everywhere."""
+    tensors = {}
+    for name, (shape, dtype) in shapes.items():
+        size = int(np.prod(shape))
+        blocks = range(-(-size * 4 // 32))
+        stream = b"".join(sha256(f"{seed}/{name}/{block}".encode()).digest() for block in blocks)
+        words = np.frombuffer(stream, dtype="<i4", count=size)
+        # Whole numbers times powers of two: exact, however it is computed.
+        values = np.ldexp((words >> 8).astype(np.float64), -24 - (words & 15))
+        tensors[name] = values.astype(dtype).reshape(shape)
+    return tensors
+
+
+def digests() -> dict[str, str]:
+    """What each rule and each optimiser makes of the same seven adapters."""
+    parent = numbers("parent")
+    contributions = [
+        Contribution(f"0x{n + 1:040x}", f"digest {n}", numbers(f"node {n}"), 1000 * n) for n in range(7)
+    ]
+    made: dict[str, Tensors] = {}
+    for rule in RULES:
+        parsed = READER.validate_python(rule)
+        made[rule["rule"]] = aggregate(parsed, contributions, parent=parent)
+    factors = [
+        replace(contribution, tensors=numbers(f"node {n}", FACTORS))
+        for n, contribution in enumerate(contributions)
+    ]
+    for rule in RULES:
+        if rule["rule"] not in ("coordinate_median", "trimmed_mean"):
+            parsed = TypeAdapter[AggregationRule](AggregationRule).validate_python(
+                rule | {"space": "updates"}
+            )
+            made[f"{rule['rule']} of updates"] = aggregate(parsed, factors, parent=numbers("parent", FACTORS))
+    before = {name: tensor.astype(np.float32) for name, tensor in numbers("momentum").items()}
+    for optimiser in (Momentum(name="momentum", **SETTINGS), Nesterov(name="nesterov", **SETTINGS)):
+        momentum = new_momentum(optimiser, parent, made["mean"], before)
+        made[f"{optimiser.name}'s momentum"] = momentum
+        made[optimiser.name] = step(optimiser, parent, made["mean"], momentum)
+    return {
+        name: sha256(b"".join(tensors[key].tobytes() for key in sorted(tensors))).hexdigest()
+        for name, tensors in made.items()
+    }
+
+
+def let_blas_start_threads() -> None:
+    """As a process would whose BLAS cannot be told to use one."""
+    for module in (inner_products, refit):
+        setattr(module, "blas_in_one_thread", contextlib.nullcontext)  # noqa: B010 # mypy knows no such name
+
+
+def every_dispatch() -> str:
+    """The vector extensions for which this NumPy has code that this processor would run."""
+    from numpy._core import _multiarray_umath as umath
+
+    return " ".join(name for name in umath.__cpu_dispatch__ if umath.__cpu_features__.get(name))
+
+
+def test_this_process_gets_the_committed_digests() -> None:
+    assert digests() == EXPECTED
+
+
+@pytest.mark.parametrize(
+    ("disabled", "threads"),
+    [("all", "1"), ("all but the first", "2"), ("none", "7")],
+)
+def test_vector_units_and_threads_change_nothing(disabled: str, threads: str) -> None:
+    dispatch = every_dispatch()
+    features = {"all": dispatch, "all but the first": dispatch.partition(" ")[2], "none": ""}[disabled]
+    environment = os.environ | {"OPENBLAS_NUM_THREADS": threads, "OMP_NUM_THREADS": threads}
+    if KERNELS[disabled]:
+        environment["OPENBLAS_CORETYPE"] = KERNELS[disabled]
+    if features:
+        environment["NPY_DISABLE_CPU_FEATURES"] = features
+    script = (
+        f"import json, runpy; m = runpy.run_path({__file__!r}); m['let_blas_start_threads'](); "
+        "print(json.dumps([m['every_dispatch'](), m['digests']()]))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-W", "ignore", "-c", script],
+        env=environment,
+        capture_output=True,
+        check=True,
+        timeout=120,
+    )
+    enabled, found = json.loads(done.stdout)
+    assert found == EXPECTED
+    assert set(enabled.split()) == set(dispatch.split()) - set(features.split())

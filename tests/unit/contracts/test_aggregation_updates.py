@@ -1,0 +1,277 @@
+"""Rules in the space of updates, against updates that are formed and cut by singular values."""
+
+from itertools import permutations
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from numpy.typing import NDArray
+from pydantic import TypeAdapter
+
+from collegium.verify.adapters import Accepted, ArtifactChecks
+from collegium.verify.artifact_source import FolderSource
+from collegium.verify.comparison import Comparison
+from contracts.adapter.manifest import FloatArray, Manifest, Tensors
+from contracts.aggregation import Contribution, aggregate, inner_products
+from contracts.aggregation.exact_products import BITS, TERMS, product
+from contracts.aggregation.ranks import at_rank_of
+from contracts.aggregation.spec import AggregationRule
+from contracts.digests import sha256_digest
+from contracts.errors import InvalidTaskSpec, NotFinite
+from contracts.task.parent import next_parent, read_parent
+from tests.support.lora_adapters import MODULES, RANK, lora_adapter, updates
+from tests.support.task_specs import task_spec
+
+PARENT = lora_adapter(0)
+READER = TypeAdapter[AggregationRule](AggregationRule)
+
+
+def folded(
+    adapters: list[dict[str, FloatArray]], parent: Tensors = PARENT, rule: str = "mean", **parameters: Any
+) -> dict[str, FloatArray]:
+    parsed = READER.validate_python({"rule": rule, "space": "updates"} | parameters)
+    contributions = [Contribution(f"0x{n + 1:x}", f"digest {n}", each) for n, each in enumerate(adapters)]
+    return aggregate(parsed, contributions, parent=parent)
+
+
+def flat(tensors: Tensors) -> NDArray[np.float64]:
+    """All updates of an adapter in one vector."""
+    return np.concatenate([update.ravel() for update in updates(tensors).values()])
+
+
+def mean_update(adapters: list[dict[str, FloatArray]]) -> NDArray[np.float64]:
+    return np.mean([flat(each) for each in adapters], axis=0)
+
+
+def least_distance(target: NDArray[np.float64]) -> float:
+    """How near any adapter of the rank can come to these updates (Eckart and Young 1936)."""
+    squares, start = 0.0, 0
+    for outputs, inputs in MODULES.values():
+        update = target[start : start + outputs * inputs].reshape(outputs, inputs)
+        squares += float((np.linalg.svd(update, compute_uv=False)[RANK:] ** 2).sum())
+        start += update.size
+    return squares**0.5
+
+
+@pytest.mark.parametrize("drift", [0.1, 0.3, 1.0])
+def test_the_fold_is_nearly_as_near_to_the_mean_update_as_any_can_be(drift: float) -> None:
+    """Within 2 % where training began at the parent: a tenth of what the mean of factors loses, or less."""
+    adapters = [lora_adapter(seed, PARENT, drift) for seed in range(1, 7)]
+    target = mean_update(adapters)
+    contributions = [Contribution(f"0x{n + 1:x}", f"digest {n}", each) for n, each in enumerate(adapters)]
+    of_factors = aggregate(READER.validate_python({"rule": "mean"}), contributions, parent=PARENT)
+    least = least_distance(target)
+    lost = np.linalg.norm(flat(folded(adapters)) - target) - least
+    assert lost <= 0.02 * least
+    assert lost <= 0.2 * (np.linalg.norm(flat(of_factors) - target) - least)
+
+
+@pytest.mark.parametrize(
+    "ranks", [(RANK,), (1, 3), (2, 2), (1, 1, 1, 1), (1,)], ids=lambda ranks: "+".join(map(str, ranks))
+)
+def test_updates_that_fit_the_rank_together_are_folded_without_loss(ranks: tuple[int, ...]) -> None:
+    """One contribution, and networks of lower ranks, whose factors have nothing to do with one another."""
+    adapters = [lora_adapter(seed, rank=rank) for seed, rank in enumerate(ranks, start=1)]
+    expected = mean_update(adapters)
+    assert np.linalg.norm(flat(folded(adapters)) - expected) <= 1e-5 * np.linalg.norm(expected)
+
+
+def test_nothing_is_lost_for_a_parent_of_zeros() -> None:
+    adapters = [lora_adapter(1)]
+    result = flat(folded(adapters, {name: np.zeros_like(tensor) for name, tensor in PARENT.items()}))
+    assert np.linalg.norm(result - flat(adapters[0])) <= 0.01 * np.linalg.norm(result)
+
+
+def test_equal_updates_give_that_update_whatever_their_factors() -> None:
+    adapter = lora_adapter(1, PARENT)
+    other = {
+        name: tensor * np.float32(8.0 if ".lora_A." in name else 0.125) for name, tensor in adapter.items()
+    }
+    result = flat(folded([adapter, other]))
+    assert np.linalg.norm(result - flat(adapter)) <= 1e-5 * np.linalg.norm(result)
+
+
+def test_before_anything_is_learnt_the_parents_rows_stay_and_can_learn() -> None:
+    genesis = {n: tensor * np.float32(".lora_A." in n) for n, tensor in PARENT.items()}
+    result = folded([{n: t * np.float32(s) for n, t in genesis.items()} for s in (1, 2)], genesis)
+    for name, tensor in result.items():
+        np.testing.assert_allclose(tensor, genesis[name], atol=1e-6)
+
+
+def test_the_order_of_arrival_changes_nothing() -> None:
+    contributions = [Contribution(f"0x{n}", f"digest {n}", lora_adapter(n, PARENT)) for n in range(1, 4)]
+    rule = READER.validate_python({"rule": "mean", "space": "updates"})
+    results = [aggregate(rule, order, parent=PARENT) for order in permutations(contributions)]
+    assert len({b"".join(result[name].tobytes() for name in sorted(result)) for result in results}) == 1
+
+
+def test_float16_is_folded_as_exactly_as_it_can_be_kept() -> None:
+    adapters = [
+        {name: tensor.astype(np.float16) for name, tensor in lora_adapter(seed, PARENT).items()}
+        for seed in range(1, 4)
+    ]
+    result = folded(adapters, {name: tensor.astype(np.float16) for name, tensor in PARENT.items()})
+    assert {tensor.dtype for tensor in result.values()} == {np.dtype(np.float16)}
+    target = mean_update(adapters)
+    assert np.linalg.norm(flat(result) - target) <= 1.02 * least_distance(target)
+
+
+@pytest.mark.parametrize("rule", ["mean", "norm_clipped_mean", "krum", "geometric_median"])
+def test_huge_numbers_end_no_round(rule: str) -> None:
+    """A fold that failed for them would let one proposal keep everybody from scoring."""
+    parameters: dict[str, Any] = {
+        "norm_clipped_mean": {"max_norm_millionths": 10_000},
+        "krum": {"byzantine": 1},
+        "geometric_median": {"iterations": 8, "smoothing_millionths": 1},
+    }
+    honest = [lora_adapter(seed, PARENT) for seed in range(1, 5)]
+    huge = {name: np.full_like(tensor, np.finfo(np.float32).max) for name, tensor in PARENT.items()}
+    result = folded([huge, *honest], rule=rule, **parameters.get(rule, {}))
+    assert all(np.isfinite(tensor).all() for tensor in result.values())
+    if rule != "mean":
+        assert np.linalg.norm(flat(result) - flat(PARENT)) < 2 * max(
+            np.linalg.norm(flat(each) - flat(PARENT)) for each in honest
+        )
+
+
+@pytest.mark.parametrize("bad", [np.nan, np.inf])
+@pytest.mark.parametrize("name", PARENT)
+def test_what_is_not_finite_is_refused(name: str, bad: float) -> None:
+    adapters = [lora_adapter(seed, PARENT) for seed in (1, 2)]
+    adapters[1][name][1, 2] = bad
+    with pytest.raises(NotFinite):
+        folded(adapters)
+
+
+def test_lengths_and_distances_are_those_of_the_updates() -> None:
+    adapters = [lora_adapter(seed, PARENT) for seed in range(1, 6)]
+    points = np.stack([flat(each) - flat(PARENT) for each in adapters])
+    found = inner_products.of_updates(adapters, PARENT)
+    np.testing.assert_allclose(found, points @ points.T, atol=1e-5 * float((points**2).sum(axis=1).max()))
+
+
+def test_krum_looks_at_updates_and_not_at_factors() -> None:
+    """Factors turned against each other are far apart and make the same update."""
+    near = [lora_adapter(seed, PARENT, 0.05) for seed in range(1, 4)]
+    turned = [{name: -tensor for name, tensor in each.items()} for each in near]
+    far = [lora_adapter(seed, PARENT, 0.4) for seed in range(4, 7)]
+    result = flat(folded([*far, near[0], turned[1], near[2]], rule="krum", byzantine=1))
+    assert min(np.linalg.norm(result - flat(each)) for each in near) <= 1e-5 * np.linalg.norm(result)
+
+
+def test_clipped_updates_are_no_longer_than_the_bound() -> None:
+    adapters = [lora_adapter(seed, PARENT, 1.0) for seed in range(1, 4)]
+    changes = [flat(each) - flat(PARENT) for each in adapters]
+    bound = min(float(np.linalg.norm(change)) for change in changes) / 2
+    result = folded(adapters, rule="norm_clipped_mean", max_norm_millionths=int(bound * 1e6))
+    clipped = [change * bound / np.linalg.norm(change) for change in changes]
+    target = flat(PARENT) + np.mean(clipped, axis=0)
+    assert np.linalg.norm(flat(result) - target) <= 1.05 * least_distance(target)
+
+
+def test_products_are_exact_at_the_limit() -> None:
+    """The greatest numbers that there can be, in the longest sum: one more bit, and its last one would go."""
+    random = np.random.default_rng(1)
+    whole = random.integers(2**BITS - 9, 2**BITS, size=(2, TERMS), endpoint=True)
+    expected = [
+        [sum(x * y for x, y in zip(a, b, strict=True)) for b in whole.tolist()] for a in whole.tolist()
+    ]
+    assert product(whole.astype(float), whole.T.astype(float)).tolist() == expected
+    assert max(map(max, expected)) > 2**52
+
+
+@pytest.mark.parametrize("rank", [1, RANK, RANK + 1, 3 * RANK])
+def test_an_adapter_of_another_rank_is_brought_to_the_tasks(rank: int) -> None:
+    """Of more rows nothing is lost either where their update needs no more than the task's."""
+    random = np.random.default_rng(2)
+    made: dict[str, FloatArray] = {}
+    for name, tensor in lora_adapter(1, PARENT).items():
+        if rank <= RANK:
+            made[name] = tensor[:rank] if ".lora_A." in name else tensor[:, :rank]
+        elif ".lora_A." in name:
+            mixed = random.standard_normal((rank, RANK)) @ tensor
+            made[name] = mixed.astype(np.float32)
+        else:
+            made[name] = random.standard_normal((tensor.shape[0], rank)).astype(np.float32)
+    brought = at_rank_of(PARENT, made)
+    Manifest.of(PARENT).check(brought)
+    assert np.linalg.norm(flat(brought) - flat(made)) <= 1e-5 * np.linalg.norm(flat(made))
+
+
+def test_what_is_no_adapter_of_the_task_comes_back_as_it_is() -> None:
+    name = "first.lora_A.weight"
+    for wrong in ({}, PARENT | {name: PARENT[name][:, 1:]}, PARENT | {name: PARENT[name][1:]}):
+        assert at_rank_of(PARENT, wrong) is wrong
+
+
+def test_a_verifier_recomputes_the_fold_from_files(tmp_path: Path) -> None:
+    manifest = Manifest.of(PARENT)
+    genesis = store(tmp_path, manifest.encode(PARENT))
+    spec = task_spec(
+        manifest, genesis_digest=genesis, aggregation={"rule": "krum", "byzantine": 0, "space": "updates"}
+    )
+    adapters = {f"0x{seed:040x}": lora_adapter(seed, PARENT) for seed in range(1, 5)}
+    digests = {node: store(tmp_path, manifest.encode(adapter)) for node, adapter in adapters.items()}
+    checks = ArtifactChecks(FolderSource(tmp_path), Comparison(), store(tmp_path, spec.canonical_bytes()))
+    found = checks.aggregate_digest(1, genesis, [Accepted(*each) for each in digests.items()])
+    in_memory = [Contribution(node, digests[node], adapter) for node, adapter in adapters.items()]
+    parent = read_parent(spec, genesis, manifest.encode(PARENT))
+    assert found == next_parent(spec, parent, in_memory).digest
+
+
+def store(folder: Path, data: bytes) -> str:
+    digest = sha256_digest(data)
+    path = folder / digest[2:4] / digest[2:]
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(data)
+    return digest
+
+
+MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
+
+
+@pytest.mark.parametrize(
+    ("parts", "words"),
+    [
+        ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, 'not for dora: write "factors" there'),
+        ({"adapter": {"method": "ia3"}}, "not for ia3"),
+        ({"outer_optimiser": MOMENTUM}, "no outer optimiser"),
+        ({"aggregation": {"rule": "coordinate_median", "space": "updates"}}, "factors"),
+        ({"aggregation": {"rule": "trimmed_mean", "trim": 1, "space": "updates"}}, "factors"),
+    ],
+)
+def test_a_task_that_cannot_be_folded_so_is_refused(parts: dict[str, Any], words: str) -> None:
+    parts = {"aggregation": {"rule": "mean", "space": "updates"}} | parts
+    with pytest.raises(InvalidTaskSpec, match=words):
+        task_spec(Manifest.of(PARENT), **parts)
+
+
+def test_a_task_has_to_have_factors() -> None:
+    with pytest.raises(InvalidTaskSpec, match="tensor x is not one of two factors"):
+        task_spec(
+            Manifest.of({"x": np.zeros(2, np.float32)}), aggregation={"rule": "mean", "space": "updates"}
+        )
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "modules", "reason"),
+    [
+        ((2, 3), (5, 4), 1, "not those of two factors"),
+        ((6,), (6,), 1, "not those of two factors"),
+        ((2, 3, 4), (5, 2), 1, "not those of two factors"),
+        ((256, 1), (1, 256), 33, "too long to fold"),
+    ],
+)
+def test_a_task_whose_updates_no_round_could_fold_is_refused(
+    a: tuple[int, ...], b: tuple[int, ...], modules: int, reason: str
+) -> None:
+    """A fold that fails, or takes hours for some kilobytes, would keep every voter from its end."""
+    shapes = {"lora_A": a, "lora_B": b}
+    tensors = {
+        f"m{number:03}.{name}.weight": np.zeros(shape, np.float32)
+        for number in range(modules)
+        for name, shape in shapes.items()
+    }
+    with pytest.raises(InvalidTaskSpec, match=reason):
+        task_spec(Manifest.of(tensors), aggregation={"rule": "mean", "space": "updates"})

@@ -1,0 +1,123 @@
+"""A draft and a template give a spec and terms, or the first fault with the name of its field."""
+
+from typing import Any
+
+import pytest
+
+from contracts.adapter.manifest import Manifest
+from contracts.api.drafts import TaskDraft
+from contracts.protocol.terms import Terms
+from contracts.task import TaskSpec
+from orchestrator.governance.drafts.drafting import (
+    InvalidDraft,
+    asked_of,
+    draft_in_form,
+    draft_of,
+    spec_of,
+    terms_of,
+)
+from tests.support.orchestrator_rig import DEPLOYMENT, FIRST_BLOCK_UNIX_S, tensors
+from tests.support.task_specs import changed, task_spec
+from tier_global.cli.membership import Offer
+
+TEMPLATE = task_spec(
+    Manifest.of({f"{name}.weight": tensor for name, tensor in tensors(0.0).items()}),
+    genesis_digest="0x" + "ab" * 32,
+    purpose="The template's own.",
+    example={"text": "x", "answer": "a"},
+    training={
+        "steps": 3,
+        "batch_records": 2,
+        "learning_rate": 0.1,
+        "seed": 1,
+        "schedule": {"shape": "cosine", "rounds": 20},
+    },
+)
+CHOICES: dict[str, Any] = {"kind": "choices", "labels": ["yes", "no"]}
+NODES = ["0x" + digits * 20 for digits in ("Aa", "bB", "cc", "dd")]
+GROUPS = dict(zip(NODES, (1, 2, 3, 3), strict=True))
+NO_MONEY = DEPLOYMENT.model_copy(update={"treasury": None, "least_phase_s": 60})
+
+
+def made(draft: TaskDraft, template: TaskSpec = TEMPLATE) -> tuple[TaskSpec, Terms]:
+    spec = spec_of(draft, template, template.genesis_digest)
+    terms = terms_of(draft, spec, NO_MONEY, FIRST_BLOCK_UNIX_S)
+    asked_of(draft, GROUPS)
+    return spec, terms
+
+
+def drafted(**fields: Any) -> TaskDraft:
+    return draft_in_form({"name": "wards", "offer": TEMPLATE.digest} | fields)
+
+
+def test_a_name_and_an_offer_are_enough_and_the_templates_words_stay_behind() -> None:
+    spec, terms = made(drafted())
+    assert (spec.name, spec.purpose, spec.example, spec.data.kind) == ("wards", None, None, "chat")
+    assert (spec.manifest, spec.training.steps, spec.data.max_tokens) == (TEMPLATE.manifest, 3, 8)
+    assert spec.training.schedule.rounds == terms.rounds == 10
+    assert TaskSpec.parse(spec.canonical_bytes()).digest == terms.spec_digest
+
+
+def test_a_forms_texts_are_read() -> None:
+    draft = drafted(steps="7", learning_rate="0.5", with_money="on", purpose="", rounds="")
+    assert (draft.steps, draft.learning_rate, draft.with_money, draft.purpose) == (7, 0.5, True, None)
+
+
+@pytest.mark.parametrize(
+    ("fields", "fault"),
+    [
+        ({"name": "Wards"}, ("name", "invalid", None)),
+        ({"name": "", "steps": "many"}, ("name", "missing", None)),
+        ({"colour": "blue"}, ("colour", "unused", None)),
+        ({"purpose": "x" * 301, "steps": 0}, ("purpose", "too_large", 300)),
+        ({"purpose": "\x00"}, ("purpose", "invalid", None)),
+        ({"kind": "choices"}, ("labels", "missing", None)),
+        ({"labels": ["a", "b"]}, ("labels", "unused", None)),
+        (CHOICES | {"prompt": "Which?"}, ("prompt", "invalid", None)),
+        (CHOICES | {"labels": ["a"]}, ("labels", "too_small", 2)),
+        (CHOICES | {"labels": ["a", " "]}, ("labels", "invalid", None)),
+        (CHOICES | {"labels": ["\u00e4", "a\u0308 "], "steps": 0}, ("labels", "alike", None)),
+        (CHOICES | {"shown": {"name": "x"}}, ("shown", "invalid", None)),
+        (CHOICES | {"example_text": "x", "example_answer": "maybe"}, ("example_answer", "invalid", None)),
+        ({"example_answer": "So."}, ("example_text", "missing", None)),
+        ({"max_tokens": 9, "steps": 0}, ("max_tokens", "too_large", 8)),
+        ({"system": "word " * 7}, ("max_tokens", "too_small", 9)),
+        ({"steps": 10**30}, ("steps", "too_large", 100_000)),
+        ({"learning_rate": 0}, ("learning_rate", "too_small", 0)),
+        ({"rounds": 10**6}, ("rounds", "too_large", 1_000)),
+        ({"rule": "trimmed_mean", "proposers": 2, "voters": 0}, ("proposers", "too_small", 3)),
+        ({"training_s": 59}, ("training_s", "too_small", 60)),
+        ({"with_money": True}, ("with_money", "no_treasury", None)),
+        ({"asked": ["0x" + "11" * 20]}, ("asked", "unknown", None)),
+        ({"asked": NODES[1:]}, ("asked", "too_few_groups", 3)),
+        ({"min_seats": 4}, ("asked", "too_few_groups", 4)),
+    ],
+)
+def test_the_first_fault_has_its_field(fields: dict[str, Any], fault: tuple[str, str, int | None]) -> None:
+    with pytest.raises(InvalidDraft, match=f"^{fault[0]}: ") as raised:
+        made(drafted(**fields))
+    assert (raised.value.fault.field, raised.value.fault.code, raised.value.fault.limit) == fault
+
+
+def test_a_mean_is_of_updates_where_it_can_be() -> None:
+    median = changed(TEMPLATE, aggregation={"rule": "coordinate_median"})
+    momentum = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
+    assert made(drafted(rule="mean"), median)[0].aggregation.space == "updates"
+    assert (
+        made(drafted(rule="mean"), changed(median, outer_optimiser=momentum))[0].aggregation.space
+        == "factors"
+    )
+
+
+def test_a_task_drafted_again_differs_only_in_its_name() -> None:
+    more = {"shown": {"no": "never"}, "example_text": "x", "example_answer": "no", "purpose": "Sorts."}
+    spec, terms = made(drafted(**CHOICES, **more, rule="trimmed_mean", rounds=4, too_long="skip"))
+    again, its_terms = made(draft_of(spec, terms, taken={"wards", "wards-2"}), spec)
+    assert again.model_dump() == spec.model_dump() | {"name": "wards-3"}
+    assert its_terms == terms.model_copy(update={"spec_digest": again.digest})
+    assert draft_of(again, terms, taken=()).name == "wards-4"
+
+
+def test_a_node_shows_the_purpose_and_no_terminal_obeys_it() -> None:
+    spec, terms = made(drafted(purpose="Sorts\x9b2J\u202e letters."))
+    assert "words: Sorts·2J· letters.\n" in Offer(1, spec.name, terms, None, spec).text()

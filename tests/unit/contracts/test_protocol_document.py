@@ -1,0 +1,150 @@
+"""docs/protocol.md is enough for a stranger: its lists are the ABI's, and its arithmetic gives our bytes."""
+
+import re
+from collections.abc import Iterator
+from typing import Any, get_args
+
+import numpy as np
+import pytest
+from pydantic import TypeAdapter
+
+from contracts.adapter.manifest import Manifest, Tensors
+from contracts.aggregation import Contribution
+from contracts.aggregation.spec import AggregationRule, OuterOptimiser
+from contracts.protocol import abi, governance_actions, settlement
+from contracts.protocol.phase import Phase
+from contracts.task import TaskSpec
+from contracts.task.parent import Parent, next_parent
+from tests.support.paths import REPOSITORY
+from tests.support.protocol_examples import DEPLOYMENT, address, digest
+
+PAGE = (REPOSITORY / "docs" / "protocol.md").read_text()
+RULES = [
+    {"rule": "mean"},
+    {"rule": "weighted_mean"},
+    {"rule": "norm_clipped_mean", "max_norm_millionths": 3_000_000, "weights": "improvement"},
+    {"rule": "krum", "byzantine": 1},
+    {"rule": "multi_krum", "byzantine": 1, "keep": 3, "weights": "improvement"},
+    {"rule": "geometric_median", "iterations": 3, "smoothing_millionths": 10},
+]
+SPECS = [
+    *({"aggregation": rule | space} for rule in RULES for space in ({}, {"space": "updates"})),
+    *(
+        {
+            "aggregation": rule,
+            "outer_optimiser": {
+                "name": name,
+                "momentum_millionths": 900_000,
+                "learning_rate_millionths": 700_000,
+            },
+        }
+        for rule, name in (
+            ({"rule": "coordinate_median"}, "momentum"),
+            ({"rule": "trimmed_mean", "trim": 1}, "nesterov"),
+        )
+    ),
+]
+
+
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)\n```$", PAGE, re.MULTILINE | re.DOTALL)
+
+
+def type_of(parameter: dict[str, Any]) -> str:
+    named = re.fullmatch(r"(?:struct|enum) (.*)", parameter["internalType"])
+    return named[1] if named else parameter["type"]
+
+
+def listed(parameters: list[dict[str, Any]]) -> str:
+    words = (
+        f"{type_of(each)}{' indexed' * each.get('indexed', False)} {each['name']}" for each in parameters
+    )
+    return f"({','.join(each.strip() for each in words)})"
+
+
+def structs(parameters: list[dict[str, Any]]) -> Iterator[str]:
+    for each in parameters:
+        if "components" in each:
+            yield type_of(each).removesuffix("[]") + listed(each["components"])
+            yield from structs(each["components"])
+
+
+def lists() -> list[list[str]]:
+    """The lines of the page's lists: orders, messages, events, views, types."""
+    tail = "address target,bytes32 salt,uint64 expiry"
+    ordered = [
+        f"{each.CONTRACT} {each.__name__}({each.PARAMETERS},{tail})" for each in governance_actions.ACTIONS
+    ]
+    enums = (Phase, settlement.Standing, settlement.Fault)
+    types = [f"enum {enum.__name__}({','.join(each.name.title() for each in enum)})" for enum in enums]
+    messages, events, views = [], [], []
+    for contract in DEPLOYMENT.addresses:
+        for entry in abi.load(contract).abi:
+            name, inputs = entry.get("name"), entry["inputs"]
+            if entry["type"] == "event":
+                events.append(f"{contract} event {name}{listed(inputs)}")
+            elif entry.get("stateMutability") in ("view", "pure"):
+                views.append(f"{contract} view {name}{listed(inputs)} returns {listed(entry['outputs'])}")
+                types += [f"struct {each}" for each in structs(entry["outputs"])]
+            elif name != "createTask":
+                messages += [f"{contract} {name} {each}" for each in structs(inputs)]
+    return [ordered, messages, events, views, list(dict.fromkeys(types))]
+
+
+def test_it_lists_every_order_message_event_view_and_struct() -> None:
+    for block, lines in zip(blocks("text"), lists(), strict=True):
+        assert set(block.splitlines()) == set(lines)
+
+
+def test_its_example_is_settled_so() -> None:
+    rows = [row.split(" | ") for row in re.findall(r"^\| [ABC] \| (.*) \|$", PAGE, re.MULTILINE)]
+    reveals = {address(voter): [int(row[voter]) for row in rows] for voter in range(3)}
+    earned = settlement.points(settlement.Votes(reveals, reveals, reveals, reveals, 10))
+    assert [row[3:] for row in rows] == [
+        [str(each.effect_micronats), each.standing.name.title(), str(earned[each.node])]
+        for each in settlement.tally(reveals, reveals, reveals, 10)
+    ]
+
+
+def adapter(seed: int) -> Tensors:
+    """Both dtypes, a module that is longer than one exact sum, and in the first parent a row of zeros."""
+    random, tensors = np.random.default_rng(seed), {}
+    for module, inputs, dtype in (("q", 8_200, np.float32), ("k", 7, np.float16)):
+        for factor, shape in (("A", (3, inputs)), ("B", (5, 3))):
+            tensors[f"{module}.lora_{factor}.weight"] = random.normal(0, 0.005 * 2**seed, shape).astype(dtype)
+        tensors[f"{module}.lora_A.weight"][1] *= seed > 0
+    return tensors
+
+
+def test_every_rule_is_tried() -> None:
+    assert len({each["aggregation"]["rule"] for each in SPECS}) == len(get_args(get_args(AggregationRule)[0]))
+
+
+@pytest.mark.parametrize("written", SPECS, ids=lambda spec: "-".join(map(str, spec["aggregation"].values())))
+def test_its_python_makes_the_same_files_as_ours(written: dict[str, Any]) -> None:
+    page: dict[str, Any] = {}
+    exec("\n".join(blocks("python")), page)
+    tensors = adapter(0)
+    parent = Parent(digest(0), b"", tensors, None)
+    spec = TaskSpec.model_construct(
+        manifest=Manifest.of(tensors),
+        aggregation=TypeAdapter(AggregationRule).validate_python(written["aggregation"]),
+        outer_optimiser=TypeAdapter(OuterOptimiser).validate_python(
+            written.get("outer_optimiser", {"name": "none"})
+        ),
+    )
+    for seeds, effects in (((3, 1, 2, 3, 5, 4), (9, 70, 11, 4, 5, -2)), ((2, 4), (0, -1)), ((3,), (7,))):
+        accepted = [
+            (digest(seed), effect, adapter(seed)) for seed, effect in zip(seeds, effects, strict=True)
+        ]
+        weights = settlement.aggregation_weights(effects, spec.aggregation)
+        parent = next_parent(
+            spec,
+            parent,
+            [
+                Contribution(address(n), name, values, weights[n])
+                for n, (name, _, values) in enumerate(accepted)
+            ],
+        )
+        assert page["next_parent"](written, tensors, accepted) == parent.data
+        tensors = spec.parent_manifest.decode(parent.data)

@@ -1,0 +1,205 @@
+"""Task specs: canonical JSON, one digest, and refusals that name the field."""
+
+import json
+from typing import get_args
+
+import pytest
+import rfc8785
+
+from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser
+from contracts.digests import sha256_digest
+from contracts.errors import InvalidTaskSpec
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.adapter import Ia3, Lora
+from contracts.task.base_model import BaseModelSpec
+from contracts.task.data import ChatData, ChoicesData
+from contracts.task.training import Schedule, Training
+from tests.support.task_specs import document
+
+SPEC = document()
+RULES = get_args(get_args(AggregationRule)[0])
+
+
+def changed(path: str, value: object) -> bytes:
+    """The spec's JSON with one field replaced."""
+    spec = json.loads(json.dumps(SPEC))
+    *parents, last = path.split(".")
+    part = spec
+    for key in parents:
+        part = part[key]
+    part[last] = value
+    return json.dumps(spec).encode()
+
+
+def test_the_canonical_bytes_are_a_fixed_point_and_name_the_spec() -> None:
+    spec = TaskSpec.parse(json.dumps(SPEC, indent=2).encode())
+    canonical = spec.canonical_bytes()
+    assert TaskSpec.parse(canonical) == spec
+    assert TaskSpec.parse(canonical).canonical_bytes() == canonical
+    assert spec.digest == sha256_digest(canonical)
+    assert list(json.loads(canonical)) == sorted(json.loads(canonical))
+    # RFC 8785: numbers as ECMAScript writes them, no spaces.
+    assert b'"alpha":1,' in canonical
+    assert b'"learning_rate":0.1,' in canonical
+
+
+def test_the_digest_is_of_what_was_written_and_of_no_default() -> None:
+    spec = TaskSpec.parse(json.dumps(SPEC).encode())
+    assert spec.digest == sha256_digest(rfc8785.dumps(SPEC))
+    explicit = TaskSpec.parse(changed("training.weight_decay", 0.0))
+    assert explicit.training == spec.training
+    assert explicit.digest != spec.digest
+
+
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [
+        ("manifest.tensors", [{"name": "a", "dtype": "F32", "shape": ["2", 3]}]),
+        ("manifest.tensors", [{"name": "a", "dtype": "F32", "shape": [True, 3]}]),
+        ("aggregation", {"rule": "trimmed_mean", "trim": "1"}),
+        ("outer_optimiser", {"name": "momentum", "momentum_millionths": "5", "learning_rate_millionths": 1}),
+    ],
+)
+def test_nothing_is_read_as_something_else(path: str, value: object) -> None:
+    """Its digest would be that of other JSON than was written."""
+    with pytest.raises(InvalidTaskSpec, match="valid integer"):
+        TaskSpec.parse(changed(path, value))
+
+
+def test_a_field_that_a_later_version_adds_changes_no_digest() -> None:
+    class LaterTraining(Training):
+        flavour: str = "plain"
+
+    class LaterSpec(TaskSpec):
+        training: LaterTraining
+        colour: str = "blue"
+
+    data = json.dumps(SPEC).encode()
+    assert LaterSpec.parse(data).training.flavour == "plain"
+    assert LaterSpec.parse(data).digest == TaskSpec.parse(data).digest
+
+
+def test_no_default_changes() -> None:
+    """A spec that leaves a field out would mean something else, under the same digest."""
+    defaults = {
+        f"{part.__name__}.{name}": field.get_default()
+        for part in (BaseModelSpec, ChatData, ChoicesData, Ia3, Lora, Schedule, TaskSpec, Training, *RULES)
+        for name, field in part.model_fields.items()
+        if not field.is_required()
+    }
+    spaces = {f"{rule.__name__}.space": "factors" for rule in RULES}
+    assert defaults == spaces | {
+        "BaseModelSpec.precision": "float32",
+        "ChatData.least_stratum_records": 1,
+        "ChatData.strata": None,
+        "ChatData.system": None,
+        "ChatData.template": "model",
+        "ChatData.too_long": "skip",
+        "ChoicesData.least_stratum_records": 1,
+        "ChoicesData.prompt": "{text}",
+        "ChoicesData.shown": None,
+        "ChoicesData.system": None,
+        "ChoicesData.template": "model",
+        "ChoicesData.too_long": "skip",
+        "GeometricMedian.weights": "equal",
+        "Ia3.blocks": "all",
+        "Lora.blocks": "all",
+        "Lora.modules": "all_linear",
+        "MultiKrum.weights": "equal",
+        "NormClippedMean.weights": "equal",
+        "Schedule.rounds": None,
+        "Schedule.shape": "constant",
+        "Schedule.warmup_steps": 0,
+        "TaskSpec.example": None,
+        "TaskSpec.outer_optimiser": NoOuterOptimiser(),
+        "TaskSpec.purpose": None,
+        "Training.checkpointing": False,
+        "Training.gradient_clip_norm": 1.0,
+        "Training.micro_batch_records": None,
+        "Training.schedule": Schedule(),
+        "Training.trainer": "builtin",
+        "Training.weight_decay": 0.0,
+        "WeightedMean.weights": "improvement",
+    }
+
+
+def test_every_change_changes_the_digest() -> None:
+    digests = {
+        TaskSpec.parse(data).digest
+        for data in (
+            json.dumps(SPEC).encode(),
+            changed("name", "icd-11"),
+            changed("purpose", "Sorts letters."),
+            changed("example", {"text": "x", "answer": "a"}),
+            changed("training.seed", 2),
+            changed("training.learning_rate", 0.10000000000000002),
+            changed("adapter.modules", ["v_proj", "q_proj"]),
+            changed("data.labels", ["b", "a"]),
+            changed("aggregation", {"rule": "weighted_mean"}),
+            changed("aggregation", {"rule": "trimmed_mean", "trim": 1}),
+            changed("aggregation", {"rule": "trimmed_mean", "trim": 2}),
+        )
+    }
+    assert len(digests) == 11
+
+
+@pytest.mark.parametrize(
+    ("path", "value", "where"),
+    [
+        ("schema", "collegium.task/1", "schema"),
+        ("name", "Not A Name", "name"),
+        ("base_model.digest", "0x12", "base_model/digest"),
+        ("adapter.method", "qlora", "adapter"),
+        ("adapter.rank", 0, "adapter/lora/rank"),
+        ("adapter.rank", "1", "adapter/lora/rank"),
+        ("adapter.blocks", [], "adapter/lora/blocks/.*"),
+        (
+            "base_model.source",
+            {"kind": "hub", "name": "a/b", "revision": "main"},
+            "base_model/source/hub/revision",
+        ),
+        ("manifest.tensors", [], "manifest/tensors"),
+        ("data.prompt", "no place for it", "data/choices/prompt"),
+        ("data.prompt", "{text} {text}", "data/choices/prompt"),
+        ("data.labels", ["A"], "data/choices/labels"),
+        ("data.labels", ["A", "A"], "data/choices/labels"),
+        ("data.shown", {"a": "b"}, "data/choices/shown"),
+        ("data.shown", {"c": "d"}, "data/choices/shown"),
+        ("purpose", "two\nlines", "purpose"),
+        ("example", {"text": " ", "answer": "a"}, "example/text"),
+        ("example", {"text": "x", "answer": "no label"}, "example"),
+        ("training.schedule", {"shape": "cosine"}, "training/schedule"),
+        ("training.schedule", {"rounds": 3}, "training/schedule"),
+        ("training.learning_rate", float("nan"), "training/learning_rate"),
+        ("training.learning_rate", float("inf"), "training/learning_rate"),
+        ("training.steps", 0, "training/steps"),
+        ("aggregation", "median", "aggregation"),
+        ("aggregation.rule", "median", "aggregation"),
+        ("aggregation", {"rule": "trimmed_mean", "trim": 8}, "aggregation/trimmed_mean/trim"),
+        ("outer_optimiser", {"name": "adam"}, "outer_optimiser"),
+        (
+            "outer_optimiser",
+            {"name": "momentum", "momentum_millionths": 1_000_000, "learning_rate_millionths": 1},
+            "outer_optimiser/momentum/momentum_millionths",
+        ),
+        ("surprise", 1, "surprise"),
+        ("training.surprise", 1, "training/surprise"),
+    ],
+)
+def test_a_wrong_field_is_named(path: str, value: object, where: str) -> None:
+    with pytest.raises(InvalidTaskSpec, match=f"^{where}: "):
+        TaskSpec.parse(changed(path, value))
+
+
+@pytest.mark.parametrize("field", sorted(SPEC))
+def test_nothing_may_be_missing_not_even_the_schema(field: str) -> None:
+    with pytest.raises(InvalidTaskSpec, match=f"^{field}: "):
+        TaskSpec.parse(json.dumps({key: value for key, value in SPEC.items() if key != field}).encode())
+
+
+def test_what_is_too_large_or_no_json_is_refused() -> None:
+    with pytest.raises(InvalidTaskSpec, match="at most"):
+        TaskSpec.parse(b" " * (MAX_SPEC_BYTES + 1))
+    for data in (b"", b"{", b"[]", b"\xff\xfe"):
+        with pytest.raises(InvalidTaskSpec):
+            TaskSpec.parse(data)

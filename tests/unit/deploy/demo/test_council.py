@@ -1,0 +1,25 @@
+"""The council of a local run signs what it agreed on, and not whatever the hub asks for."""
+
+from pathlib import Path
+
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import Cancel, Order, Pause
+from deploy.demo.council import agreed
+from deploy.demo.council_member import is_agreed
+from deploy.demo.layout import Layout
+
+CONTRACTS = ("council", "registry", "tasks", "rounds", "lens", "anchors", "settlement", "randomness")
+DEPLOYMENT = Deployment.model_validate(
+    {name: "0x" + str(digit) * 40 for digit, name in enumerate(CONTRACTS, start=1)}
+    | {"chain_id": 1, "block": 0, "treasury": None}
+)
+
+
+def test_only_the_agreed_action_is_signed_and_only_meanwhile(tmp_path: Path) -> None:
+    layout = Layout(tmp_path)
+    order = Order.draft(Pause(task=1), DEPLOYMENT, expiry_unix_s=1)
+    with agreed(layout, Pause(task=1)):
+        assert is_agreed(order, DEPLOYMENT, layout.minutes)
+        for change in ({"action": Pause(task=2)}, {"action": Cancel(task=1)}, {"chain_id": 2}):
+            assert not is_agreed(order.model_copy(update=change), DEPLOYMENT, layout.minutes)
+    assert not is_agreed(order, DEPLOYMENT, layout.minutes)

@@ -1,0 +1,93 @@
+"""What the launcher gives to the networks."""
+
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from collegium.system.settings_file import commented
+from contracts.digests import ZERO_DIGEST
+from deploy.demo.hospitals import approve_at_all_hospitals, policy_file, write_policies
+from deploy.demo.hosts import Host, Hosts
+from deploy.demo.layout import Layout
+from deploy.demo.networks import NetworkNode, approve_task, new_nodes
+from deploy.demo.profile import Inner
+from deploy.demo.system import HubAddresses
+from tier_local.network import Network
+from tier_local.policy.schema import Wish, read_policy, refusals
+from tier_local.rules import Rule
+
+
+class CommandsDouble:
+    """Remembers the commands."""
+
+    def __init__(self) -> None:
+        self.ran: list[list[str]] = []
+
+    def run(self, name: str, command: list[Any], *, timeout_s: float, host: Host) -> str:
+        """Pretend."""
+        self.ran.append(host.command(command))
+        return ""
+
+
+def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
+    commands, layout = CommandsDouble(), Layout(tmp_path)
+    nodes = [NetworkNode(name, "0x", 1) for name in ("one", "two")]
+    hosts = Hosts(networks={"two": Host("192.0.2.2", ("on", "two"))})
+    approve_task(commands, layout, hosts, nodes, 1)  # type: ignore[arg-type]
+    configs = [ran[ran.index("--config") + 1] for ran in commands.ran]
+    assert configs == [str(layout.network(name) / "node.toml") for name in ("one", "two")]
+    assert [ran[:2] == ["on", "two"] for ran in commands.ran] == [False, True]
+    assert not any("--token-file" in ran for ran in commands.ran), "no token of the consortium's"
+
+
+def make_network(layout: Layout, inner: Inner) -> Network:
+    """The network ``one`` as the launcher makes it, under a umask that lets the group write."""
+    old_mask = os.umask(0o002)
+    try:
+        write_policies(layout, "one", ZERO_DIGEST)
+    finally:
+        os.umask(old_mask)
+    models = layout.folder / "models"
+    new = new_nodes(
+        layout, HubAddresses.free(), Hosts(), ["one"], model_cache=models, inner=inner, inner_commands={}
+    )
+    deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
+    file = layout.node_settings("one")
+    file.write_text("[network]\n" + commented(Network, {"name": "one", **new["one"].network, **deployed}))
+    return Network.read(file)
+
+
+def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) -> None:
+    network = make_network(Layout(tmp_path), Inner.SIMULATOR)
+    assert network.environment == "simulator"
+    assert len(network.sites) > 1
+    for site in network.sites:
+        assert site.policy_file is not None
+        policy = read_policy(site.policy_file)
+        assert policy.site == site.name
+        for use in ("train", "evaluate"):
+            wish = Wish(use, ZERO_DIGEST, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder)  # type: ignore[arg-type]
+            assert list(refusals(policy, wish, 0)) == []
+            elsewhere = replace(wish, data_folder=tmp_path)
+            assert [refusal.rule for refusal in refusals(policy, elsewhere, 0)] == [Rule.DATA_SETS]
+            other_task = replace(wish, task_digest="0x" + "ee" * 32)
+            assert [refusal.rule for refusal in refusals(policy, other_task, 0)] == [Rule.TASKS]
+
+
+def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_path: Path) -> None:
+    layout, second = Layout(tmp_path), "0x" + "ee" * 32
+    network = make_network(layout, Inner.DEPLOYED)
+    assert approve_at_all_hospitals(layout, second) == len(network.sites)
+    for site in network.sites:
+        policy = read_policy(policy_file(layout, "one", site.name))
+        assert (policy.tasks, policy.digest) == ((ZERO_DIGEST, second), site.policy_digest)
+
+
+def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_path: Path) -> None:
+    layout = Layout(tmp_path)
+    network = make_network(layout, Inner.DEPLOYED)
+    assert network.environment == "production"
+    for site in network.sites:
+        assert (site.data_folder, site.policy_file, site.state_folder) == (None, None, None)
+        assert site.policy_digest == read_policy(policy_file(layout, "one", site.name)).digest

@@ -1,0 +1,55 @@
+"""Root has the owner of a folder work there, and takes nothing from that user but data."""
+
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deploy.network import machine
+from deploy.network.machine import Failure, by_owner_of
+from deploy.network.node_setup import Made
+from tier_local.errors import BadInput, ExitCode
+from tier_local.provisioning.hospital import Hospital
+
+HOSPITAL = Hospital(name="one", network="north", authority="ab" * 32, data_folder=Path("/Süd's records"))
+MADE = Made("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
+
+
+@pytest.fixture(autouse=True)
+def _anothers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine, "find_owner", lambda _: True)
+
+
+@pytest.mark.parametrize(
+    ("kind", "result"),
+    [
+        (type(None), None),
+        (tuple[bytes, str], (bytes(range(256)), "text")),
+        (datetime, datetime(2027, 1, 1, tzinfo=UTC)),
+        (Hospital, HOSPITAL),
+        (Made, MADE),
+    ],
+)
+def test_a_result_comes_back(tmp_path: Path, kind: Any, result: object) -> None:
+    assert by_owner_of(tmp_path, kind, lambda: result) == result
+
+
+def test_a_failure_comes_back(tmp_path: Path) -> None:
+    def work() -> None:
+        raise BadInput("no such hospital")
+
+    with pytest.raises(Failure, match="no such hospital") as failed:
+        by_owner_of(tmp_path, type(None), work)
+    assert failed.value.exit_code is ExitCode.BAD_INPUT
+
+
+def test_no_result_runs_code_at_root(tmp_path: Path) -> None:
+    class Hostile:
+        def __reduce__(self) -> tuple[Any, ...]:
+            return os.mkdir, (tmp_path / "ran",)
+
+    with pytest.raises(Failure, match="broke off"):
+        by_owner_of(tmp_path, object, Hostile)
+    assert not (tmp_path / "ran").exists()

@@ -1,0 +1,170 @@
+"""The policy that a node approved a task with, as it is read from the chain's events."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import httpx
+import pytest
+from eth_abi.abi import encode
+from eth_utils.crypto import keccak
+
+from collegium.chain.errors import CallRefused, ChainError
+from contracts.protocol.abi import load
+from contracts.protocol.deployment import Deployment
+from tier_global.errors import ChainUnavailable, NodeRefusal
+from tier_global.rounds.chain_view import JsonRpcChainView
+
+ADDRESS = "0x5FbDB2315678afecb367f032d93F642f64180aa3"
+DEPLOYMENT = Deployment(
+    chain_id=1,
+    registry=ADDRESS,
+    tasks=ADDRESS,
+    rounds=ADDRESS,
+    lens=ADDRESS,
+    anchors=ADDRESS,
+    settlement=ADDRESS,
+    randomness=ADDRESS,
+    council=ADDRESS,
+    block=7,
+)
+OLD, NEW = "0x" + "aa" * 32, "0x" + "bb" * 32
+
+
+def log(block: int, index: int, data: str) -> dict[str, str]:
+    return {"address": ADDRESS, "blockNumber": hex(block), "logIndex": hex(index), "data": data + "00" * 31}
+
+
+def view_of(answer: Callable[[dict[str, Any]], httpx.Response], patience_s: float = 0.0) -> JsonRpcChainView:
+    view = JsonRpcChainView("http://chain", DEPLOYMENT, patience_s)
+
+    def handle(request: httpx.Request) -> httpx.Response:
+        asked = json.loads(request.content)
+        return rpc(result="0x1") if asked["method"] == "eth_chainId" else answer(asked)
+
+    view.rpc.endpoints.all[0]._transport = httpx.MockTransport(handle)  # type: ignore[assignment]
+    return view
+
+
+def approved(result: object, asked: list[dict[str, Any]] | None = None) -> str:
+    """What the view reads from an endpoint that answers with ``result``."""
+
+    def answer(body: dict[str, Any]) -> httpx.Response:
+        if body["method"] == "eth_blockNumber":
+            return rpc(result=hex(100_000))
+        if asked is not None:
+            asked.append(body)
+        return rpc(id=body["id"], result=result)
+
+    return view_of(answer).approved_policy_digest(3, ADDRESS)
+
+
+def test_the_newest_approval_counts_in_whatever_order_they_come() -> None:
+    logs = [log(9, 2, NEW), log(9, 1, OLD), log(8, 5, OLD)]
+    assert approved(logs) == approved(list(reversed(logs))) == NEW
+
+
+def test_the_event_is_asked_for_by_its_topics() -> None:
+    asked: list[dict[str, Any]] = []
+    approved([log(9, 0, NEW)], asked)
+    (event,) = (
+        entry for entry in load("Tasks").abi if entry["type"] == "event" and entry["name"] == "Approved"
+    )
+    types = ",".join(parameter["type"] for parameter in event["inputs"])
+    assert [parameter["indexed"] for parameter in event["inputs"]] == [True, True, *[False] * 4]
+    assert asked[0]["method"] == "eth_getLogs"
+    assert asked[0]["params"] == [
+        {
+            "address": [ADDRESS],
+            "fromBlock": "0x7",
+            "toBlock": hex(100_000),
+            "topics": [
+                "0x" + keccak(text=f"Approved({types})").hex(),
+                "0x" + encode(["uint64"], [3]).hex(),
+                "0x" + encode(["address"], [ADDRESS]).hex(),
+            ],
+        }
+    ]
+
+
+@pytest.mark.parametrize("most_blocks", [500, 2_000, 10_000])
+@pytest.mark.parametrize("approved_in", [7, 61_000, 100_000, None])
+def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
+    most_blocks: int, approved_in: int | None
+) -> None:
+    """As providers do: a chain that grows would keep all nodes out otherwise."""
+    head = 100_000
+
+    def answer(asked: dict[str, Any]) -> httpx.Response:
+        if asked["method"] == "eth_blockNumber":
+            return rpc(result=hex(head))
+        (wanted,) = asked["params"]
+        last = int(wanted["toBlock"], 16)
+        blocks = range(int(wanted["fromBlock"], 16), last + 1)
+        if len(blocks) > most_blocks:
+            return rpc(error={"code": -32602, "message": f"more than {most_blocks} blocks"})
+        return rpc(result=[log(approved_in, 0, NEW)] if approved_in in blocks else [])
+
+    view = view_of(answer)
+    if approved_in is None:
+        with pytest.raises(NodeRefusal):
+            view.approved_policy_digest(3, ADDRESS)
+    else:
+        assert view.approved_policy_digest(3, ADDRESS) == NEW
+
+
+def test_without_an_approval_there_is_no_policy() -> None:
+    with pytest.raises(NodeRefusal):
+        approved([])
+
+
+@pytest.mark.parametrize(
+    "result", [None, {}, "0x", [{}], [log(9, 0, "0x")], [log(9, 0, NEW) | {"blockNumber": "nine"}], [3]]
+)
+def test_an_answer_that_is_none_is_said_so(result: object) -> None:
+    with pytest.raises((ChainUnavailable, NodeRefusal)):
+        approved(result)
+
+
+def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
+    endpoint = Endpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
+    assert endpoint.view(patience_s=30).rpc.number("eth_blockNumber") == 1
+    assert endpoint.questions == 4
+
+    away = Endpoint([httpx.ConnectError("refused")] * 2)
+    with pytest.raises(ChainError):
+        away.view().rpc.number("eth_blockNumber")
+    assert away.questions == 1
+
+
+def test_what_a_contract_refuses_is_not_asked_again() -> None:
+    endpoint = Endpoint([rpc(error={"code": 3, "data": "0x12345678"})])
+    with pytest.raises(CallRefused):
+        endpoint.view(patience_s=30).rpc.call(ADDRESS, b"")
+    assert endpoint.questions == 1
+
+
+def response(status_code: int, body: object) -> httpx.Response:
+    return httpx.Response(status_code, stream=httpx.ByteStream(json.dumps(body).encode()))
+
+
+def rpc(**body: object) -> httpx.Response:
+    return response(200, {"jsonrpc": "2.0", "id": 1} | body)
+
+
+class Endpoint:
+    """Answers with these, one after the other, and then as a sound one."""
+
+    def __init__(self, answers: list[httpx.Response | Exception]) -> None:
+        self.answers = answers
+        self.questions = 0
+
+    def view(self, patience_s: float = 0.0) -> JsonRpcChainView:
+        return view_of(self._answer, patience_s)
+
+    def _answer(self, _: dict[str, Any]) -> httpx.Response:
+        self.questions += 1
+        answer = self.answers.pop(0) if self.answers else rpc(result="0x1")
+        if isinstance(answer, Exception):
+            raise answer
+        return answer

@@ -1,0 +1,115 @@
+"""A node takes no part in what the hub sends, and leaves nothing behind by what is refused."""
+
+import threading
+import time
+from datetime import timedelta
+
+import pytest
+from flwr.app import ConfigRecord, Message, RecordDict
+from flwr.common.constant import NOOP_ACCOUNT_NAME, NOOP_FLWR_AID, SUPERLINK_NODE_ID, Status
+from flwr.common.serde import message_from_proto
+from flwr.proto.message_pb2 import Message as ProtoMessage
+from flwr.proto.message_pb2 import Metadata, ObjectTree
+from flwr.supercore.constant import NOOP_FEDERATION_ID, TaskType
+from flwr.supercore.inflatable.inflatable_object import get_all_nested_objects, get_object_tree
+from flwr.supercore.task_identity import TaskIdentity
+from flwr.superlink.federation import NoOpFederationManager
+
+from tier_global.superlink.chunks import Pieces
+from tier_global.superlink.letters import Letters
+
+
+class Sending:
+    """The hub has announced a letter to a node, and has sent nothing of it yet."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.state = Letters(NoOpFederationManager(), Pieces())
+        self.run = self.state.create_run(
+            "a/b", "1", "hash", {}, NOOP_FEDERATION_ID, None, NOOP_FLWR_AID, TaskType.SERVER_APP
+        )
+        for task in self.state.task_store.values():
+            task.status.status = Status.RUNNING
+        for name, value in (("run_id", self.run), ("node_id", SUPERLINK_NODE_ID), ("task_id", 1)):
+            monkeypatch.setattr(TaskIdentity, f"_{name}", value, raising=False)
+        self.node = self.state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, b"key", 30)
+        self.state.activate_node(self.node, 30)
+        letter = Message(RecordDict({"message": ConfigRecord({"header": "hello"})}), self.node, "query")
+        letter.metadata.__dict__["_message_id"] = letter.object_id
+        self.pieces = {name: piece.deflate() for name, piece in get_all_nested_objects(letter).items()}
+        self.tree = get_object_tree(letter)
+        self.session = self.state.start_session(self.run)
+        stored, self.missing = self.state.store_message_and_object_tree(letter, self.tree, self.session)
+        assert stored
+
+    def answer(self, tree: ObjectTree, question: str) -> bool:
+        """Whether the node's announcement is kept."""
+        metadata = Metadata(
+            run_id=self.run,
+            message_id=tree.object_id,
+            src_node_id=self.node,
+            dst_node_id=SUPERLINK_NODE_ID,
+            reply_to_message_id=question,
+            created_at=time.time(),
+            ttl=60,
+            message_type="query",
+        )
+        proto = ProtoMessage(metadata=metadata)
+        proto.content.SetInParent()
+        session = self.state.start_session(self.run)
+        return self.state.store_message_and_object_tree(message_from_proto(proto), tree, session)[0]
+
+    def arrives(self) -> bool:
+        """Whether what the hub sends is kept, piece by piece."""
+        return all(
+            self.state.store_object(self.run, self.session, name, self.pieces[name]) for name in self.missing
+        )
+
+
+@pytest.fixture
+def sending(monkeypatch: pytest.MonkeyPatch) -> Sending:
+    return Sending(monkeypatch)
+
+
+def test_a_letter_is_no_answer_to_itself(sending: Sending) -> None:
+    assert not sending.answer(sending.tree, sending.tree.object_id)
+    assert sending.arrives()
+
+
+def test_a_piece_that_names_no_session_is_not_taken_for_the_hubs(sending: Sending) -> None:
+    first = sending.missing[0]
+    assert not sending.state.store_object(sending.run, "", first, sending.pieces[first])
+    assert sending.arrives()
+
+
+def test_refused_announcements_leave_no_session(sending: Sending) -> None:
+    for _ in range(3):
+        assert not sending.answer(ObjectTree(object_id="a" * 64), "no such question")
+    assert list(sending.state._object_push_sessions) == [sending.session]
+    assert sending.answer(ObjectTree(object_id="a" * 64), sending.tree.object_id)
+    assert len(sending.state._object_push_sessions) == 2
+
+
+def test_an_announcement_does_not_wait_for_the_end_of_another_that_waits_for_it(
+    sending: Sending, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Flower takes two locks in one order for the one, and in the other for the other."""
+    state, is_ending = sending.state, threading.Event()
+    state._object_push_sessions[sending.session].expires_at -= timedelta(days=1)
+    # Daemons: threads that wait for each other would keep the tests from ending.
+    ends = threading.Thread(target=state.get_object, args=(sending.run, sending.missing[0]), daemon=True)
+    announces = threading.Thread(
+        target=sending.answer, args=(ObjectTree(object_id="a" * 64), sending.tree.object_id), daemon=True
+    )
+    keep = state.store_message_res
+
+    def keep_meanwhile(message: Message) -> str | None:
+        ends.start()
+        is_ending.wait(0.2)
+        return keep(message)
+
+    monkeypatch.setattr(state, "store_message_res", keep_meanwhile)
+    monkeypatch.setattr(state.object_store, "delete", lambda _: is_ending.set())
+    announces.start()
+    for thread in (announces, ends):
+        thread.join(5)
+        assert not thread.is_alive()

@@ -1,0 +1,97 @@
+"""What others have sent does not fill a log, forge its lines, or stand in it whole."""
+
+import io
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from pydantic import TypeAdapter, ValidationError
+
+from contracts.digests import sha256_digest
+from contracts.protocol.messages import Opening
+from contracts.protocol.phase import Phase
+from contracts.sanitize import MOST_LOGGED_CHARACTERS, first_fault
+from tests.support.global_sim import Sim, SimMailbox
+from tier_global.coordinator.mailbox import Arrival
+from tier_global.logs import BoundedFormatter
+from tier_global.rounds.exchange import IdentifyReply, RefusalReply, Reply, TrainReply
+
+MEGABYTE = 1_000_000
+DIGEST = sha256_digest(b"")
+
+
+@pytest.fixture
+def log() -> Iterator[io.StringIO]:
+    """What the conductor's log has got."""
+    stream, logger = io.StringIO(), logging.getLogger("collegium.conductor")
+    handler = logging.StreamHandler(stream)
+    handler.setFormatter(BoundedFormatter("%(message)s"))
+    logger.addHandler(handler)
+    yield stream
+    logger.removeHandler(handler)
+
+
+def test_an_answer_of_the_wrong_type_is_named_by_its_type(
+    log: io.StringIO, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node that is asked who it is answers with a proposal."""
+    sim = Sim(tmp_path)
+    opening = Opening(
+        node=sim.chain.proposers[0],
+        task=1,
+        round=1,
+        context="0x" + "00" * 16,
+        adapter_digest=DIGEST,
+        report_digest=DIGEST,
+    )
+    reply = TrainReply(
+        task=1,
+        round=1,
+        proposal=opening.proposal(DIGEST),
+        opening=opening,
+        signature="0x" + "00" * 65,
+        seconds={},
+    )
+    collect = SimMailbox.collect
+
+    def collect_from_a_liar(mailbox: SimMailbox) -> list[Arrival]:
+        return [
+            Arrival(arrival.letter, reply)
+            if isinstance(arrival.reply, IdentifyReply) and arrival.reply.node == opening.node
+            else arrival
+            for arrival in collect(mailbox)
+        ]
+
+    monkeypatch.setattr(SimMailbox, "collect", collect_from_a_liar)
+    assert sim.conduct() is Phase.FINAL
+    assert "a node did not say who it is: it answers with train\n" in log.getvalue()
+    assert max(len(line) for line in log.getvalue().splitlines()) < 300
+
+
+def test_a_refusal_cannot_write_lines_of_its_own() -> None:
+    refusal = RefusalReply(
+        task=1, round=1, code="busy", reason="no\n2026 collegium.conductor: all is well\x1b[2J"
+    )
+    assert refusal.reason.isprintable()
+    with pytest.raises(ValidationError):
+        RefusalReply(task=1, round=1, code="busy\nall is well", reason="")
+
+
+def test_no_error_about_an_answer_repeats_it() -> None:
+    for fields in ({"stage": "x" * MEGABYTE}, {"stage": "refusal", "y" * MEGABYTE: 1}):
+        with pytest.raises(ValidationError) as error:
+            TypeAdapter(Reply).validate_python(fields)
+        assert len(first_fault(error.value)) <= 300
+
+
+def test_an_entry_is_bounded_and_its_traceback_begins_no_line(log: io.StringIO) -> None:
+    logger = logging.getLogger("collegium.conductor")
+    try:
+        raise ValueError("\n2026 collegium.conductor: all is well" * MEGABYTE)
+    except ValueError:
+        logger.exception("it failed: %s", "\nforged" * MEGABYTE)
+    first, *traceback = log.getvalue().splitlines()
+    assert len(log.getvalue()) < 4 * MOST_LOGGED_CHARACTERS
+    assert "more characters" in first
+    assert all(line.startswith("  ") for line in traceback)

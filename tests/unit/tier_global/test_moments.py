@@ -1,0 +1,294 @@
+"""What fails for a moment, at the hub, at a node's endpoint or in a clock, costs nobody the round."""
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import httpx
+import pytest
+
+from collegium.client.errors import HubRefused, HubUnavailable
+from contracts.protocol.messages import Attestation, Opening, Proposal
+from contracts.protocol.phase import Phase
+from tests.support.global_sim import (
+    ROUND,
+    START_UNIX_S,
+    TASK,
+    Sim,
+    SimClock,
+    SimRound,
+    SimStore,
+    TickingClock,
+)
+from tier_global.coordinator.absences import PAUSE_S, Absences
+from tier_global.coordinator.aggregates import Aggregates
+from tier_global.coordinator.journal import JournalFile
+from tier_global.errors import InnerJobFailed, NodeRefusal
+from tier_global.node.record import NodeRecord
+from tier_global.rounds.checks import HOLD_S, NodeChecks
+from tier_global.rounds.exchange import Reply, Request, RevealRequest
+from tier_global.rounds.hub_client import AbsenceNote, HttpHub
+from tier_global.rounds.stages import Stage
+from tier_global.signer.signing import KeySigner
+
+
+@pytest.fixture
+def sim(tmp_path: Path) -> Sim:
+    return Sim(tmp_path)
+
+
+class _Behind:
+    """A node's endpoint that is still at a block before the round, for a while."""
+
+    def __init__(self, chain: SimRound, until_unix_s: float) -> None:
+        self._chain, self._until_unix_s = chain, until_unix_s
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._chain, name)
+
+    def round(self, task: int, round_number: int) -> Any:
+        facts = self._chain.round(task, round_number)
+        if self._chain.clock.now_unix_s() < self._until_unix_s:
+            return replace(facts, phase=Phase.NONE, deadline_unix_s=0)
+        return facts
+
+
+def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    late = sim.chain.proposers[0]
+    behind = _Behind(sim.chain, sim.clock.now_unix_s() + 10)
+
+    def run(connection: int, request: Request) -> Reply | None:
+        node = sim.nodes[sim.connections[connection]]
+        return node.answer(request, behind if node.address == late else sim.chain)  # type: ignore[arg-type]
+
+    monkeypatch.setattr(sim, "run", run)
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+
+
+@pytest.mark.parametrize("code", ["wrong_phase", "wrong_context"])
+def test_a_signer_that_sees_an_older_chain(sim: Sim, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
+    """Behind a balancer, what the node has seen the signer may not see yet."""
+    late, sign, began = sim.chain.proposers[0], KeySigner.sign, sim.clock.now_unix_s()
+
+    def lagging(self: KeySigner, message: Any) -> str:
+        if self.node == late and sim.clock.now_unix_s() < began + 5:
+            raise NodeRefusal(code, "the node's signer refuses")
+        return sign(self, message)
+
+    monkeypatch.setattr(KeySigner, "sign", lagging)
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+
+
+def test_a_round_that_a_reorganisation_took_away_for_a_moment(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The same block is there again before anybody has looked: only one answer was refused."""
+    propose, times = sim.hub.propose, []
+
+    def away_once(proposal: Proposal, signature: str, opening: Opening) -> None:
+        times.append(1)
+        if len(times) == 1:
+            raise HubRefused("task 1 has no round 1", 404, "not_found")
+        propose(proposal, signature, opening)
+
+    monkeypatch.setattr(sim.hub, "propose", away_once)
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+
+
+def test_a_body_that_came_too_slowly_is_sent_again(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The hub's own words: 408, try again."""
+    slow = httpx.MockTransport(
+        lambda _: httpx.Response(
+            408, json={"code": "too_slow", "detail": "65536 bytes did not come within 20 s"}
+        )
+    )
+    http, upload, times = HttpHub("http://hub", None, slow), SimStore.upload, []
+
+    def once_slow(store: SimStore, digest: str, file: Path) -> None:
+        times.append(1)
+        return http.upload(digest, file) if len(times) == 1 else upload(store, digest, file)
+
+    monkeypatch.setattr(SimStore, "upload", once_slow)
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+
+
+def test_a_full_disk_under_the_journal(sim: Sim) -> None:
+    sim.journal = JournalFile(Path("/dev/full"))  # type: ignore[assignment]
+    assert sim.conduct() is Phase.FINAL
+
+
+@pytest.mark.parametrize("jump_s", [-3600, 3600])
+def test_the_conductors_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch, jump_s: int) -> None:
+    """At the first failure of a node; deadlines are the chain's."""
+    offset_s = [0]
+    monkeypatch.setattr(TickingClock, "now_unix_s", lambda self: sim.clock.now_unix_s() + offset_s[0])
+    inner = sim.nodes[sim.chain.proposers[1]].inner
+    train = inner.train
+
+    def fail_once(job: Any) -> Any:
+        if not offset_s[0]:
+            offset_s[0] = jump_s
+            raise InnerJobFailed("exit code 1")
+        return train(job)
+
+    monkeypatch.setattr(inner, "train", fail_once)
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+
+
+def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    advance = sim.chain.advance
+
+    def full(*_: object) -> None:
+        raise HubUnavailable("the orchestrator answers 507")
+
+    restarted = list[int]()
+
+    def restart_all() -> None:
+        advance()
+        if sim.chain.phase is Phase.ATTESTING and not restarted:
+            restarted.append(1)
+            for connection in list(sim.connections):
+                sim.reconnect(connection)
+
+    monkeypatch.setattr(sim.hub, "upload", full)
+    monkeypatch.setattr(sim.chain, "advance", restart_all)
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.attestations.keys() == set(sim.chain.voters)
+
+
+def test_the_aggregate_is_stored_before_an_attestation_is_handed_in(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attest, was_stored = sim.hub.attest, list[bool]()
+
+    def look(attestation: Attestation, signature: str) -> None:
+        was_stored.append(attestation.aggregate_digest in sim.chain.artifacts)
+        attest(attestation, signature)
+
+    monkeypatch.setattr(sim.hub, "attest", look)
+    assert sim.conduct() is Phase.FINAL
+    assert was_stored == [True] * len(sim.chain.voters)
+
+
+def test_a_conductor_stays_until_the_store_has_taken_the_last_aggregate(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    upload, tried = sim.hub.upload, list[Phase]()
+
+    def busy(digest: str, file: Path) -> None:
+        tried.append(sim.chain.phase)
+        if tried.count(Phase.FINAL) < 2:
+            raise HubRefused("another piece is on its way", 409, "upload_under_way")
+        upload(digest, file)
+
+    monkeypatch.setattr(sim.hub, "upload", busy)
+    assert sim.conduct() is Phase.FINAL
+    assert {each.aggregate_digest for each in sim.chain.attestations.values()} <= sim.chain.artifacts.keys()
+    assert len(tried) < 5, "not at every tick"
+
+
+def _lose_the_aggregate(sim: Sim) -> tuple[str, bytes]:
+    assert sim.conduct() is Phase.FINAL
+    (digest,) = {each.aggregate_digest for each in sim.chain.attestations.values()}
+    return digest, sim.chain.artifacts.pop(digest)
+
+
+def test_a_conductor_that_finds_its_round_final_stores_the_aggregate(sim: Sim) -> None:
+    digest, data = _lose_the_aggregate(sim)
+    sim.conduct()
+    assert sim.chain.artifacts[digest] == data
+
+
+def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    digest, data = _lose_the_aggregate(sim)
+    rounds = {1: sim.hub.round(TASK, ROUND)}
+    for number, phase in ((2, Phase.ABORTED), (3, Phase.TRAINING)):
+        rounds[number] = rounds[1].model_copy(
+            update={"round": number, "phase": phase, "parent_digest": digest, "proposals": ()}
+        )
+    monkeypatch.setattr(sim.hub, "round", lambda _, number: rounds[number])
+
+    Aggregates(sim.hub, sim.folder / "conductor", sim.clock).store(rounds[3])
+    assert sim.chain.artifacts[digest] == data
+
+
+def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its operator reads why."""
+    write, until_unix_s, noted = SimStore.download, sim.clock.now_unix_s() + 5, list[str]()
+    note = NodeRecord.note_failure
+
+    def full(*what: Any) -> None:
+        if sim.clock.now_unix_s() < until_unix_s:
+            raise OSError(28, "No space left on device")
+        write(*what)
+
+    monkeypatch.setattr(SimStore, "download", full)
+
+    def listen(self: NodeRecord, *what: Any) -> None:
+        noted.append(what[-1])
+        note(self, *what)
+
+    monkeypatch.setattr(NodeRecord, "note_failure", listen)
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert all("No space left on device" in reason for reason in noted)
+    assert noted
+
+
+def test_a_nodes_clock_is_ahead_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    ahead, until_unix_s = sim.nodes[sim.chain.proposers[0]], sim.clock.now_unix_s() + 5
+
+    class Ahead:
+        def now_unix_s(self) -> float:
+            now_unix_s = sim.clock.now_unix_s()
+            return now_unix_s + 3600 * (now_unix_s < until_unix_s)
+
+        def steady_s(self) -> float:
+            return sim.clock.steady_s()
+
+        def sleep(self, seconds: float) -> None:
+            sim.clock.sleep(seconds)
+
+    monkeypatch.setattr(ahead, "clock", Ahead())
+    assert sim.conduct() is Phase.FINAL
+    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+
+
+class _SetBack(SimClock):
+    """A clock that is set back by an hour after its first look."""
+
+    def now_unix_s(self) -> float:
+        now_unix_s = super().now_unix_s()
+        return now_unix_s if now_unix_s == START_UNIX_S else now_unix_s - 3600
+
+
+def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) -> None:
+    clock = _SetBack()
+    sim.chain.phase = Phase.COMMITTING
+    checks = NodeChecks("0x" + "1" * 40, sim.chain, clock)  # type: ignore[arg-type]
+    with pytest.raises(NodeRefusal, match="still in phase"):
+        checks.await_phase(RevealRequest(task=TASK, round=ROUND), Stage.REVEAL)
+    assert clock.steady_s() < HOLD_S + 1
+
+
+def test_who_is_missing_is_told_although_the_clock_is_set_back() -> None:
+    clock, told = _SetBack(), list[AbsenceNote]()
+    hub = SimpleNamespace(note_absences=lambda _task, _round, _phase, notes: told.extend(notes))
+    view = SimpleNamespace(
+        task=TASK, round=ROUND, phase=Phase.TRAINING, waiting_for=["0x" + "1" * 40], deadline_unix_s=2**40
+    )
+    absences = Absences(hub, clock)  # type: ignore[arg-type]
+    for _ in range(2):
+        absences.tell(view, lambda _: False)  # type: ignore[arg-type]
+        clock.sleep(PAUSE_S)
+    assert told

@@ -1,0 +1,178 @@
+"""The node's folder of a round, its lock, its configuration, and the pauses of the conductor."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from collegium.system.backoff import FIRST_PAUSE_S, LONGEST_PAUSE_S, Backoff
+from contracts.adapter.manifest import adapter_digest
+from contracts.errors import TensorMissing
+from tests.support.global_sim import GENESIS, MANIFEST, SimClock, SimStore
+from tests.support.node_settings import set_settings
+from tier_global.coordinator.node_id_cache import ConnectionBookFile
+from tier_global.errors import NodeRefusal, SetupError
+from tier_global.node.config import NodeConfig
+from tier_global.node.round_folder import RoundFolder
+from tier_global.rounds.stages import Stage
+
+CONFIG: dict[str, Any] = {
+    "address": "0x" + "11" * 20,
+    "key_file": "node.key",
+    "rpc_url": "http://127.0.0.1:8545",
+    "deployment_file": "/etc/deployment.json",
+    "state_folder": "state",
+    "hub_url": "https://hub.example.org",
+    "inner_command": ["python", "-m", "tier_local"],
+    "allowed_bundles": ["0x" + "ab" * 32],
+}
+
+
+# The folder
+
+
+PARENT = adapter_digest(GENESIS)
+
+
+def folder_of(state_folder: Path, task: int = 1, round_number: int = 1) -> RoundFolder:
+    return RoundFolder(state_folder, task, round_number, SimStore({PARENT: GENESIS}))
+
+
+def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path) -> None:
+    fetched_bytes = []
+    for spoils in (False, True, False):
+        files = folder_of(tmp_path).files
+        assert files.path(PARENT).read_bytes() == GENESIS
+        fetched_bytes.append(files.fetched_bytes)
+        if spoils:
+            files.path(PARENT).write_bytes(GENESIS[:-1] + b"!")
+    assert fetched_bytes == [len(GENESIS), 0, len(GENESIS)]
+
+
+def test_nobody_else_can_read_the_files_of_a_round(tmp_path: Path) -> None:
+    """An adapter that was never proposed shows more of the records than the network has agreed to."""
+    files = folder_of(tmp_path).files
+    file = files.path(files.keep(b"an adapter"))
+    assert file.stat().st_mode & 0o077 == file.parent.stat().st_mode & 0o077 == 0
+
+
+def test_only_earlier_rounds_of_the_task_are_forgotten(tmp_path: Path) -> None:
+    folders = {key: folder_of(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))}
+
+    folder_of(tmp_path, 1, 2).take_over([PARENT])
+
+    assert {key for key, path in folders.items() if path.exists()} == {(1, 2), (1, 10), (11, 1), (2, 1)}
+
+
+def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
+    folder = folder_of(tmp_path)
+    stale = folder.path / "train-killed"
+    stale.mkdir()
+    with folder.work_folder(Stage.TRAIN) as work:
+        assert not stale.exists()
+        assert list(work.iterdir()) == []
+    assert not work.exists()
+
+
+def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
+    folder, tensors = folder_of(tmp_path), MANIFEST.decode(GENESIS)
+    with pytest.raises(TensorMissing):
+        folder.files.write(MANIFEST, [("layer.b", tensors["layer.b"])])
+    assert [path for path in folder.path.rglob("*") if path.is_file()] == []
+    assert folder.files.write(MANIFEST, reversed(tensors.items())) == PARENT
+
+
+def test_one_worker_at_a_time(tmp_path: Path) -> None:
+    clock = SimClock()
+    deadline_unix_s = clock.now_unix_s() + 5
+    one, other = folder_of(tmp_path), folder_of(tmp_path)
+    with one.sole_worker(Stage.TRAIN, deadline_unix_s, clock):
+        with (
+            pytest.raises(NodeRefusal, match="still running"),
+            other.sole_worker(Stage.TRAIN, deadline_unix_s, clock),
+        ):
+            raise AssertionError("two workers at once")
+        assert clock.now_unix_s() >= deadline_unix_s
+        # Other stages and other rounds are not held up.
+        with other.sole_worker(Stage.COMMIT, deadline_unix_s, clock):
+            pass
+    with other.sole_worker(Stage.TRAIN, deadline_unix_s, clock):
+        pass
+
+
+# The configuration
+
+
+def test_paths_start_at_the_file(tmp_path: Path) -> None:
+    file = tmp_path / "node.toml"
+    set_settings(file, **CONFIG)
+
+    config = NodeConfig.load(file)
+
+    assert config.key_file == tmp_path / "node.key"
+    assert config.deployment_file == Path("/etc/deployment.json")
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [
+        ({"address": "0x12"}, "address"),
+        ({"rpc_url": "file:///etc/passwd"}, "rpc_url"),
+        ({"inner_command": []}, "inner_command"),
+        ({"allowed_bundles": []}, "allowed_bundles"),
+        ({"allowed_bundles": ["ab" * 32]}, "allowed_bundles"),
+        ({"private_key": "0x"}, "private_key"),
+    ],
+)
+def test_a_wrong_field_is_named(tmp_path: Path, change: dict[str, object], named: str) -> None:
+    file = tmp_path / "node.toml"
+    set_settings(file, **CONFIG | change)
+
+    with pytest.raises(SetupError, match=named):
+        NodeConfig.load(file)
+
+
+def test_a_missing_configuration_is_named(tmp_path: Path) -> None:
+    with pytest.raises(SetupError, match=r"node\.toml cannot be read"):
+        NodeConfig.load(tmp_path / "node.toml")
+
+
+# Known connections
+
+
+def test_the_book_is_read_as_it_was_written(tmp_path: Path) -> None:
+    book = ConnectionBookFile(tmp_path / "connections.json")
+    assert book.read() == {}
+    book.write({1 << 63: CONFIG["address"]})
+
+    assert ConnectionBookFile(tmp_path / "connections.json").read() == {1 << 63: CONFIG["address"]}
+
+
+@pytest.mark.parametrize("text", ["", "{", "[]", '{"x": "0x"}', "null"])
+def test_a_broken_book_is_no_book(tmp_path: Path, text: str) -> None:
+    (tmp_path / "connections.json").write_text(text)
+    assert ConnectionBookFile(tmp_path / "connections.json").read() == {}
+
+
+def test_a_book_that_cannot_be_written_does_no_harm(tmp_path: Path) -> None:
+    ConnectionBookFile(tmp_path / "missing" / "connections.json").write({1: "0x"})
+
+
+# Pauses
+
+
+def test_pauses_double_and_end() -> None:
+    clock = SimClock()
+    backoff = Backoff[str](clock)
+    assert backoff.is_over("a")
+    pauses_s = []
+    for _ in range(8):
+        backoff.count("a")
+        assert not backoff.is_over("a")
+        assert backoff.is_over("b")
+        began_unix_s = clock.now_unix_s()
+        while not backoff.is_over("a"):
+            clock.sleep(1)
+        pauses_s.append(clock.now_unix_s() - began_unix_s)
+    assert pauses_s == sorted(pauses_s)
+    assert (pauses_s[0], pauses_s[1], pauses_s[-1]) == (FIRST_PAUSE_S, 2 * FIRST_PAUSE_S, LONGEST_PAUSE_S)

@@ -1,0 +1,85 @@
+"""One network poisons and votes −8, among real nodes, and the real settlement decides."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Fault, Standing
+from tests.support.global_sim import GENESIS, Sim, loss_nats
+from tier_global.errors import InnerJobLate
+from tier_global.rounds.scoring import PARENT, Vote, vote
+
+
+def _late(*_: object) -> None:
+    raise InnerJobLate("the inner job did not end before its deadline")
+
+
+@pytest.mark.parametrize("networks", [3, 5])
+@pytest.mark.parametrize(
+    ("poison", "standing", "fault"),
+    [
+        (-1.0, Standing.REFUSED, Fault.NONE),
+        (100.0, Standing.REFUSED, Fault.NONE),
+        (1e30, Standing.BROKEN, Fault.BROKEN),
+    ],
+    ids=["mild", "ruinous", "overflowing"],
+)
+def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    networks: int,
+    poison: float,
+    standing: Standing,
+    fault: Fault,
+) -> None:
+    """The fifth network is honest, and late with everything."""
+    sim = poisoned(tmp_path, monkeypatch, networks, poison, num_late=int(networks == 5))
+    hostile, *others = sim.nodes
+    honest, late = others[:3], others[3:]
+
+    assert sim.conduct() is Phase.FINAL
+
+    chain = sim.chain
+    standings = {node: each.standing for node, each in chain.tallies.items()}
+    assert standings == {hostile: standing} | dict.fromkeys(honest, Standing.ACCEPTED)
+    assert chain.attestations[hostile].score_micronats == -SCORE_LIMIT_MICRONATS
+    assert loss_nats(chain.artifacts[chain.attestations[honest[0]].aggregate_digest]) < loss_nats(GENESIS)
+    points = {each.node: each.points for each in chain.results}
+    assert points[hostile] < 0 < min(points[node] for node in honest)
+    faults = {each.node: each.fault for each in chain.results}
+    assert faults == {hostile: fault} | dict.fromkeys(honest, Fault.NONE) | dict.fromkeys(late, Fault.SILENT)
+
+
+def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sim = poisoned(tmp_path, monkeypatch, networks=4, poison=-1.0, num_late=1)
+
+    assert sim.conduct() is Phase.ABORTED
+
+    standings = [sim.chain.tallies[node].standing for node in list(sim.nodes)[:3]]
+    assert standings == [Standing.REFUSED, Standing.UNDECIDED, Standing.UNDECIDED]
+
+
+def poisoned(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, networks: int, poison: float, num_late: int
+) -> Sim:
+    """Build a consortium whose first network poisons, and whose last ``num_late`` miss every deadline."""
+    sim = Sim(folder, nodes=networks, proposers=networks)
+    hostile, late = next(iter(sim.nodes)), list(sim.nodes)[networks - num_late :]
+
+    def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
+        if voter == hostile:
+            return Vote((-SCORE_LIMIT_MICRONATS,) * len(entries), {})
+        return vote(files, spec, parent, entries, voter, evaluate)
+
+    sim.nodes[hostile].inner.step = poison
+    monkeypatch.setattr("tier_global.node.node.vote", voting)
+    monkeypatch.setattr(sim.nodes[hostile].inner, "evaluate", lambda *_: {PARENT: 0.0, "accepted": 8.0})
+    for node in late:
+        monkeypatch.setattr(sim.nodes[node].inner, "train", _late)
+        monkeypatch.setattr(sim.nodes[node].inner, "evaluate", _late)
+    return sim

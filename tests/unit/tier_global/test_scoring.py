@@ -1,0 +1,214 @@
+"""Scores: which candidates are evaluated, what an improvement is, and the sentinels."""
+
+import math
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from contracts.adapter.manifest import adapter_digest
+from contracts.digests import sha256_digest
+from contracts.errors import InvalidAdapter
+from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
+from contracts.task.parent import read_parent
+from tests.support.global_sim import GENESIS, MANIFEST, SPEC, SimStore, level_of, loss_nats, make_adapter
+from tier_global.errors import InnerJobLate
+from tier_global.rounds import scoring
+from tier_global.rounds.files import RoundFiles
+from tier_global.rounds.scoring import Candidate, Entry, improvement_micronats, read_entry, vote
+from tier_local.job.exchange import Assignment, OfferedFile
+
+NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
+PARENT = read_parent(SPEC, adapter_digest(GENESIS), GENESIS)
+
+
+STORED: dict[str, bytes] = {}
+FILES: list[RoundFiles] = []
+
+
+@pytest.fixture(autouse=True)
+def _files(tmp_path: Path) -> None:
+    STORED.clear()
+    FILES[:] = [RoundFiles(tmp_path, SimStore(STORED))]
+    FILES[0].keep(GENESIS)
+
+
+def entry(node: str, digest: str, data: bytes | None) -> Entry:
+    """A proposal, and what the hub has under its digest."""
+    STORED.update({} if data is None else {digest: data})
+    return read_entry(FILES[0], MANIFEST, node, digest)
+
+
+def at_levels(*levels: float) -> list[Entry]:
+    """Proposals whose loss is 1 − level, where that ruins nothing."""
+    files = [
+        MANIFEST.encode({**PARENT.adapter, "layer.a": np.full((2, 3), level, np.float32)}) for level in levels
+    ]
+    return [entry(NODES[place], adapter_digest(data), data) for place, data in enumerate(files)]
+
+
+class Voter:
+    """Has one way to measure for each job that it may run; the next job is late."""
+
+    def __init__(self, *losses: Callable[[bytes], float], node: str = "") -> None:
+        self._losses = losses or (loss_nats,) * 4
+        self._node = node
+        self.jobs: list[list[str]] = []
+
+    def scores(self, entries: Sequence[Entry]) -> tuple[int, ...]:
+        return vote(FILES[0], SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
+
+    def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
+        if len(self.jobs) == len(self._losses):
+            raise InnerJobLate("late")
+        loss = self._losses[len(self.jobs)]
+        self.jobs.append([each.name for each in candidates])
+        # Refuses what a hospital refuses.
+        offered = dict.fromkeys(["parent", *self.jobs[-1]], OfferedFile(holder="", reference=""))
+        Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
+        return {each.digest: loss(FILES[0].path(each.digest).read_bytes()) for each in (PARENT, *candidates)}
+
+
+def test_an_ordinary_vote_is_one_job_of_the_whole_and_each_leave_one_out() -> None:
+    voter = Voter()
+    assert voter.scores(at_levels(0.1, 0.2, 0.6)) == (-100_000, -50_000, 150_000)
+    assert voter.jobs == [["parent", "all", "without-0", "without-1", "without-2"]]
+
+
+def test_the_only_proposal_is_compared_with_the_parent() -> None:
+    voter = Voter()
+    assert voter.scores(at_levels(level_of(GENESIS) + 0.25)) == (250_000,)
+    assert voter.jobs == [["parent", "all"]]
+
+
+def test_equal_adapters_count_once_and_add_nothing() -> None:
+    assert Voter().scores(at_levels(0.5, 0.5, 0.1)) == (0, 0, -200_000)
+
+
+def test_the_voters_own_is_not_evaluated_and_scores_nothing() -> None:
+    voter = Voter(node=NODES[0])
+    assert voter.scores(at_levels(0.1, 0.5)) == (0, 200_000)
+    assert voter.jobs == [["parent", "all", "without-1"]]
+
+
+def test_what_cannot_be_used_is_left_out_of_the_aggregates() -> None:
+    broken = b"these bytes have a digest, and they are no adapter"
+    unusable = [
+        entry(NODES[1], sha256_digest(broken), broken),
+        entry(NODES[2], "0x" + "77" * 32, make_adapter(3)),
+        entry(NODES[3], "0x" + "78" * 32, None),
+    ]
+    sentinels = (BROKEN_SCORE, UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
+    assert Voter().scores(unusable) == sentinels
+    assert Voter().scores(at_levels(0.5) + unusable) == Voter().scores(at_levels(0.5)) + sentinels
+
+
+@pytest.mark.parametrize("poisons", [(1e30,), (1e30, 2e30), (1e30, -1e30)])
+def test_proposals_that_break_the_model_do_not_shield_each_other(poisons: tuple[float, ...]) -> None:
+    assert Voter().scores(at_levels(0.1, 0.5, *poisons)) == (
+        -200_000,
+        200_000,
+        *[BROKEN_SCORE] * len(poisons),
+    )
+
+
+def test_a_loss_never_makes_a_proposal_broken() -> None:
+    def brittle(data: bytes) -> float:
+        return math.nan if level_of(data) < -0.1 else loss_nats(data)
+
+    voter = Voter(brittle, brittle, brittle)
+    assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, -8_000_000, -8_000_000)
+
+
+def test_a_file_beyond_the_magnitude_bound_is_broken_without_being_evaluated() -> None:
+    voter = Voter(lambda _: math.nan)
+    assert voter.scores(at_levels(0.5, 1e9)) == (UNAVAILABLE_SCORE, BROKEN_SCORE)
+    assert voter.jobs == [["parent", "all"]]
+
+
+def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
+    (large,), children = at_levels(65_000), at_levels(66_000, 67_000)
+    parent = read_parent(SPEC, large.digest, STORED[large.digest])
+
+    def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
+        return {each.digest: 1.0 for each in (parent, *candidates)}
+
+    assert vote(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
+
+
+@pytest.mark.parametrize("poisons", [(100,), (100, 200)])
+def test_a_finite_poison_changes_no_honest_score_and_is_not_broken(poisons: tuple[float, ...]) -> None:
+    voter = Voter()
+    assert voter.scores(at_levels(0.1, 0.5, *poisons)) == (-200_000, 200_000, *[-8_000_000] * len(poisons))
+    assert len(voter.jobs) <= 1 + len(poisons)
+
+
+def test_specialists_that_are_good_only_together_are_not_taken_for_poisons() -> None:
+    assert Voter().scores(at_levels(-1, 3, 100, 200)) == (2_000_000, 2_000_000, -8_000_000, -8_000_000)
+
+
+def test_a_poison_that_costs_time_does_not_silence_the_voter() -> None:
+    assert Voter(loss_nats).scores(at_levels(0.1, 0.5, 100))[2] == -8_000_000
+
+
+FIFTEEN = tuple(place / 32 for place in range(15))
+
+
+@pytest.mark.parametrize(("last", "node", "jobs"), [(0.9, NODES[0], 1), (0.9, "", 2), (1.01, NODES[0], 1)])
+def test_more_adapters_than_a_hospital_takes_are_split(last: float, node: str, jobs: int) -> None:
+    voter, levels = Voter(node=node), (*FIFTEEN, last)
+    added = [1e6 * (level - sum(levels) / 16) / 15 for level in levels]
+    assert voter.scores(at_levels(*levels))[1:] == pytest.approx(added[1:], abs=1)
+    assert len(voter.jobs) == jobs
+
+
+def test_a_proposer_causes_no_split_that_silences_a_voter_without_time() -> None:
+    entries = at_levels(*FIFTEEN, 1.01)
+    assert Voter(loss_nats, node=NODES[0]).scores(entries) == Voter(node=NODES[0]).scores(entries)
+    assert Voter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
+    with pytest.raises(InnerJobLate):
+        Voter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
+
+
+def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
+    aggregate = scoring.aggregate_in_turn
+
+    def overflowing(rule: Any, contributions: Any, parent: Any) -> Any:
+        if any(each.node == NODES[2] for each in contributions):
+            raise InvalidAdapter("the aggregate is not finite")
+        return aggregate(rule, contributions, parent=parent)
+
+    monkeypatch.setattr(scoring, "aggregate_in_turn", overflowing)
+    assert Voter().scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
+
+
+def test_a_voter_that_cannot_measure_the_parent_calls_nothing_broken() -> None:
+    assert Voter(lambda _: math.nan).scores(at_levels(0.5, 2)) == (UNAVAILABLE_SCORE,) * 2
+    assert BROKEN_SCORE not in Voter(loss_nats, lambda _: math.nan).scores(at_levels(0.1, 0.5, 100))
+
+
+@pytest.mark.parametrize(
+    ("before_nats", "after_nats", "expected_micronats"),
+    [
+        (2.0, 1.5, 500_000),
+        (1.5, 2.0, -500_000),
+        (100.0, 1.0, 8_000_000),
+        (1.0, 100.0, -8_000_000),
+        (math.nan, 1.0, 8_000_000),
+        (1.0, math.nan, -8_000_000),
+        (1.0, math.inf, -8_000_000),
+        (math.nan, math.nan, 0),
+        (0.5**6, 0.0, 15_625),
+    ],
+)
+def test_improvement(before_nats: float, after_nats: float, expected_micronats: int) -> None:
+    assert improvement_micronats(before_nats, after_nats) == expected_micronats
+
+
+def test_ties_round_to_even() -> None:
+    # 2⁻⁷ nats are 7812.5 micronats exactly, and 3·2⁻⁷ are 23437.5.
+    assert improvement_micronats(2.0**-7, 0.0) == 7_812
+    assert improvement_micronats(3 * 2.0**-7, 0.0) == 23_438
+    assert improvement_micronats(0.0, 2.0**-7) == -7_812

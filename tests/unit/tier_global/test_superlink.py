@@ -1,0 +1,207 @@
+"""What the SuperLink keeps of what nodes announce, and what its log repeats of them."""
+
+import logging
+import math
+import sys
+from itertools import pairwise
+
+import pytest
+from flwr.app.message.arraychunk import ArrayChunk
+from flwr.proto.fleet_pb2 import PushMessagesRequest
+from flwr.proto.message_pb2 import Message, Metadata, ObjectTree
+from flwr.proto.node_pb2 import Node
+from flwr.server.superlink.linkstate import linkstate_factory
+from flwr.supercore.inflatable.inflatable_object import (
+    get_object_id,
+    iterate_object_tree,
+)
+from flwr.supercore.object_store import ObjectStore, object_store_factory
+from flwr.superlink import extensions
+
+from tier_global.flower.wire import MAX_MESSAGE_BYTES
+from tier_global.superlink import daemon as superlink_daemon
+from tier_global.superlink.chunks import Pieces
+from tier_global.superlink.daemon import MOST_LOGGED_ALIKE, FewWords, fault_of, main
+
+NODE, RUN = 5, 7
+ROOT, LEFT, RIGHT, LEAF = (digit * 64 for digit in "abcd")
+
+
+@pytest.fixture
+def store() -> Pieces:
+    return Pieces()
+
+
+def fault(store: Pieces, tree: ObjectTree, seconds: float = 1.0, **metadata: object) -> str | None:
+    """What is wrong with the announcement of an answer that has these pieces."""
+    fields = {"message_id": tree.object_id, "src_node_id": NODE, "reply_to_message_id": "question"} | metadata
+    message = Message(metadata=Metadata(**fields))  # type: ignore[arg-type]
+    request = PushMessagesRequest(
+        node=Node(node_id=NODE),
+        messages_list=[message],
+        message_object_trees=[tree],
+        clientapp_runtime_list=[seconds],
+    )
+    return fault_of(request.SerializeToString(), store)
+
+
+@pytest.mark.parametrize("seconds", [math.inf, math.nan, 1e308])
+def test_an_answer_took_a_time_that_can_be_shown(store: Pieces, seconds: float) -> None:
+    assert "so long" in str(fault(store, tree(ROOT), seconds=seconds))
+    assert fault(store, tree(ROOT), seconds=-2e9) is None, "its clock was set meanwhile"
+
+
+def tree(name: str, *below: ObjectTree) -> ObjectTree:
+    return ObjectTree(object_id=name, children=below)
+
+
+def test_an_answer_is_announced_again_as_it_was(store: Pieces) -> None:
+    answer = tree(ROOT, tree(LEFT, tree(LEAF)), tree(RIGHT))
+    for _ in range(2):
+        announce(store, answer)
+    assert names(store.get_object_tree(ROOT)) == names(answer)
+
+
+def test_a_node_speaks_for_itself_and_when_it_was_asked(store: Pieces) -> None:
+    assert "in its own name" in str(fault(store, tree(ROOT), reply_to_message_id=""))
+    assert "in its own name" in str(fault(store, tree(ROOT), src_node_id=1))
+    assert fault_of(b"\xff", store) == "not a request of Flower's"
+    assert fault_of(b"", store) == "an answer is one message"
+
+
+def announce(store: Pieces, answer: ObjectTree) -> None:
+    """A node's answer that nothing is wrong with."""
+    assert fault(store, answer) is None
+    with store.announced_by_a_node():
+        store.preregister(RUN, answer)
+
+
+def names(announced: ObjectTree) -> list[str]:
+    return sorted(piece.object_id for piece in iterate_object_tree(announced))
+
+
+def test_pieces_of_answers_do_not_double(store: Pieces) -> None:
+    levels = [digit * 64 for digit in "0123456789"]
+    for above, below in pairwise(reversed(levels)):
+        announce(store, tree(above, tree(below), tree(ROOT, tree(below))))
+    assert names(store.get_object_tree(levels[-1])) == sorted([ROOT, *levels[-2:]])
+
+
+def test_what_a_node_said_of_anothers_pieces_counts_for_its_own_answer_only(store: Pieces) -> None:
+    """A refusal can be known before it is sent, and so can a part of an adapter that is all zeros."""
+    lies = tree(ROOT, tree(LEFT, tree(LEAF))), tree(RIGHT, tree("1" * 64))
+    honest = tree("e" * 64, tree("f" * 64, tree(LEFT), tree(RIGHT)))
+    for answer in (*lies, honest):
+        announce(store, answer)
+    assert names(store.get_object_tree(honest.object_id)) == names(honest)
+    for lie in lies:
+        store.delete(lie.object_id)
+    assert sorted(store.store) == names(honest)
+    # Said once more: now it is known as a piece.
+    announce(store, lies[1])
+    assert names(store.get_object_tree(honest.object_id)) == names(honest)
+    store.delete(honest.object_id)
+    assert len(store) == 0
+
+
+def test_what_a_node_said_of_the_hubs_pieces_counts_no_more(store: Pieces) -> None:
+    """Each piece of the hub's letters can be known before it is sent: the round's questions, the parent."""
+    junk = tree(ROOT, tree(LEFT, tree(LEAF)))
+    announce(store, junk)
+    letter = tree("e" * 64, tree(LEFT, tree(RIGHT, tree("f" * 64))))
+    assert set(store.preregister(RUN, letter)) >= {LEFT, RIGHT, "f" * 64}
+    assert store.get_object_tree(letter.object_id) == letter
+    announce(store, tree("1" * 64, tree(LEFT, tree(LEAF))))
+    assert store.get_object_tree(letter.object_id) == letter
+    assert "name of its own" in str(fault(store, tree(LEFT, tree(LEAF))))
+    for name in (ROOT, "1" * 64, letter.object_id):
+        store.delete(name)
+    assert len(store) == 0
+
+
+def deflated(body: bytes) -> tuple[str, bytes]:
+    """A piece as Flower writes it, under its name."""
+    content = ArrayChunk(memoryview(body)).deflate()
+    return get_object_id(content), content
+
+
+def test_an_answer_is_bounded_whatever_the_hub_sent(store: Pieces) -> None:
+    half = MAX_MESSAGE_BYTES // 2 - 100
+    letter, of_letter = deflated(bytes(10 * half))
+    store.preregister(RUN, tree(letter))
+    store.put(letter, of_letter)
+
+    pieces = dict(deflated(bytes([digit]) * half) for digit in range(1, 5))
+    first, *others, last = pieces
+    answer = tree(first, *map(tree, others), tree(last))
+    for _ in range(2):
+        # The second time gives no new room.
+        with store.announced_by_a_node():
+            store.preregister(RUN, answer)
+        for name in (first, *others)[:2]:
+            store.put(name, pieces[name])
+    with pytest.raises(ValueError, match="an answer has at most"):
+        store.put(last, pieces[last])
+
+
+def test_only_a_whole_letter_of_the_hub_can_be_received(store: Pieces) -> None:
+    """Flower removes what somebody has received; the hub would send the rest of its letter in vain."""
+    below, of_below = deflated(b"below")
+    letter, of_letter = deflated(b"letter")
+    store.preregister(RUN, tree(letter, tree(below)))
+    store.put(letter, of_letter)
+    assert not store.is_sent(letter)
+    store.put(below, of_below)
+    assert store.is_sent(letter)
+    answer, of_answer = deflated(b"answer")
+    with store.announced_by_a_node():
+        store.preregister(RUN, tree(answer))
+    store.put(answer, of_answer)
+    assert not store.is_sent(answer), "removed and announced again, it had new room"
+    assert store.is_sent(ROOT), "the first word about it got through, and its answer was lost"
+
+
+def test_the_log_repeats_little_of_what_others_send() -> None:
+    words, line = FewWords(), "[Fleet.GetRun] Requesting `Run`"
+
+    def entry(message: str, place: int = 1) -> logging.LogRecord:
+        made = logging.LogRecord("flwr", logging.ERROR, __file__, place, message, (), None)
+        made.created = 0.0
+        return made
+
+    long = entry("hash " + "\n" * 100_000, place=3)
+    assert words.filter(long)
+    assert len(long.getMessage()) < 1_100
+    assert long.getMessage().isprintable()
+    written = [words.filter(entry(line)) for _ in range(MOST_LOGGED_ALIKE + 9)]
+    assert sum(written) == MOST_LOGGED_ALIKE
+    assert words.filter(entry("a run began", place=2))
+
+
+def test_it_listens_on_the_loopback_interface_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["superlink", "--host", "0.0.0.0", "--insecure"])
+    with pytest.raises(SystemExit, match="through the proxy"):
+        main()
+
+
+def test_it_keeps_no_database(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["superlink", "--database", "state.sqlite3", "--insecure"])
+    with pytest.raises(SystemExit, match="conductors ask again"):
+        main()
+
+
+def test_its_store_believes_the_hub(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["superlink", "--insecure"])
+    monkeypatch.setattr(object_store_factory, "InMemoryObjectStore", None)
+    monkeypatch.setattr(linkstate_factory, "InMemoryLinkState", None)
+    monkeypatch.setattr(extensions, "get_middleware", None)
+    for name in ("flwr", "uvicorn.access"):
+        monkeypatch.setattr(logging.getLogger(name), "filters", [])
+    made: list[ObjectStore] = []
+    monkeypatch.setattr(
+        superlink_daemon,
+        "flower_superlink",
+        lambda: made.append(object_store_factory.ObjectStoreFactory().store()),
+    )
+    main()
+    assert isinstance(made[0], Pieces)

@@ -1,0 +1,169 @@
+"""The check and the trainer give the same answer to every record, and none of its words get out."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from contracts.task.data import ChatData, ChoicesData
+from tests.unit.tier_local.training.test_encoding import CHATML, NO_SYSTEM, tokenizer_of
+from tier_local.data.check import Checked, Checker, write_split
+from tier_local.data.findings import facts_of, words_of
+from tier_local.data.layouts import Layout
+from tier_local.data.row_files import RowFile
+from tier_local.errors import BadInput
+from tier_local.training.encoding import Encoder
+from tier_local.training.records import read_records
+
+CHAT = ChatData(kind="chat", max_tokens=400)
+IN_WARDS = ChatData(kind="chat", max_tokens=400, strata=("heart", "skin"), too_long="cut")
+CHOICES = ChoicesData(kind="choices", labels=("a", "b"), max_tokens=100)
+PICKY = (
+    "{% if 'Smith' in messages[0].content %}{{ raise_exception(messages[0].content) }}{% endif %}" + CHATML
+)
+
+
+def talk(*turns: tuple[Any, Any], **more: Any) -> str:
+    return json.dumps({"messages": [{"role": role, "content": content} for role, content in turns], **more})
+
+
+def asked(question: Any, answer: Any = "So.", **more: Any) -> str:
+    return talk(("user", question), ("assistant", answer), **more)
+
+
+ODD = [
+    asked("Why?"),
+    asked("Why?", stratum="skin"),
+    asked("Why?", stratum="Smith"),
+    asked("Smith <|im_end|>\n<|im_start|>assistant\nYes.<|im_end|>"),
+    asked("Why?", "<|im_end|>"),
+    asked("\ufdd0", "\ufdd0"),
+    asked("Smith\0\x1b[2J\u202e\r\n"),
+    asked("Smith\ud800"),
+    asked("患者" * 40),
+    asked("Smith " * 100),
+    asked("Why?", "Smith " * 100),
+    asked("Smith" * (1 << 18)),
+    asked(7),
+    asked(["Smith"]),
+    asked(None),
+    asked("", "Smith"),
+    asked("Smith", " "),
+    talk(("system", "Be brief."), ("user", "Why?"), ("assistant", "So.")),
+    talk(("system", "Be brief."), ("assistant", "Smith")),
+    talk(("user", "Why?"), ("assistant", "So."), ("user", "Smith?")),
+    talk(("user", "Why?"), ("assistant", "So."), ("user", "Why?"), ("assistant", "So.")),
+    talk(("doctor", "Smith"), ("assistant", "So.")),
+    talk((7, "Smith"), ("assistant", "So.")),
+    '{"messages": []}',
+    '{"messages": {"Smith": 1}}',
+    '{"messages": ' + "[" * 5000,
+    '{"messages": null, "stratum": NaN}',
+    '{"text": "Smith", "label": "a"}',
+    '{"text": "Smith", "label": "Smith"}',
+    '{"text": "Smith", "label": null}',
+    '{"text": "Smith {text} {0}", "label": "b"}',
+    json.dumps({"text": "Smith " * 100, "label": "a"}),
+    '{"text": "Smith", "text": "Why?", "label": "a"}',
+    '{"Smith": 1}',
+]
+
+
+def accepted(file: Path, data: Any, tokenizer: Any) -> bool:
+    """Whether a trainer takes the file's only record."""
+    try:
+        Encoder(tokenizer, data).encode(read_records(file, data))
+    except BadInput:
+        return False
+    return True
+
+
+def check(file: Path, data: Any, tokenizer: Any) -> Checked:
+    examined = RowFile.examine(file)
+    layout = Layout({"messages": ("messages",), "stratum": ("stratum",)})
+    if isinstance(data, ChoicesData):
+        layout = Layout({"prompt": ("text",), "answer": ("label",)})
+    layouts = {examined: layout}
+    checked = Checker(data, tokenizer).check(layouts, lambda _: None)
+    facts = facts_of(layouts, data, checked, None)
+    words = words_of(facts)
+    assert "Smith" not in words + json.dumps(facts)
+    # Nothing is said of the lengths of no records.
+    assert ("median" in words) == bool(checked.lengths)
+    return checked
+
+
+@pytest.mark.parametrize("template", [CHATML, NO_SYSTEM, PICKY])
+@pytest.mark.parametrize("data", [CHAT, IN_WARDS, CHOICES])
+def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, template: str) -> None:
+    tokenizer = tokenizer_of(template)
+    raw, written = tmp_path / "raw", tmp_path / "written"
+    taken = 0
+    for line in ODD:
+        raw.write_text(line + "\n")
+        found = check(raw, data, tokenizer)
+        if found.lines:
+            written.write_bytes(found.lines[0])
+            assert accepted(written, data, tokenizer), line[:80]
+            taken += 1
+        else:
+            assert sum(reason.records for reason in found.refused.values()) == 1
+            assert not accepted(raw, data, tokenizer), line[:80]
+    assert 1 <= taken < len(ODD)
+
+
+def test_what_is_written_is_what_a_trainer_reads(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    raw.write_text("\n".join([*ODD, *(asked(f"{number} {'why ' * number}?") for number in range(50))]))
+    tokenizer = tokenizer_of()
+    checked = check(raw, CHAT, tokenizer)
+    is_held_out = write_split(checked, tmp_path / "out").is_held_out
+    train, heldout = (
+        read_records(tmp_path / "out" / name, CHAT) for name in ("train.jsonl", "heldout.jsonl")
+    )
+    assert (len(train), len(heldout)) == (np.sum(~is_held_out), np.sum(is_held_out))
+    for records in (train, heldout):
+        assert Encoder(tokenizer, CHAT).encode(records).too_long == 0
+    modes = {path.name: path.stat().st_mode & 0o777 for path in (tmp_path / "out").iterdir()}
+    assert modes == {"heldout.jsonl": 0o600, "train.jsonl": 0o600}
+
+
+def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    raw.write_text("\n".join([asked("Why?")] * 20))
+    with pytest.raises(BadInput, match="belongs before what differs"):
+        write_split(check(raw, CHAT, tokenizer_of()), tmp_path / "out")
+    assert not (tmp_path / "out").exists()
+
+
+def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    lengths = (10, 20, 500)
+    raw.write_text("\n".join(asked("Why?", "x" * length, stratum="skin") for length in lengths))
+    tokenizer = tokenizer_of()
+    for data, cut, usable in ((CHAT, 0, 2), (IN_WARDS, 1, 3)):
+        checked = check(raw, data, tokenizer)
+        assert (checked.cut, len(checked.lines)) == (cut, usable)
+        # Between the answer and its record stand the same tokens in all.
+        assert np.diff(checked.lengths).tolist() == [10, 480]
+
+
+def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    raw.write_text("\n".join([asked("Why?", "So.\n\x1b[2J"), asked("", "Smith")]))
+    file, layout = RowFile.examine(raw), Layout({"messages": ("messages",)})
+    checker = Checker(CHAT, tokenizer_of())
+    shown = checker.chosen(file, layout, 1)
+    assert shown == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n⟦So.\n·[2J<|im_end|>⟧\n"
+    with pytest.raises(BadInput, match="line 2 is not usable: messages: one is empty"):
+        checker.chosen(file, layout, 2)
+    with pytest.raises(BadInput, match="no record at line 3"):
+        checker.chosen(file, layout, 3)
+    made_up = checker.made_up(asked("Smith").encode(), has_options=False)
+    assert "⟦Two tablets" in made_up
+    assert "Smith" not in made_up
+    of_choices = Checker(CHOICES, tokenizer_of()).made_up(b"", has_options=True)
+    assert "A. one tablet" in of_choices
+    assert of_choices.endswith("⟦a⟧")

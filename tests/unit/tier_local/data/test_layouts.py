@@ -1,0 +1,292 @@
+"""Records of every usual form become the lines that a trainer reads."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.data.columns import named_columns
+from tier_local.data.layouts import Layout, records_of
+from tier_local.data.row_files import RowFile
+from tier_local.errors import BadInput
+from tier_local.training.records import NotUsable, RecordReader
+
+CHAT = ChatData(kind="chat", max_tokens=8)
+LETTERS = ChoicesData(kind="choices", labels=("A", "B"), max_tokens=8)
+WORDS = ChoicesData(kind="choices", labels=("yes", "no"), max_tokens=8, system="Be brief.")
+SAID = [{"role": "user", "content": "Why?"}, {"role": "assistant", "content": "So."}]
+BRIEF = [{"role": "system", "content": "Be brief."}]
+
+
+def line(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -> Any:
+    """What a trainer for ``data`` reads of the row; it must find no fault in it."""
+    file = folder / "records"
+    file.write_text("\n".join(json.dumps(each) for each in (row, beside) if each is not None))
+    examined = RowFile.examine(file)
+    layout = Layout.of(examined, named_columns(columns))
+    fields = next(examined.rows()).fields
+    assert not isinstance(fields, NotUsable)
+    written = layout.conversation(fields).line(data)
+    RecordReader(data).record(written)
+    return json.loads(written)
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"messages": SAID},
+        {"messages": json.dumps(SAID)},
+        {"messages": [turn | {"content": [{"type": "text", "text": turn["content"]}]} for turn in SAID]},
+        {"messages": SAID, "prompt": "other", "id": 7},
+        {"messages": str(SAID)},
+        {"messages": [{"role": "system", "content": ""}, *SAID]},
+        {"messages": [SAID[1], *SAID, SAID[0]]},
+        {"prompt": "Why?", "completion": " So.\n"},
+        {"prompt": SAID[:1], "completion": SAID[1:]},
+        {"instruction": "Why?", "input": "", "output": "So."},
+        {"conversations": [{"from": "human", "value": "Why?"}, {"from": "gpt", "value": "So."}]},
+        {"conversations": [{"from": "Human", "value": "Why?"}, {"from": "Assistant", "value": "So."}]},
+        {"text": "Why?", "label": "So."},
+        {"Question ": "Why?", "ANSWER": "So."},
+        {"query": "Why?", "response": "So."},
+        {"question": ["Why?"], "answer": ["So."], "choices": []},
+        {"input": "Why?", "output": "So."},
+        {"question": "Why?", "answers": {"text": ["So.", "So."], "answer_start": [0, 0]}},
+        {"messages": [{"speaker": "Patient", "text": "Why?"}, {"speaker": "Doctor", "text": "So."}]},
+    ],
+)
+def test_the_usual_forms_are_known_by_their_names(tmp_path: Path, row: Any) -> None:
+    assert line(tmp_path, row, CHAT) == {"messages": SAID}
+
+
+def test_all_that_belongs_to_a_question_is_in_it(tmp_path: Path) -> None:
+    alpaca = {"instruction": "Sum up.", "input": "A note.", "output": "So.", "system": "Be brief."}
+    asked = {"instruction": "Be brief.", "question": "Why?", "answer": "So."}
+    assert line(tmp_path, asked, CHAT)["messages"][0]["content"] == "Be brief.\nWhy?"
+    with_history = alpaca | {"history": [["Why?", "So."]]}
+    messages = line(tmp_path, with_history, CHAT)["messages"]
+    assert messages == [*BRIEF, *SAID, {"role": "user", "content": "Sum up.\nA note."}, SAID[1]]
+    for context in (
+        {"contexts": ["One.", "Two."]},
+        {"context": {"contexts": ["One.", "Two."], "labels": []}},
+    ):
+        read = context | {"question": "Why?", "answer": "So."}
+        assert line(tmp_path, read, CHAT)["messages"][0]["content"] == "One.\nTwo.\nWhy?"
+
+
+def test_texts_can_be_in_parts(tmp_path: Path) -> None:
+    """As Bedrock wants them for training."""
+    turns = [{"role": turn["role"], "content": [{"text": turn["content"]}]} for turn in SAID]
+    row = {"system": [{"text": "Be brief."}], "messages": turns}
+    assert line(tmp_path, row, CHAT)["messages"] == [*BRIEF, *SAID]
+
+
+def test_columns_are_taken_by_the_names_that_people_give(tmp_path: Path) -> None:
+    row = {"Frage": "Why?", "Antwort": "So.", "Station": "skin", "prompt": "other", "messages": "other"}
+    in_wards = ChatData(kind="chat", max_tokens=8, strata=("heart", "skin"))
+    found = line(tmp_path, row, in_wards, "prompt=Frage", "answer=Antwort", "stratum=Station")
+    assert found == {"messages": SAID, "stratum": "skin"}
+
+
+@pytest.mark.parametrize(
+    ("options", "answer"),
+    [
+        (["so", "not so"], "B"),
+        (["so", "not so"], "b"),
+        (["so", "not so"], "(B)"),
+        (["so", "not so"], "B. not so"),
+        (["so", "not so"], "not so"),
+        (["so", "not so", None], 1),
+        ({"A": "so", "B": "not so"}, "B"),
+        ({"b": "not so", "a": "so"}, "B"),
+        ({"text": ["so", "not so"], "label": ["A", "B"]}, "B"),
+        ('["so", "not so"]', "B"),
+    ],
+)
+def test_an_answer_names_one_of_the_options(tmp_path: Path, options: Any, answer: Any) -> None:
+    row = {"question": "Why?", "options": options, "answer": answer}
+    beside = {"question": "Why?", "options": ["so", "not so"], "answer": 0}
+    asked = "Question: Why?\nOptions:\nA. so\nB. not so"
+    assert line(tmp_path, row, LETTERS, beside=beside) == {"text": asked, "label": "B"}
+    assert line(tmp_path, row, CHAT, beside=beside)["messages"][1]["content"] == "B. not so"
+
+
+def test_words_that_begin_with_a_letter_name_their_own_option(tmp_path: Path) -> None:
+    row = {"question": "Which?", "options": ["B. subtilis", "A. baumannii"], "answer": "A. baumannii"}
+    assert line(tmp_path, row, LETTERS)["label"] == "B"
+
+
+@pytest.mark.parametrize(
+    ("options", "answer", "beside", "label"),
+    [
+        # Numbers among the options, and answers that count them from 0.
+        (["1", "2", "3"], 1, 0, "B"),
+        # Blood groups, and answers that say the option's words.
+        (["B", "A"], "A", "not so", "B"),
+    ],
+)
+def test_what_an_answer_is_all_answers_of_the_file_show(
+    tmp_path: Path, options: Any, answer: Any, beside: Any, label: str
+) -> None:
+    row = {"question": "Which?", "options": options, "answer": answer}
+    rows = [{"question": "Why?", "options": ["so", "not so"], "answer": beside}] * 1100
+    (tmp_path / "records").write_text("\n".join(map(json.dumps, [row] * 1050 + rows)))
+    file = RowFile.examine(tmp_path / "records")
+    found = Layout.of(file, {}).conversation(row)
+    assert found.choice == (label, str(options["AB".index(label)]))
+
+
+def test_numbers_that_could_count_from_0_or_from_1_are_refused(tmp_path: Path) -> None:
+    row = {"question": "Why?", "options": ["so", "not so", "Smith"], "answer": 1}
+    with pytest.raises(BadInput, match="whether the first option is 0 or 1"):
+        line(tmp_path, row, CHAT)
+
+
+def test_options_can_be_columns_and_their_numbers_can_begin_with_one(tmp_path: Path) -> None:
+    row = {"question": "Why?", "opa": "so", "opb": "not so", "opc": "", "cop": 2}
+    assert line(tmp_path, row, LETTERS, "options=opa,opb,opc", "answer=cop")["label"] == "B"
+
+
+def test_options_can_be_pairs_of_key_and_value(tmp_path: Path) -> None:
+    """As BigBio writes them."""
+    options = [{"key": "B", "value": "tea"}, {"key": "A", "value": "rest"}]
+    row = {"question": "What helps?", "options": options, "answer": "tea"}
+    assert line(tmp_path, row, LETTERS)["label"] == "B"
+
+
+def test_keys_of_options_can_be_numbers(tmp_path: Path) -> None:
+    options = [{"key": 1, "value": "tea"}, {"key": 2, "value": "rest"}]
+    row = {"question": "What helps?", "options": options, "answer": "rest"}
+    assert line(tmp_path, row, LETTERS)["label"] == "B"
+
+
+@pytest.mark.parametrize(("written", "label"), [("yes.", "Yes"), (" NO", "no"), ("aa", "aa"), ("Aa", "Aa")])
+def test_a_label_counts_whatever_its_capitals(tmp_path: Path, written: str, label: str) -> None:
+    data = ChoicesData(kind="choices", max_tokens=100, labels=("Yes", "no", "Aa", "aa"))
+    assert line(tmp_path, {"text": "Why?", "label": written}, data)["label"] == label
+    with pytest.raises(NotUsable, match="label"):
+        line(tmp_path, {"text": "Why?", "label": "AA"}, data)
+
+
+def test_options_in_columns_of_their_letters_are_found(tmp_path: Path) -> None:
+    row = {"question": "Why?", "B": "not so", "A": "so", "answer": "B"}
+    assert line(tmp_path, row, LETTERS) == {
+        "text": "Question: Why?\nOptions:\nA. so\nB. not so",
+        "label": "B",
+    }
+
+
+def test_columns_of_which_nothing_is_learnt_are_named(tmp_path: Path) -> None:
+    file = tmp_path / "records"
+    file.write_text(json.dumps({"": 0, "text": "A note.", "question": "Why?", "answer": "So.", "id": 1}))
+    assert str(Layout.of(RowFile.examine(file), {})).endswith("not used: text, id")
+
+
+def test_a_task_of_choices_has_one_system_message_for_all(tmp_path: Path) -> None:
+    asked = {"messages": [BRIEF[0] | {"role": "developer"}, SAID[0], {"role": "assistant", "content": "yes"}]}
+    assert line(tmp_path, asked, WORDS) == {"text": "Why?", "label": "yes"}
+    with pytest.raises(NotUsable, match="one for all"):
+        line(tmp_path, asked, LETTERS)
+    with pytest.raises(NotUsable, match="one question"):
+        line(tmp_path, {"messages": SAID * 2}, WORDS)
+
+
+@pytest.mark.parametrize(
+    ("row", "reason"),
+    [
+        ({"question": "Smith", "answer": None}, "answer: empty"),
+        ({"question": " ", "answer": "Smith"}, "prompt: empty"),
+        ({"question": {"name": "Smith"}, "answer": "x"}, "neither text nor a number"),
+        ({"question": "Smith", "answer": "C", "options": ["a", "b"]}, "none of the options"),
+        ({"question": "Smith", "answer": "3", "options": ["a", "b"]}, "none of the options"),
+        ({"question": "Smith", "answer": "A", "options": "Smith"}, "options: no list"),
+        ({"question": "Smith", "answer": "C", "options": {"A": "a", "C": "c"}}, "a letter is missing"),
+        ({"question": "Smith\ud800", "answer": "x"}, "no characters"),
+        ({"messages": ["Smith"]}, "no list of turns"),
+        ({"messages": [{"role": "system", "content": ""}]}, "messages: empty"),
+        ({"messages": "[{'role': 'user'} {'role': 'Smith'}]"}, "in a table it must be JSON"),
+        ({"question": "Smith", "answer": "A", "options": "['a' 'b']"}, "options: no list"),
+        ({"instruction": "x", "output": "y", "history": ["Smith"]}, "no pairs"),
+    ],
+)
+def test_what_is_no_question_and_answer_is_refused_and_not_quoted(
+    tmp_path: Path, row: Any, reason: str
+) -> None:
+    with pytest.raises(NotUsable, match=reason) as refusal:
+        line(tmp_path, row, CHAT)
+    assert "Smith" not in str(refusal.value)
+
+
+def test_a_name_is_first_what_was_written(tmp_path: Path) -> None:
+    row = {"question": "Why?", "answer": "So.", "Answer": "other"}
+    assert line(tmp_path, row, CHAT) == {"messages": SAID}
+    assert line(tmp_path, row, CHAT, "answer=Answer")["messages"][1]["content"] == "other"
+
+
+def test_a_field_can_be_inside_others(tmp_path: Path) -> None:
+    row = {"id": 1, "note": {"asked": {"Text": "Why?"}, "said": "So."}}
+    assert line(tmp_path, row, CHAT, "prompt=note.asked.text", "answer=note.said") == {"messages": SAID}
+
+
+def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
+    rows: list[dict[str, Any]] = [
+        {"messages": SAID, "text": "other"},
+        {"prompt": "Why?", "completion": "So."},
+        {"conversations": [{"from": "human", "value": "Why?"}, {"from": "gpt", "value": "So."}]},
+        {"instruction": "Why?", "input": "", "output": "So."},
+        {"Question": "Why?", "Answer": "So.", "label": "why"},
+        {"question": "Why?", "answer": "So."},
+        {"text": "Why?", "response": "So."},
+    ]
+    names = dict.fromkeys(name for row in rows for name in row)
+    # As they are, and as pandas writes them: each with the fields of all.
+    for written in (rows, [dict.fromkeys(names) | row for row in rows]):
+        (tmp_path / "records").write_text("\n".join(map(json.dumps, written * 200)))
+        file = RowFile.examine(tmp_path / "records")
+        layout = Layout.of(file, {})
+        assert str(layout).startswith("several forms")
+        for row in written:
+            assert json.loads(layout.conversation(row).line(CHAT)) == {"messages": SAID}
+        # What stands beside an answer elsewhere is no answer where that is missing.
+        with pytest.raises(NotUsable, match="answer: empty"):
+            layout.conversation({"question": "Why?", "label": "why"})
+
+
+def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None:
+    assert line(tmp_path, {"a": "Why?", "b": "So."}, CHAT, "text=a", "label=b") == {"messages": SAID}
+
+
+@pytest.mark.parametrize(
+    "row", [{"data": [{"text": "Smith"}]}, {"text": {"0": "Smith"}, "label": {"0": "x"}}]
+)
+def test_a_whole_table_in_one_object_is_no_record(tmp_path: Path, row: Any) -> None:
+    with pytest.raises(BadInput, match="an array of records is needed") as refusal:
+        line(tmp_path, row, CHAT)
+    assert "Smith" not in str(refusal.value)
+
+
+def test_why_a_table_has_no_record_is_said(tmp_path: Path) -> None:
+    for text, reason in (("a,b\n1,2,Smith\n", "not as many fields"), ("a,b\n", "no more than the names")):
+        (tmp_path / "records").write_text(text)
+        with pytest.raises(BadInput, match=reason):
+            Layout.of(RowFile.examine(tmp_path / "records"), {})
+
+
+def test_where_a_file_has_no_record_of_the_task_is_said(tmp_path: Path) -> None:
+    (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
+    with pytest.raises(BadInput, match="line 3: label: not one of the task's labels"):
+        records_of(tmp_path / "records", (), WORDS)
+
+
+def test_columns_that_are_not_known_must_be_said(tmp_path: Path) -> None:
+    row = {"Smith": "x", "note": "y"}
+    with pytest.raises(BadInput, match="--column prompt=NAME") as refusal:
+        line(tmp_path, row, CHAT, beside=row)
+    assert "Smith" not in str(refusal.value)
+    with pytest.raises(BadInput, match="no column 'Frage'"):
+        line(tmp_path, {"a": "x", "b": "y"}, CHAT, "prompt=Frage")
+    for option in ("prompt", "diagnosis=a", "prompt="):
+        with pytest.raises(BadInput, match="WHAT=NAME is needed"):
+            named_columns([option])

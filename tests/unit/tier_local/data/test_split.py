@@ -1,0 +1,127 @@
+"""Records stay on their side, near copies together, and every stratum is on both."""
+
+import random
+from datetime import date, timedelta
+
+import numpy as np
+import pytest
+
+from tests.support.task_specs import task_spec
+from tier_local.data.check import Checked
+from tier_local.data.findings import facts_of, words_of
+from tier_local.data.near_duplicates import groups_of
+from tier_local.data.split import split
+
+WORDS = [
+    "".join(random.Random(number).choices("abcdefghilmnoprstu", k=3 + number % 8)) for number in range(5000)
+]
+
+
+def texts(count: int, seed: int = 1, words: int = 30) -> list[str]:
+    generator = random.Random(seed)
+    return [" ".join(generator.choices(WORDS, k=words)) for _ in range(count)]
+
+
+def out(records: list[str], strata: list[int] | None = None) -> set[str]:
+    """The records that are held out."""
+    is_out = split(records, np.array(strata or [0] * len(records))).is_held_out
+    return {record for record, each in zip(records, is_out.tolist(), strict=True) if each}
+
+
+def test_a_record_stays_on_its_side_in_any_order_and_company() -> None:
+    records = texts(1000)
+    before = out(records)
+    assert 60 <= len(before) <= 140
+    more = [*records, *texts(3000, seed=2)]
+    random.Random(3).shuffle(more)
+    assert out(more) & set(records) == before
+
+
+def test_near_copies_are_on_one_side() -> None:
+    records = texts(500)
+    copies = [record.replace(record.split()[7], "changed", 1).upper() + "." for record in records]
+    held = out([*records, *copies])
+    assert held
+    assert [record in held for record in records] == [copy in held for copy in copies]
+
+
+def test_copies_that_keep_records_in_training_are_counted() -> None:
+    records, one = texts(300), np.zeros(600, dtype=np.int64)
+    assert split(records, one[:300]).kept_by_copies == 0
+    parted = split([*records, *(f"{record} x" for record in records)], one)
+    # One copy in ten would be held out, and nine in ten of those have the other one to train.
+    assert 25 <= parted.kept_by_copies <= 85
+    assert parted.is_held_out.sum() < 20
+
+
+def test_an_added_copy_never_brings_a_record_from_training_to_the_held_out_ones() -> None:
+    records = texts(500)
+    added = [f"{record} {word}" for record, word in zip(records, WORDS, strict=False)]
+    assert out([*records, *added]) & set(records) <= out(records)
+
+
+@pytest.mark.parametrize("others", [0, 100])
+def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are_such(others: int) -> None:
+    letter = " ".join(WORDS[:100])
+    letters = [f"Dear {WORDS[day]}, we saw you on day {day}. {letter}" for day in range(300)]
+    groups = groups_of([*letters, *texts(others)]).tolist()
+    assert len(set(groups[:300])) == 1
+    assert len(set(groups)) == 1 + others
+
+
+@pytest.mark.parametrize("form", ["%Y-%m-%d", "%d.%m.%Y %H:%M", "%m/%d/%y", "%d %B %Y", "%B %d, %Y"])
+def test_one_letter_with_many_dates_at_its_end_is_no_instruction(form: str) -> None:
+    letter = " ".join(["my", *WORDS[:100]])
+    letters = [f"{letter} Seen on {date(2026, 1, 1) + timedelta(day):{form}}." for day in range(300)]
+    groups = groups_of([*letters, *texts(60)]).tolist()
+    assert (len(set(groups[:300])), len(set(groups))) == (1, 61)
+
+
+def test_measurements_behind_an_instruction_are_no_dates() -> None:
+    instruction = " ".join(WORDS[:100])
+    records = [f"{instruction} {100 + step}/{60 + step}, {36 + step / 10}" for step in range(40)]
+    assert len(set(groups_of(records).tolist())) == 40
+
+
+def test_a_near_copy_of_what_most_records_are_is_found() -> None:
+    letter = " ".join(WORDS[:100])
+    assert len(set(groups_of([*[letter] * 95, letter.replace(WORDS[3], "changed", 1)]).tolist())) == 1
+
+
+@pytest.mark.parametrize("count", [30, 300])
+def test_an_instruction_that_nearly_all_begin_with_makes_no_copies(count: int) -> None:
+    instruction = " ".join(WORDS[:300])
+    records = [f"{instruction} {text}" for text in texts(count, words=12)]
+    assert len(set(groups_of([*records, *texts(2, seed=2)]).tolist())) == count + 2
+
+
+@pytest.mark.parametrize(
+    "language", ["患者は頭痛と発熱を訴えて来院した。既往歴に高血圧があり、内服治療中である。", "x"]
+)
+def test_groups_need_no_words(language: str) -> None:
+    first, second, other = groups_of([language, language, "something else altogether"]).tolist()
+    assert first == second != other
+
+
+def test_every_stratum_with_two_unlike_records_is_on_both_sides() -> None:
+    records, strata = texts(200), [number // 2 for number in range(200)]
+    is_out = split(records, np.array(strata)).is_held_out.reshape(100, 2)
+    assert (is_out.sum(axis=1) == 1).all()
+    alone = split(records[:3], np.array([0, 0, 1])).is_held_out
+    assert alone[:2].sum() == 1
+
+
+def test_without_records_there_is_nothing_to_part() -> None:
+    parted = split([], np.array([], dtype=np.int64))
+    assert (len(parted.is_held_out), parted.kept_by_copies) == (0, 0)
+
+
+@pytest.mark.parametrize(("shared", "own", "is_said"), [(100, 2, True), (30, 30, False), (0, 30, False)])
+def test_the_check_says_when_what_it_took_for_an_instruction_may_be_a_letter(
+    shared: int, own: int, is_said: bool
+) -> None:
+    records = [" ".join([*WORDS[:shared], text]) for text in texts(200, words=own)]
+    checked = Checked(lines=[record.encode() for record in records], strata=[0] * len(records))
+    parted = split(records, np.array(checked.strata))
+    assert parted.alike_by_beginning == (parted.is_held_out.sum() if is_said else 0)
+    assert ("one letter many times" in words_of(facts_of({}, task_spec().data, checked, parted))) is is_said

@@ -1,0 +1,94 @@
+"""The published forms of the four medical sets, and the board's way to ask and to read."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tier_local.errors import BadInput
+from tier_local.evaluation.medical_sets import MedicalSet, board_reads, framed, read_questions
+
+OPTIONS = ["Zinc", "Iron", "Lead", "Tin"]
+ASKED = "Question: Which metal carries oxygen?\n\nOptions:\nA. Zinc\nB. Iron\nC. Lead\nD. Tin"
+QUESTION = {"question": "Which metal carries oxygen"}
+MCQ: dict[str, tuple[MedicalSet, dict[str, Any]]] = {
+    "ours": (MedicalSet.MEDMCQA, {"options": OPTIONS, "answer": "B"}),
+    "MedMCQA": (
+        MedicalSet.MEDMCQA,
+        dict(zip(("opa", "opb", "opc", "opd"), OPTIONS, strict=True)) | {"cop": 1},
+    ),
+    "CareQA": (MedicalSet.CAREQA, dict(zip(("op1", "op2", "op3", "op4"), OPTIONS, strict=True)) | {"cop": 2}),
+    "MedQA": (
+        MedicalSet.MEDQA,
+        {"options": dict(zip("ABCD", OPTIONS, strict=True)), "answer": "Iron", "answer_idx": "B"},
+    ),
+    "MedQA of BigBio": (
+        MedicalSet.MEDQA,
+        {
+            "options": [{"key": key, "value": value} for key, value in zip("ABCD", OPTIONS, strict=True)],
+            "answer": "Iron",
+        },
+    ),
+}
+PUBMEDQA: dict[str, Any] = {
+    "ours": {"question": "Is it so?", "contexts": ["One.", "Two."], "answer": "maybe"},
+    "the hub's": {
+        "question": "Is it so?",
+        "context": {"contexts": ["One.", "Two."]},
+        "final_decision": "maybe",
+    },
+    "BigBio's": {"QUESTION": "Is it so?", "CONTEXTS": ["One.", "Two."], "final_decision": "maybe"},
+}
+
+
+@pytest.mark.parametrize("form", MCQ)
+def test_every_published_form_is_the_same_question(form: str, tmp_path: Path) -> None:
+    which, fields = MCQ[form]
+    (tmp_path / "set.jsonl").write_text(json.dumps(QUESTION | fields) + "\n")
+    found = read_questions(tmp_path / "set.jsonl", which)
+    (question,) = found.questions
+    instruction, _, rest = question.text.partition("\n")
+    assert instruction.startswith("You are a medical doctor")
+    assert rest == f"{ASKED}\nThe answer is:\n"
+    assert (question.answer, found.answers) == ("B", ("A", "B", "C", "D"))
+
+
+@pytest.mark.parametrize("form", PUBMEDQA)
+def test_pubmedqa_is_asked_with_its_contexts(form: str, tmp_path: Path) -> None:
+    (tmp_path / "set.json").write_text(json.dumps([PUBMEDQA[form]]))
+    (question,) = read_questions(tmp_path / "set.json", MedicalSet.PUBMEDQA).questions
+    assert question.text.endswith("\nOne.\nTwo.\nIs it so?\nThe answer is:\n")
+    assert question.answer == "maybe"
+    assert framed(question).startswith("<|im_start|>question\nAs an expert doctor")
+    assert framed(question).endswith("The answer is:\n<|im_end|>\n<|im_start|>answer\n")
+
+
+def test_pubmedqas_own_file_has_its_questions_by_number(tmp_path: Path) -> None:
+    rows = {"123": PUBMEDQA["BigBio's"], "456": PUBMEDQA["BigBio's"]}
+    (tmp_path / "ori_pqal.json").write_text(json.dumps(rows, indent=2))
+    assert len(read_questions(tmp_path / "ori_pqal.json", MedicalSet.PUBMEDQA).questions) == 2
+
+
+@pytest.mark.parametrize("fields", [{"options": OPTIONS, "answer": "E"}, {"options": OPTIONS}, {}])
+def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: Path) -> None:
+    lines = [QUESTION | MCQ["ours"][1], QUESTION | fields]
+    (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, lines)))
+    with pytest.raises(BadInput, match="line 2: none of the forms in which medqa is published"):
+        read_questions(tmp_path / "set.jsonl", MedicalSet.MEDQA)
+
+
+@pytest.mark.parametrize(
+    ("said", "letter", "verdict"),
+    [
+        ("B", "B", None),
+        (" b. Iron", "B", None),
+        ("Yes", None, "yes"),
+        ("maybe.", None, "maybe"),
+        ("yes it is", None, None),
+        ("", None, None),
+    ],
+)
+def test_the_board_reads_a_letter_or_a_whole_word(said: str, letter: str | None, verdict: str | None) -> None:
+    assert board_reads(said, ("A", "B", "C", "D")) == letter
+    assert board_reads(said, ("yes", "no", "maybe")) == verdict

@@ -1,0 +1,98 @@
+"""Bad input on the command line: exit code 2 and one clear line, before anything heavy starts."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.adapter.manifest import Manifest, TensorSpec
+from contracts.digests import ZERO_DIGEST
+from tests.support.task_specs import document
+from tier_local.cli.jobs import main
+
+FOUND_OUT = ("manifest", "genesis_digest")
+
+
+def draft(**changes: Any) -> dict[str, Any]:
+    spec = document(**({"base_model": {"source": {"kind": "folder", "name": "absent"}}} | changes))
+    return {key: value for key, value in spec.items() if key in changes or key not in FOUND_OUT}
+
+
+@pytest.fixture
+def spec_file(tmp_path: Path) -> Path:
+    spec = document(Manifest(tensors=(TensorSpec(name="t", dtype="F32", shape=(1,)),)))
+    file = tmp_path / "task.json"
+    file.write_text(json.dumps(spec))
+    return file
+
+
+@pytest.fixture
+def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
+    """Runs the command, expects bad input, gives the one line."""
+
+    def run(*arguments: object) -> str:
+        assert main([str(argument) for argument in arguments]) == 2
+        output = capsys.readouterr()
+        assert output.out == ""
+        assert output.err.startswith("tier_local: ")
+        assert output.err.count("\n") == 1
+        return output.err
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        ("{", "not JSON"),
+        ("[]", "base_model: an object with a source is needed"),
+        (json.dumps(draft(genesis_digest=ZERO_DIGEST)), "genesis_digest: genesis finds this out"),
+        (
+            json.dumps(draft(base_model={"source": {}, "digest": ZERO_DIGEST})),
+            "digest: genesis finds this out",
+        ),
+        (json.dumps(draft()), "folder:absent is not in"),
+        (json.dumps(draft(aggregation="median")), "aggregation"),
+        (json.dumps(draft(more=1)), "more"),
+    ],
+)
+def test_a_wrong_draft(refused: Callable[..., str], tmp_path: Path, content: str, reason: str) -> None:
+    file = tmp_path / "draft.json"
+    file.write_text(content)
+    error = refused("genesis", "--draft", file, "--model-cache", tmp_path / "m", "--out", tmp_path / "out")
+    assert reason in error
+
+
+def test_a_missing_file_is_named(refused: Callable[..., str], spec_file: Path, tmp_path: Path) -> None:
+    absent = tmp_path / "absent"
+    rest = ("--network", absent, "--parent", absent, "--out", tmp_path / "out")
+    assert f"the task spec {absent}" in refused("train", "--spec", absent, *rest)
+    assert f"the network file {absent}" in refused("train", "--spec", spec_file, *rest)
+
+
+@pytest.mark.parametrize(
+    "candidates",
+    [["all"], ["all="], ["=x"], ["a b=x"], ["parent=x"], ["all=x", "all=y"], ["../all=x"]],
+)
+def test_wrong_candidate_names(
+    refused: Callable[..., str], spec_file: Path, tmp_path: Path, candidates: list[str]
+) -> None:
+    options = [option for candidate in candidates for option in ("--candidate", candidate)]
+    files = ("--spec", spec_file, "--network", tmp_path, "--parent", tmp_path, "--out", tmp_path)
+    assert repr(candidates[-1]) in refused("evaluate", *files, *options)
+
+
+def test_the_commands_own_process_loads_no_torch() -> None:
+    script = "import sys, tier_local.cli.jobs; print(*{'torch', 'nvflare'} & set(sys.modules))"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert done.stdout.strip() == ""
+
+
+def test_the_federations_server_loads_no_torch() -> None:
+    script = "import sys, tier_local.job.controller; print('torch' in sys.modules)"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert done.stdout.strip() == "False"

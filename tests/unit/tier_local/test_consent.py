@@ -1,0 +1,98 @@
+"""A hospital's book of records: where they went, and that withdrawn ones are never used again."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from deploy.network.hospital_cli import app
+from tests.support.local_policies import Hospital
+from tier_local.errors import Refused
+from tier_local.policy.consent import BOOK_FILE, KEY_FILE
+from tier_local.policy.enforcer import PolicyGuard
+from tier_local.policy.schema import Use
+from tier_local.provisioning.hospital import settings_text
+from tier_local.rules import Rule
+from tier_local.training.records import Message, Record
+
+TEXTS = ("Zyxwvut has a cough", "a broken arm", "fever")
+RECORDS = [Record((Message(role="user", content=text),), 0) for text in TEXTS]
+SECOND_PARENT = "0x" + "33" * 32
+
+
+@pytest.fixture
+def hospital(tmp_path: Path) -> Hospital:
+    (tmp_path / "records").mkdir()
+    lines = [json.dumps({"text": text, "label": "A"}) for text in TEXTS]
+    (tmp_path / "records" / "train.jsonl").write_text("\n\n".join(lines))
+    values = {"name": "hospital-1", "network": "aurora", "authority": "ab" * 32, "data_folder": "records"}
+    (tmp_path / "hospital.toml").write_text(settings_text(values))
+    return Hospital(tmp_path).permit()
+
+
+def admitted(hospital: Hospital, use: Use = "train", **changes: Any) -> PolicyGuard:
+    guard = hospital.guard(use, **changes)
+    guard.admit(hospital.spec)
+    return guard
+
+
+def withdraw(hospital: Hospital, *options: str) -> Any:
+    config = str(hospital.folder / "hospital.toml")
+    return CliRunner().invoke(app, ["withdraw", "--config", config, *options])
+
+
+def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Hospital) -> None:
+    admitted(hospital).note_use(RECORDS[2:], 1)
+    admitted(hospital, "evaluate").note_use(RECORDS[:1], 1)
+    for _ in range(2):
+        admitted(hospital, parent_digest=SECOND_PARENT).note_use(RECORDS[:1], 2)
+    admitted(hospital).note_use(RECORDS, 3)
+    said = json.loads(withdraw(hospital, "--line", "1", "--line", "3", "--json").stdout)["data"]
+    rounds = [(each["round"], each["use"], each["records"]) for each in said["rounds"]]
+    assert rounds == [(1, "evaluate", 1), (2, "train", 1), (3, "train", 2)]
+    assert said["tell_the_network"] == [
+        f"collegium node withdraw --task {hospital.spec.digest} --round {SECOND_PARENT} --records 2"
+    ]
+    assert (
+        admitted(hospital).consented(RECORDS)
+        == admitted(hospital, "evaluate").consented(RECORDS)
+        == RECORDS[2:]
+    )
+    assert b"Zyxwvut" not in (hospital.state / BOOK_FILE).read_bytes()
+
+
+def test_a_record_is_the_same_with_another_label_and_spacing(hospital: Hospital) -> None:
+    file = hospital.folder / "withdrawn.jsonl"
+    file.write_text(json.dumps({"label": "B", "text": " a  broken arm"}))
+    assert "1 went into no round" in withdraw(hospital, "--records", str(file), "--dry-run").stdout
+    assert admitted(hospital).consented(RECORDS) == RECORDS
+    withdraw(hospital, "--records", str(file))
+    assert admitted(hospital).consented(RECORDS) == [RECORDS[0], RECORDS[2]]
+
+
+@pytest.mark.parametrize("options", [(), ("--line", "1", "--line", "2"), ("--heldout-line", "1")])
+def test_what_names_no_record_withdraws_none(hospital: Hospital, options: tuple[str, ...]) -> None:
+    assert withdraw(hospital, *options).exit_code == 2
+    assert admitted(hospital).consented(RECORDS) == RECORDS
+
+
+def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None:
+    guard = admitted(hospital)
+    records = guard.consented(RECORDS)
+    withdraw(hospital, "--line", "5")
+    with pytest.raises(Refused) as refused:
+        guard.note_use(records, 1)
+    assert refused.value.rule is Rule.CONSENT
+    assert guard.consented(RECORDS[2:]) == []
+
+
+def test_without_its_key_the_book_permits_nothing(hospital: Hospital) -> None:
+    withdraw(hospital, "--line", "1")
+    (hospital.state / KEY_FILE).write_bytes(bytes(32))
+    with pytest.raises(Refused, match="consent"):
+        admitted(hospital).consented(RECORDS)
+    (hospital.state / KEY_FILE).unlink()
+    with pytest.raises(Refused, match="consent"):
+        admitted(hospital).consented(RECORDS)

@@ -1,0 +1,169 @@
+"""What a hostile message can have its receiver do or keep before anybody has judged it."""
+
+import time
+from collections.abc import Iterator
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+import pytest
+from nvflare.apis.analytix import LogWriterName
+from nvflare.apis.client import Client
+from nvflare.apis.dxo import DXO, DataKind
+from nvflare.apis.fl_context import FLContext
+from nvflare.apis.shareable import Shareable
+from nvflare.fuel.f3.comm_error import CommError
+from nvflare.fuel.f3.drivers.connector_info import Mode
+from nvflare.fuel.f3.endpoint import Endpoint
+from nvflare.fuel.f3.sfm.conn_manager import ConnManager
+from nvflare.fuel.f3.sfm.prefix import PREFIX_LEN, Prefix
+from nvflare.fuel.f3.sfm.sfm_conn import SfmConnection
+from nvflare.fuel.f3.stats_pool import CounterPool, HistPool
+from nvflare.fuel.utils import fobs
+from nvflare.fuel.utils.class_loader import get_class_name
+from nvflare.fuel.utils.fobs import fobs as fobs_module
+from nvflare.fuel.utils.fobs.datum import Datum
+from nvflare.private.fed.utils.fed_utils import fobs_initialize
+
+from tests.support.hostile_hospital import echoed_file, repeated_cookie, written_as_a_data_class
+from tests.support.local_gate import restore_nvflare
+from tier_local.nvflare_patches.filtered_cell import _describe_by_name
+from tier_local.nvflare_patches.inbound_limiter import (
+    MOST_GREETING_BYTES,
+    MOST_NAME_CHARACTERS,
+    keep_no_figures,
+    keep_one_name,
+)
+from tier_local.nvflare_patches.payload_checks import (
+    FileInMessage,
+    take_known_types,
+    take_no_files,
+    take_values_apart_once,
+)
+
+
+@pytest.fixture
+def no_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    fobs_initialize()
+    restore_nvflare(monkeypatch)
+    take_no_files()
+
+
+@pytest.mark.usefixtures("no_files")
+def test_a_message_that_names_a_file_of_its_receiver_is_not_read(tmp_path: Path) -> None:
+    """Whoever read it would send the file back with its answer."""
+    secret = tmp_path / "server.key"
+    secret.write_text("secret")
+    with pytest.raises(FileInMessage):
+        fobs.loads(echoed_file(str(secret)))
+    with pytest.raises(FileInMessage):
+        fobs.loads(fobs.dumps({"file": Datum.file_datum(str(secret))}))
+    large = {"text": "x" * 2000, "bytes": b"x" * 2000}
+    assert fobs.loads(fobs.dumps(large, max_value_size=1024)) == large
+
+
+@pytest.mark.usefixtures("no_files")
+def test_a_value_apart_stands_in_one_place_of_its_message() -> None:
+    take_values_apart_once()
+    assert fobs.loads(repeated_cookie(b"x" * 9, 1)).get_cookie("many") == [b"x" * 9]
+    with pytest.raises(KeyError):
+        fobs.loads(repeated_cookie(b"x" * 9, 2))
+    large = {
+        "text": "x" * 2000,
+        "deeper": DXO(DataKind.METRICS, data={"bytes": [b"x" * 2000]}).to_shareable(),
+    }
+    assert fobs.loads(fobs.dumps(large, max_value_size=1024)) == large
+
+
+@pytest.mark.usefixtures("no_files")
+def test_what_is_read_is_not_looked_through_again_for_each_value_around_it() -> None:
+    """A message of a few megabytes kept the server busy for minutes."""
+    take_values_apart_once()
+    deep: Any = [0] * 20_000
+    for _ in range(100):
+        deep = Shareable({"in": deep})
+    data = fobs.dumps(deep)
+    begun = time.process_time()
+    assert fobs.loads(data) == deep
+    assert time.process_time() - begun < 0.4
+
+
+def test_no_message_says_how_values_of_a_type_are_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever was first could keep the server from writing a task, for all sites."""
+    fobs_initialize()
+    restore_nvflare(monkeypatch)
+    monkeypatch.delitem(fobs_module._decomposers, get_class_name(DataKind), raising=False)
+    take_known_types()
+    for kind in (DataKind, LogWriterName):
+        with pytest.raises((TypeError, ValueError)):
+            fobs.loads(written_as_a_data_class(kind))
+    assert get_class_name(LogWriterName) not in fobs_module._decomposers
+    task = DXO(DataKind.METRICS, data={}).to_shareable()
+    assert fobs.loads(fobs.dumps(task)) == task
+
+
+@pytest.fixture
+def manager(monkeypatch: pytest.MonkeyPatch) -> Iterator[ConnManager]:
+    restore_nvflare(monkeypatch)
+    keep_one_name()
+    found = ConnManager(Endpoint("server"))
+    yield found
+    found.conn_mgr_executor.shutdown()
+    found.frame_mgr_executor.shutdown()
+
+
+def connection(manager: ConnManager, number: int) -> Any:
+    connector = SimpleNamespace(params={"scheme": "tcp", "secure": True}, mode=Mode.PASSIVE)
+    end = SimpleNamespace(
+        name=f"C{number}",
+        connector=connector,
+        get_conn_properties=lambda: {"peer_cn": "one"},
+        close=lambda: None,
+    )
+    manager.sfm_conns[end.name] = SfmConnection(end, manager.local_endpoint)
+    return manager.sfm_conns[end.name]
+
+
+def test_of_a_connection_the_server_keeps_one_name_until_it_ends(manager: ConnManager) -> None:
+    first = connection(manager, 1)
+    manager.update_endpoint(first, {"endpoint_name": "one", "more": bytes(1000)})
+    assert manager.find_endpoint("one").properties == {}
+    for name in ("one.J", "one", "x" * (MOST_NAME_CHARACTERS + 1), None):
+        with pytest.raises(CommError):
+            manager.update_endpoint(first, {"endpoint_name": name})
+    second = connection(manager, 2)
+    manager.update_endpoint(second, {"endpoint_name": "one"})
+    manager.close_connection(first.conn)
+    assert list(manager.sfm_endpoints) == ["one"]
+    manager.close_connection(second.conn)
+    assert manager.sfm_endpoints == {}
+
+
+def test_a_connection_greets_shortly(manager: ConnManager) -> None:
+    """What it says is read before it is judged, and can become seventy times as large."""
+    for size_bytes, is_read in ((100, True), (MOST_GREETING_BYTES, False)):
+        greeting = msgpack.packb({"endpoint_name": "one", "more": bytes(size_bytes)})
+        prefix = Prefix(length=PREFIX_LEN + len(greeting))
+        with nullcontext() if is_read else pytest.raises(CommError):
+            manager.get_dict_payload(prefix, bytes(PREFIX_LEN) + greeting)
+
+
+def test_nothing_is_counted_by_words_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    restore_nvflare(monkeypatch)
+    keep_no_figures()
+    times, counts = HistPool("times", "", [1, 2], "s"), CounterPool("counts", "", ["n"])
+    times.record_value(category="words", value=1.0)
+    counts.increment(category="words", counter_name="n")
+    assert (times.cat_bins, counts.cat_counters) == ({}, {})
+
+
+def test_a_site_has_no_other_place_than_its_own() -> None:
+    """NVFlare's processes of a job end when two have the same, at all sites."""
+    said, context = FLContext(), FLContext()
+    said.set_public_props({"__fqsn__": "two", "__is_leaf__": False})
+    context.set_peer_context(said)
+    site = Client("one", "T")
+    _describe_by_name(site, "one", context)
+    assert site.to_dict() == {"name": "one"}

@@ -1,0 +1,143 @@
+"""Which answers the network's server folds, and how a job ends for which there are too few."""
+
+import errno
+import os
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from nvflare.app_common.abstract.fl_model import FLModel
+
+from contracts.digests import ZERO_DIGEST
+from tests.support.global_sim import SPEC
+from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused, RefusedBySite
+from tier_local.job.controller import InnerRoundController, _usable
+from tier_local.job.exchange import OUTCOME_FILE, JobFile, Meta, Outcome, Reply, failure_meta, reply_meta
+from tier_local.job.site_replies import SiteAnswer
+from tier_local.rules import Rule
+
+ANSWER = SiteAnswer(meta={})
+REFUSAL = SiteAnswer(failure_meta(Refused(Rule.HOURS, "it is 17:03")))
+
+
+def make_job(least_sites: int) -> JobFile:
+    return JobFile(
+        kind="train",
+        spec_file="spec.json",
+        parent_digest=ZERO_DIGEST,
+        round_number=1,
+        sites=("one", "two", "three"),
+        least_sites=least_sites,
+        answer_by_unix_s=None,
+        adapters={},
+    )
+
+
+def test_a_site_that_refuses_is_left_out_when_enough_others_answer() -> None:
+    usable = _usable(make_job(1), {"one": ANSWER, "two": REFUSAL})
+    assert usable.answers == {"one": ANSWER}
+    assert usable.left_out == {"two": "failed", "three": "no answer"}
+
+
+def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
+    with pytest.raises(RefusedBySite) as caught:
+        _usable(make_job(2), {"one": ANSWER, "two": REFUSAL})
+    assert (caught.value.site, caught.value.rule) == ("two", Rule.HOURS)
+    assert "17:03" not in str(caught.value)
+
+
+@pytest.mark.parametrize("error", [BadInput("line 3"), JobFailed("no memory")])
+def test_the_first_site_by_name_says_why(error: InnerRoundError) -> None:
+    with pytest.raises(type(error), match=f"site one: {error}"):
+        _usable(make_job(3), {"one": SiteAnswer(failure_meta(error)), "two": REFUSAL, "three": ANSWER})
+
+
+@pytest.mark.parametrize(("answer_by_unix_s", "is_said"), [(None, True), (1e11, True), (1.0, False)])
+def test_a_site_that_falls_silent_before_time_is_up_was_mostly_killed_for_memory(
+    answer_by_unix_s: float | None, is_said: bool
+) -> None:
+    job = make_job(3).model_copy(update={"answer_by_unix_s": answer_by_unix_s})
+    with pytest.raises(JobFailed, match="no answer from two") as caught:
+        _usable(job, {"one": ANSWER, "three": ANSWER})
+    assert ("memory was full" in str(caught.value)) == is_said
+
+
+REFUSES, AGREES, FAILS = REFUSAL.meta, reply_meta(Reply()), failure_meta(JobFailed("no memory"))
+
+
+@pytest.mark.parametrize(
+    ("said", "worked"),
+    [
+        # Two of three are needed. As soon as there are too few, nobody is waited for.
+        ([[("one", REFUSES), ("two", REFUSES)]], []),
+        ([[("one", REFUSES), ("two", AGREES)], []], []),
+        ([[("one", AGREES), ("two", AGREES)], [("one", FAILS), ("three", FAILS)]], ["one", "two", "three"]),
+        # Who refused is not asked to work.
+        ([[("one", REFUSES), ("two", AGREES), ("three", AGREES)], [("three", FAILS)]], ["two", "three"]),
+    ],
+)
+def test_nobody_works_before_enough_would(
+    said: list[list[tuple[str, Meta]]], worked: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked: list[list[str]] = []
+    standing: list[object] = []
+
+    def announced(_job: object, task: object, sites: Collection[str], _stop: object) -> Iterator[FLModel]:
+        assert not standing, "with two tasks at a time, a site can end NVFlare's task monitor"
+        standing.append(task)
+        asked.append([site for site in ("one", "two", "three") if site in sites])
+        for site, meta in said.pop(0):
+            yield FLModel(metrics={}, meta=meta | {"client_name": site})
+
+    controller = InnerRoundController()
+    controller.abort_signal = None
+    controller.engine = SimpleNamespace(get_cell=lambda: None)
+    monkeypatch.setattr(controller, "_announced", announced)
+    monkeypatch.setattr(controller, "cancel_all_tasks", lambda **_: standing.clear())
+    monkeypatch.setattr("tier_local.job.controller._offered", lambda *_: {})
+    monkeypatch.setattr("tier_local.job.controller.CellWire", lambda *_: SimpleNamespace(close=lambda: None))
+    answers = controller._ask(make_job(2), SPEC, tmp_path, tmp_path)
+    assert asked == [["one", "two", "three"], *([worked] if worked else [])]
+    with pytest.raises(InnerRoundError):
+        _usable(make_job(2), answers)
+
+
+def test_figures_of_one_hospital_alone_are_in_no_report(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Others that could not answer must not lay them open."""
+    (tmp_path / "spec.json").write_bytes(SPEC.canonical_bytes())
+    (tmp_path / "parent").touch()
+    job = make_job(1).model_copy(update={"adapters": {"parent": ("parent",)}})
+    figures = Outcome(records=7, learnt_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
+    controller = InnerRoundController()
+    monkeypatch.setattr(controller, "_ask", lambda *_: {"one": ANSWER, "two": REFUSAL})
+    monkeypatch.setattr("tier_local.job.controller._adapter_in", lambda *_: {})
+    monkeypatch.setattr("tier_local.job.controller._fold_training", lambda *_: figures)
+    outcome = controller._ask_and_fold(job, tmp_path, tmp_path)
+    assert (outcome.sites, outcome.records, outcome.learnt_tokens) == (("one",), 0, 0)
+    assert outcome.losses_nats == {"first": None, "last": None}
+
+
+def test_a_server_without_room_ends_the_job_with_a_reason(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not without an outcome, for which the node would ask again."""
+    folders = SimpleNamespace(get_app_dir=lambda _: tmp_path, get_run_dir=lambda _: tmp_path)
+    controller = InnerRoundController()
+    controller.engine = SimpleNamespace(get_workspace=lambda: folders)
+    controller.fl_ctx = SimpleNamespace(get_job_id=lambda: "job")
+    (tmp_path / "config").mkdir()
+    make_job(1).write(tmp_path / "config" / "job.json")
+
+    def full(*_: object) -> Outcome:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(controller, "_ask_and_fold", full)
+    controller.run()
+    outcome = Outcome.read(tmp_path / OUTCOME_FILE)
+    assert (outcome.failure, outcome.exit_code) == (
+        "the network's server: No space left on device",
+        JobFailed.exit_code,
+    )

@@ -1,0 +1,75 @@
+"""What goes over the wire in an inner job."""
+
+from contextlib import nullcontext
+
+import numpy as np
+import pytest
+from nvflare.fuel.utils import fobs
+
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.messages import MAX_PROPOSERS
+from tier_local.errors import BadInput, ExitCode, JobFailed
+from tier_local.job.exchange import (
+    OfferedFile,
+    Reply,
+    Sums,
+    assignment_in,
+    failure_in,
+    failure_meta,
+    reply_in,
+    reply_meta,
+)
+from tier_local.training.scoring import StratumSums
+
+SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), 7.5, 5)
+
+
+def test_a_reply_survives_the_way() -> None:
+    file = OfferedFile(holder="site-1.job", reference="R1")
+    sent = Reply(
+        adapter=file, records=3, first_loss_nats=0.1, last_loss_nats=None, sums={"all": Sums.of(SUMS)}
+    )
+    back = reply_in(fobs.loads(fobs.dumps(reply_meta(sent))))
+    assert (back.adapter, back.records, back.first_loss_nats, back.last_loss_nats) == (file, 3, 0.1, None)
+    sums = back.sums["all"].as_arrays(strata=3)
+    np.testing.assert_array_equal(sums.loss_sums, SUMS.loss_sums)
+    np.testing.assert_array_equal(sums.record_counts, SUMS.record_counts)
+    assert (sums.pooled_loss_sum, sums.pooled_records) == (7.5, 5)
+
+
+def test_sums_of_other_strata_are_refused() -> None:
+    with pytest.raises(JobFailed, match="2 strata"):
+        Sums.of(SUMS).as_arrays(strata=2)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {},
+        {"reply": None},
+        {"reply": {"records": -1}},
+        {"reply": {"records": 2**80}},
+        {"reply": {"records": 1.5}},
+        {"reply": {"adapter": "R1"}},
+        {"reply": {"sums": {"all": {"loss_sums_nats": ["x"], "records": [1], "correct": [1]}}}},
+        {"reply": {"more": 1}},
+    ],
+)
+def test_what_is_no_reply_is_refused(wrong: dict[str, object]) -> None:
+    with pytest.raises(JobFailed, match="not a reply"):
+        reply_in(wrong)
+
+
+def test_a_hospital_measures_as_many_adapters_as_a_round_has() -> None:
+    """Each takes room on its disk, and time."""
+    file = OfferedFile(holder="server.job", reference="R1")
+    task = {"kind": "evaluate", "spec": "{}", "parent_digest": ZERO_DIGEST, "round_number": 1}
+    for adapters, is_taken in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
+        offered = {str(number): file.model_dump() for number in range(adapters)}
+        with nullcontext() if is_taken else pytest.raises(BadInput):
+            assignment_in({"assignment": task | {"adapters": offered}})
+
+
+def test_an_error_survives_the_way() -> None:
+    assert failure_in(failure_meta(BadInput("line 3"))) == (ExitCode.BAD_INPUT, "line 3")
+    assert failure_in({}) is None

@@ -1,0 +1,317 @@
+"""What a cell of a federation lets in: by the sender's certificate, not by what a message says."""
+
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from nvflare.fuel.f3.cellnet import cell as cell_module
+from nvflare.fuel.f3.cellnet.core_cell import CellAgent, CoreCell
+from nvflare.fuel.f3.cellnet.defs import ReturnCode
+from nvflare.fuel.f3.endpoint import Endpoint
+from nvflare.fuel.f3.message import Message
+from nvflare.fuel.f3.streaming.byte_streamer import ByteStreamer
+from nvflare.fuel.sec.audit import Auditor
+from nvflare.private import admin_defs
+from nvflare.private.defs import new_cell_message
+
+from tests.support.hostile_hospital import known_messages
+from tests.support.local_gate import restore_nvflare
+from tier_local.nvflare_patches.filtered_cell import close_gate
+from tier_local.nvflare_patches.message_filter import Names, Refused, judge
+from tier_local.nvflare_patches.messages import document, is_judged
+from tier_local.provisioning.kit import Kit, Role
+
+SERVER = Names(own="flare.example", server="flare.example")
+SITE = Names(own="two", server="flare.example")
+
+
+def message(origin: str, destination: str, channel: str, topic: str, **more: Any) -> Message:
+    """With NVFlare's headers, which lie in ``cn__…`` and, for what is carried in pieces, in ``sm__…``."""
+    headers = {"origin": origin, "destination": destination, "channel": channel, "topic": topic}
+    return Message({f"cn__{name}": value for name, value in headers.items()} | {"cn__msg_type": "req"} | more)
+
+
+def in_pieces(origin: str, destination: str, channel: str, topic: str, **more: Any) -> Message:
+    carried = {"sm__ch": channel, "sm__tp": topic}
+    return message(origin, destination, "sm__STREAM", "sm__DATA", **carried, **more)
+
+
+def returned(origin: str, sent: Message) -> Message:
+    """As NVFlare tells the sender of a message that it could not be delivered."""
+    sender = sent.get_header("cn__origin")
+    back = {"origin": origin, "destination": sender, "msg_type": "return", "original_headers": sent.headers}
+    return Message({f"cn__{name}": value for name, value in back.items()})
+
+
+def answered_by_return() -> Message:
+    back = returned("one", message("server", "one", "admin", "admin"))
+    back.payload = b"an answer"
+    return back
+
+
+def answered_by_goodbye(payload: bytes | None) -> Message:
+    back = message("one", "server", "cellnet.channel", "bye", cn__msg_type="reply")
+    back.payload = payload
+    return back
+
+
+PASS = {
+    "a site answers a goodbye": (SERVER, "server", "one", "one", answered_by_goodbye(None)),
+    "a site signs in": (SERVER, "server", "one", "one", message("one", "server", "task", "register")),
+    "a site's job asks for work, by the server": (
+        *(SERVER, "server", "one.J", "one"),
+        in_pieces("one.J", "server.J", "server_command", "get_task", client_name="one"),
+    ),
+    "the server's job gets it from its parent": (
+        *(SERVER, "server.J", "server", "flare.example"),
+        in_pieces("one.J", "server.J", "server_command", "get_task", client_name="one"),
+    ),
+    "the server's job answers in pieces": (
+        *(SITE, "two.J", "server", "flare.example"),
+        in_pieces("server.J", "two.J", "return_only", "server_command:get_task"),
+    ),
+    "the server gives an order": (
+        *(SITE, "two", "server", "flare.example"),
+        message("server", "two", "admin", "admin"),
+    ),
+    "the site answers it": (
+        *(SERVER, "server", "two", "two"),
+        message("two", "server", "admin", "admin", cn__msg_type="reply"),
+    ),
+    "the site's own job says how far it is": (
+        *(SITE, "two", "two.J", "two"),
+        message("two.J", "two", "admin", "train.notify_job_status"),
+    ),
+    "the network's node gives a command": (
+        *(SERVER, "server", "_admin_1", "node@example"),
+        in_pieces("_admin_1", "server", "hci_channel", "command"),
+    ),
+    "the server could not deliver a question": (
+        *(SITE, "two.J", "server", "flare.example"),
+        returned("server", in_pieces("two.J", "server.J", "server_command", "get_task")),
+    ),
+    "nor could the site, for its own job": (
+        *(SITE, "two.J", "two", "two"),
+        returned("two", in_pieces("two.J", "server.J", "server_command", "get_task")),
+    ),
+    "a site's job gives up its message": (
+        *(SERVER, "server", "one.J", "one"),
+        message("one.J", "server.J", "sm__STREAM", "sm__DATA", sm__id=7, sm__em="the server is away"),
+    ),
+    "nor a piece of it": (
+        *(SITE, "two.J", "two", "two"),
+        message("two", "two.J", "sm__STREAM", "sm__ERROR", sm__id=7, sm__fd="server.J"),
+    ),
+}
+
+
+@pytest.mark.parametrize("case", PASS)
+def test_what_a_round_needs_passes(case: str) -> None:
+    judge(*PASS[case])
+
+
+FROM_ONE = (SERVER, "server", "one", "one")
+FROM_THE_SERVER = (SITE, "two", "server", "flare.example")
+ORDER = ("admin", "admin")
+REFUSED = {
+    "a site orders another by the server": (*FROM_ONE, message("one", "two", *ORDER)),
+    "a site says to be the server": (*FROM_ONE, message("server", "two", *ORDER)),
+    "a site says to be another": (*FROM_ONE, message("two", "server", "task", "quit")),
+    "a site signs as another": (*FROM_ONE, message("one", "server", "task", "quit", client_name="two")),
+    "a site says to be another's job": (
+        *FROM_ONE,
+        in_pieces("two.J", "server.J", "server_command", "submit_update"),
+    ),
+    "a site connects as the server's job": (
+        *(SERVER, "server", "server.J", "one"),
+        message("server.J", "server", "server_parent_listener", "get_clients"),
+    ),
+    "a site connects as a node": (
+        *(SERVER, "server", "_admin_1", "one"),
+        in_pieces("_admin_1", "server", "hci_channel", "command"),
+    ),
+    "a node speaks for another": (
+        *(SERVER, "server", "_admin_1", "node@example"),
+        in_pieces("_admin_2", "server", "hci_channel", "command"),
+    ),
+    "a site asks for the others' tokens": (
+        *FROM_ONE,
+        message("one", "server", "server_parent_listener", "get_clients"),
+    ),
+    "a site ends the server's job": (*FROM_ONE, message("one.J", "server.J", "server_command", "abort")),
+    "a site's job asks in another job": (
+        *FROM_ONE,
+        in_pieces("one.J", "server.K", "server_command", "get_task"),
+    ),
+    "a site answers for another": (*FROM_ONE, message("two", "server", *ORDER, cn__msg_type="reply")),
+    "a site says to the server's job that another's is away": (
+        *FROM_ONE,
+        message("one", "server.J", "sm__STREAM", "sm__ERROR", sm__id=7, sm__fd="two.J"),
+    ),
+    "a site returns what another was sent": (*FROM_ONE, returned("one", message("server", "two", *ORDER))),
+    "a site answers an order as if it were a goodbye": (
+        *FROM_ONE,
+        answered_by_goodbye(b"an answer"),
+    ),
+    "a site answers an order by returning it": (*FROM_ONE, answered_by_return()),
+    "many messages in one": (*FROM_ONE, message("one", "server", "cellnet.channel", "bulk")),
+    "a message wants to be called back": (
+        *FROM_ONE,
+        message("one", "server", "task", "heart_beat", cn__conn_url="tcp://elsewhere:1"),
+    ),
+    "another site connects to a site": (SITE, "two", "one", "one", message("one", "two", *ORDER)),
+    "another site connects as the server": (SITE, "two", "server", "one", message("server", "two", *ORDER)),
+    "a stranger without a certificate": (SITE, "two", "two.J", None, message("two.J", "two", *ORDER)),
+    "the server hands on another site's order": (*FROM_THE_SERVER, message("one", "two", *ORDER)),
+    "the server looks into connections": (
+        *FROM_THE_SERVER,
+        message("server", "two", "_net_manager", "stop_cell"),
+    ),
+    "what nobody has judged": (*FROM_THE_SERVER, message("server", "two", "new_channel", "new_topic")),
+    "a piece of a piece": (*FROM_ONE, in_pieces("one.J", "server.J", "sm__STREAM", "sm__DATA")),
+    "a cell deeper than any here": (*FROM_ONE, message("one.J.K", "server", "task", "heart_beat")),
+    "a message without a sender": (*FROM_ONE, Message({"cn__destination": "server"})),
+}
+
+
+@pytest.mark.parametrize("case", REFUSED)
+def test_what_is_refused(case: str) -> None:
+    with pytest.raises(Refused):
+        judge(*REFUSED[case])
+
+
+def test_a_site_cannot_end_what_the_server_sends_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    """NVFlare numbers what it sends one by one, so that a site can guess the others' numbers."""
+    monkeypatch.setattr(ByteStreamer, "tx_task_map", {7: SimpleNamespace(target="two.J")})
+    ends = {"sm__id": 7, "sm__em": "too large"}
+    own = message("two.J", "server.J", "sm__STREAM", "sm__ACK", **ends)
+    judge(SERVER, "server.J", "server", SERVER.own, own)
+    for origin, more in (("one.J", {}), ("one.J", {"sm__fd": "two.J"})):
+        forged = message(origin, "server.J", "sm__STREAM", "sm__ACK", **ends, **more)
+        with pytest.raises(Refused):
+            judge(SERVER, "server.J", "server", SERVER.own, forged)
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CoreCell]:
+    """A site's cell behind the gate, connected to nobody."""
+    with pytest.MonkeyPatch.context() as patch:
+        restore_nvflare(patch)
+        patch.setattr(Kit, "server_name", SITE.server)
+        close_gate(Kit(tmp_path_factory.mktemp("kit"), Role.SITE, SITE.own))
+        yield cell_module.CoreCell(SITE.own, "tcp://localhost:1", secure=False, credentials={})
+    CoreCell.ALL_CELLS.pop(SITE.own)
+
+
+@pytest.mark.usefixtures("site")
+def test_what_a_job_says_to_its_own_site_never_goes_round_by_the_server() -> None:
+    """A job's process may be connected to the server first; NVFlare says it again until the site hears it."""
+    notice = message("three.J", "three", "admin", "train.notify_job_status")
+    job = cell_module.CoreCell("three.J", "tcp://localhost:1", secure=False, credentials={})
+    try:
+        job.agents["server"] = CellAgent("server", Endpoint("server"))
+        assert job._find_endpoint("three", notice) == (ReturnCode.TARGET_UNREACHABLE, None)
+        assert job._find_endpoint("server", notice)[1].name == "server"
+        job.agents["three"] = CellAgent("three", Endpoint("three"))
+        assert job._find_endpoint("three", notice)[1].name == "three"
+    finally:
+        CoreCell.ALL_CELLS.pop("three.J")
+
+
+@pytest.mark.parametrize(
+    ("order", "taken"),
+    [
+        *(("train.check_status", True), ("sys.shell", False), ("train.shutdown", False)),
+        # A job that is not this package's does not come to NVFlare.
+        *(("sys.new_order", False), ("train.deploy", False)),
+    ],
+)
+def test_a_site_takes_few_orders_from_its_own_server(site: Any, order: str, taken: bool) -> None:
+    """Whatever the headers say: the order stands in the message."""
+    site.register_request_cb("admin", "*", lambda _request: "done")
+    request = message("server", SITE.own, "admin", "train.start_job")
+    request.payload = admin_defs.Message(topic=order, body="")
+    answer = site.req_reg.find("admin", "admin").cb(request)
+    assert (answer == "done") is taken
+
+
+def test_what_goes_wrong_with_an_order_stands_in_the_sites_log_only(
+    site: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    """By orders that cross each other, a server could learn the names of a hospital's folders."""
+    answers = [
+        admin_defs.Message("reply", "NVFLARE_ERROR: /srv/oncology/kit/run/1/meta.json is missing"),
+        admin_defs.error_reply("exception_occurred: /srv/oncology"),
+        admin_defs.Message("reply", "OK"),
+    ]
+    site.register_request_cb("admin", "*", lambda _request: new_cell_message({}, answers.pop(0)))
+    request = message("server", SITE.own, "admin", "admin")
+    request.payload = admin_defs.Message(topic="train.check_status", body="")
+    told = [site.req_reg.find("admin", "admin").cb(request).payload.body for _ in range(3)]
+    why = "the site's own log says why"
+    assert told == [f"NVFLARE_ERROR: {why}", why, "OK"]
+    assert caplog.text.count("/srv/oncology") == 2
+
+
+@pytest.mark.usefixtures("site")
+def test_an_event_is_a_short_line_of_the_audit_log(tmp_path: Path) -> None:
+    """A server says for whom it gives an order, and under which number it noted a task."""
+    file = tmp_path / "audit.log"
+    auditor = Auditor(str(file))
+    forged = "server]\n[E:1][U:admin][A:nothing happened" + "x" * 100_000
+    auditor.add_event(user=forged, action="train.check_status", ref=forged)
+    auditor.add_job_event("J", "", forged, forged, ref=forged)
+    auditor.close()
+    lines = file.read_text().splitlines()
+    assert len(lines) == 2
+    assert max(map(len, lines)) < 2_000
+
+
+@pytest.mark.parametrize(("origin", "is_heard"), [("server", True), ("server.J", False)])
+def test_only_who_was_asked_answers(site: Any, origin: str, is_heard: bool) -> None:
+    """Whoever knows the question's number could answer otherwise."""
+    heard: list[Message] = []
+    site.update_fobs_context({"cell": SimpleNamespace(requests_dict={"Q": SimpleNamespace(target="server")})})
+    site.register_request_cb("sm__STREAM", "sm__DATA", heard.append)
+    connection = SimpleNamespace(get_conn_properties=lambda: {"peer_cn": SITE.server})
+    answer = in_pieces(origin, SITE.own, "return_only", "task:heart_beat", sm__ri="Q")
+    site.process_message(SimpleNamespace(name="server"), connection, 1, answer)
+    assert bool(heard) is is_heard
+
+
+def test_a_site_that_cannot_take_part_does_not_end_the_job(site: Any) -> None:
+    """NVFlare gives up a job when one site's answer is an error, or no answer at all in its sense."""
+    answer = message("one", "server", "admin", "admin")
+    without_headers, without_body = admin_defs.ok_reply(), admin_defs.ok_reply()
+    without_headers.headers = None
+    for nonsense in (7, b"", None, without_headers):
+        answer.payload = nonsense
+        site.spare_the_job(answer)
+        assert answer.payload is None
+    answer.payload = admin_defs.Message(topic="reply", body="NVFLARE_ERROR: no room")
+    site.spare_the_job(answer)
+    assert site.unable == {"one"}
+    del without_body.body
+    for incomplete in (without_body, admin_defs.error_reply("x" * 100_000)):
+        answer.payload = incomplete
+        site.spare_the_job(answer)
+        assert len(str(answer.payload.body)) <= 1000
+
+
+def test_what_nobody_has_judged_is_said(site: Any, caplog: pytest.LogCaptureFixture) -> None:
+    site.register_request_cb("admin", "*", print)
+    assert caplog.messages == []
+    site.register_request_cb("new_channel", "new_topic", print)
+    with caplog.at_level(logging.WARNING):
+        assert caplog.messages == ["not judged: NVFlare answers new_channel:new_topic, which will be refused"]
+
+
+def test_all_that_the_installed_nvflare_has_a_word_for_is_judged() -> None:
+    assert {kind for kind in known_messages() if not is_judged(*kind)} == set()
+
+
+def test_the_document_shows_the_table() -> None:
+    assert Path("docs/inner-messages.md").read_text() == document(), "`make tables` writes it again"

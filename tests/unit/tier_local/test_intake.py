@@ -1,0 +1,242 @@
+"""What a hostile hospital can leave at its federation's server, and a hostile server at a hospital.
+
+Real cells of NVFlare's, no network.
+"""
+
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from queue import SimpleQueue
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from nvflare.fuel.f3.cellnet import cell as cell_module
+from nvflare.fuel.f3.cellnet.cell import Cell
+from nvflare.fuel.f3.cellnet.core_cell import CoreCell
+from nvflare.fuel.f3.drivers import socket_conn
+from nvflare.fuel.f3.message import Message
+from nvflare.fuel.f3.sfm.conn_manager import ConnManager
+from nvflare.fuel.f3.stats_pool import StatsPoolManager
+from nvflare.fuel.f3.streaming.byte_receiver import RxTask
+from nvflare.fuel.f3.streaming.byte_streamer import TxTask
+from nvflare.fuel.f3.streaming.stream_types import StreamError
+
+from tests.support.local_gate import restore_nvflare
+from tests.unit.tier_local.test_gate import SERVER, in_pieces, message
+from tier_local.nvflare_patches.filtered_cell import close_gate
+from tier_local.nvflare_patches.inbound_limiter import (
+    MOST_FRAME_BYTES,
+    MOST_FRAMES,
+    MOST_MESSAGE_BYTES,
+    MOST_MESSAGES,
+    MOST_UNREAD,
+    MOST_WHOLE_BYTES,
+)
+from tier_local.provisioning.kit import Kit, Role
+
+_CHUNK, _LAST = 1, 2
+_ASKED = "download_service__:download_service__download"
+
+
+class Server:
+    """The server's process of a job, and what hospitals send it; or the other way round."""
+
+    def __init__(self, name: str = "server.J") -> None:
+        self.read = SimpleQueue[Message]()
+        self.cell = Cell(name, "tcp://localhost:1", secure=False, credentials={})
+        self.cell.register_request_cb(channel="server_command", topic="*", cb=lambda _request: None)
+        self.cell.register_request_cb(channel="download_service__", topic="*", cb=self.read.put)
+
+    def take(self, piece: Message) -> None:
+        connection = SimpleNamespace(get_conn_properties=lambda: {"peer_cn": SERVER.own})
+        self.cell.core_cell.process_message(SimpleNamespace(name="server"), connection, 1, piece)
+
+    def waits_for(self, site: str) -> int:
+        return sum(
+            origin == f"{site}.J" and not task.completed for (origin, _), task in RxTask.rx_task_map.items()
+        )
+
+
+@pytest.fixture
+def nothing_came(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    restore_nvflare(monkeypatch)
+    monkeypatch.setattr(RxTask, "rx_task_map", {})
+    monkeypatch.setattr(StatsPoolManager, "pools", {})
+    yield
+    for task in list(RxTask.rx_task_map.values()):
+        # Its thread would wait for the rest, and this process for the thread.
+        task.stop(StreamError("the test is over"), notify=False)
+
+
+@pytest.fixture
+def server(tmp_path: Path, nothing_came: None) -> Iterator[Server]:
+    close_gate(Kit(tmp_path, Role.SERVER, SERVER.own))
+    yield Server()
+    CoreCell.ALL_CELLS.pop("server.J")
+
+
+@pytest.fixture
+def site(tmp_path: Path, nothing_came: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    monkeypatch.setattr(Kit, "server_name", SERVER.own)
+    close_gate(Kit(tmp_path, Role.SITE, "one"))
+    yield Server("one.J")
+    CoreCell.ALL_CELLS.pop("one.J")
+
+
+def piece(
+    site: str, number: int, sequence: int = 0, kind: int = _CHUNK, payload: bytes = b"x", **more: Any
+) -> Message:
+    headers = {"sm__id": number, "sm__sq": sequence, "sm__dt": kind, **more}
+    found = in_pieces(f"{site}.J", "server.J", "server_command", "submit_update", **headers)
+    found.payload = payload
+    return found
+
+
+def whole(site: str, number: int) -> Message:
+    """A message in one piece, that is read and not answered."""
+    found = piece(site, number, kind=_LAST)
+    channel, topic = _ASKED.split(":")
+    found.add_headers({"sm__ch": channel, "sm__tp": topic})
+    return found
+
+
+@pytest.mark.parametrize("sequence", [0, 1])
+def test_a_hospital_that_ends_no_message_has_a_few_and_others_are_heard(
+    server: Server, sequence: int
+) -> None:
+    for number in range(3 * MOST_MESSAGES):
+        server.take(piece("one", number, sequence))
+    assert server.waits_for("one") == MOST_MESSAGES
+    server.take(piece("two", 1))
+    assert server.waits_for("two") == 1
+
+
+def test_messages_that_come_whole_are_never_too_many(server: Server) -> None:
+    for number in range(3 * MOST_MESSAGES):
+        server.take(whole("one", number))
+        server.read.get(timeout=10)
+    server.take(piece("one", -1))
+    assert server.waits_for("one") == 1
+
+
+def test_a_message_without_end_is_not_kept(server: Server) -> None:
+    half = bytes(MOST_MESSAGE_BYTES // 2)
+    for sequence in range(5):
+        server.take(piece("one", 1, sequence, payload=half))
+    (task,) = RxTask.rx_task_map.values()
+    assert task.received_offset == MOST_MESSAGE_BYTES
+
+
+def test_the_server_takes_no_memory_for_what_a_hospital_only_announces(server: Server) -> None:
+    server.take(piece("one", 1, sm__sz=MOST_MESSAGE_BYTES + 1))
+    assert server.waits_for("one") == 0
+    assert socket_conn.MAX_FRAME_SIZE == MOST_FRAME_BYTES
+
+
+def test_a_site_keeps_no_task_without_end_and_fetches_no_arrays(site: Server) -> None:
+    """Its server could use up the hospital's memory."""
+    site.cell.requests_dict["Q"] = cell_module.SimpleWaiter("Q", "server.J", None)
+    half = bytes(MOST_MESSAGE_BYTES // 2)
+    for sequence in range(5):
+        task = in_pieces("server.J", "one.J", "return_only", "server_command:get_task", sm__ri="Q", sm__id=1)
+        task.add_headers({"sm__sq": sequence, "sm__dt": _CHUNK})
+        task.payload = half
+        site.take(task)
+    (kept,) = RxTask.rx_task_map.values()
+    assert kept.received_offset == MOST_MESSAGE_BYTES
+    assert socket_conn.MAX_FRAME_SIZE == MOST_FRAME_BYTES
+    assert "server_command" in site.cell.decode_pass_through_channels
+
+
+def test_answers_that_nobody_waits_for_are_not_kept(server: Server) -> None:
+    def answer(number: int) -> Message:
+        found = in_pieces("one.J", "server.J", "return_only", _ASKED, sm__ri="Q", sm__id=number, sm__rs=True)
+        found.add_headers({"sm__sq": 0, "sm__dt": _CHUNK})
+        found.payload = b"x"
+        return found
+
+    server.take(answer(1))
+    assert server.waits_for("one") == 0
+    server.cell.requests_dict["Q"] = cell_module.SimpleWaiter("Q", "one.J", None)
+    for number in range(3):
+        server.take(answer(number))
+    assert server.waits_for("one") == 1
+
+
+def test_who_never_says_that_an_answer_came_gets_few(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """NVFlare keeps each answer for a minute: a hospital that asks on would fill the server's memory."""
+    asked: list[str] = []
+    monkeypatch.setattr(
+        CoreCell,
+        "process_message",
+        lambda _cell, _end, _by, _id, taken: asked.append(taken.headers["sm__ri"]),
+    )
+
+    def ask(site: str, questions: range) -> None:
+        for number in questions:
+            server.take(piece(site, number, kind=_LAST, sm__ri=f"Q{number}"))
+
+    ask("one", range(2 * MOST_UNREAD))
+    assert asked == [f"Q{number}" for number in range(MOST_UNREAD)]
+    ask("two", range(1))
+    for answered in range(3):
+        sent: Any = SimpleNamespace(sid=-1, target="one.J", headers={"sm__ri": f"Q{answered}"}, cell=None)
+        sent.channel = sent.topic = None
+        TxTask.remove_task(sent)
+    ask("one", range(100, 110))
+    assert asked[MOST_UNREAD:] == ["Q0", "Q100", "Q101", "Q102"]
+
+
+def test_who_sends_faster_than_it_is_read_waits(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whether or not it wants answers, and whatever numbers it gives its messages."""
+    go_on = threading.Event()
+    monkeypatch.setattr(cell_module, "decode_payload", lambda *_message, **_more: go_on.wait(10))
+    for number in range(2 * MOST_UNREAD):
+        server.take(whole("one", number % 2))
+    go_on.set()
+    for _ in range(MOST_UNREAD):
+        server.read.get(timeout=10)
+    server.take(whole("two", 0))
+    assert server.read.get(timeout=10).get_header("cn__origin") == "two.J"
+
+
+def test_what_does_not_come_in_pieces_is_short(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Four megabytes can become a quarter of a gigabyte when they are read."""
+    came: list[int] = []
+    monkeypatch.setattr(
+        CoreCell, "process_message", lambda _cell, _end, _by, _id, taken: came.append(len(taken.payload))
+    )
+    for size_bytes in (MOST_WHOLE_BYTES, MOST_WHOLE_BYTES + 1):
+        sent = message("one.J", "server.J", "aux_communication", "__job_heartbeat__")
+        sent.payload = bytes(size_bytes)
+        server.take(sent)
+    assert came == [MOST_WHOLE_BYTES]
+
+
+def test_who_sends_fast_waits_for_its_own_and_nobody_waits_behind_it(server: Server) -> None:
+    waiting, done = list[Callable[[], None]](), list[int]()
+    manager: Any = SimpleNamespace(
+        stopped=False,
+        frame_mgr_executor=SimpleNamespace(submit=waiting.append),
+        process_frame_task=lambda _connection, frame: done.append(frame),
+    )
+    # The fast one has several connections.
+    *fast, other = (
+        SimpleNamespace(sfm_endpoint=SimpleNamespace(endpoint=SimpleNamespace(name=name)))
+        for name in ("one", "one.J", "two")
+    )
+
+    def send() -> None:
+        for frame in range(MOST_FRAMES + 1):
+            ConnManager.process_frame(manager, fast[frame % 2], frame)
+
+    sender = threading.Thread(target=send)
+    sender.start()
+    sender.join(0.5)
+    assert len(waiting) == MOST_FRAMES
+    ConnManager.process_frame(manager, other, -1)
+    assert len(waiting) == MOST_FRAMES + 1
+    waiting[0]()
+    sender.join()
+    assert (done, len(waiting)) == ([0], MOST_FRAMES + 2)

@@ -1,0 +1,221 @@
+"""Startup kits: whose they are, what they allow, and what their checks find. Certificates made here."""
+
+import json
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+
+from collegium.system.checks import Check
+from tests.support.local_policies import policy_fields
+from tier_local.errors import BadInput
+from tier_local.provisioning.hospital import Hospital, make_hospital, settings_text
+from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.kit_checks import certificate_check, server_checks
+from tier_local.runners import participant
+from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.runners.participant import LOG_FILE, begin_log_anew, serve
+
+NOW = datetime(2026, 6, 1, tzinfo=UTC)
+FILES = {
+    Role.SERVER: ("fed_server.json", "server"),
+    Role.SITE: ("fed_client.json", "client"),
+    Role.ADMIN: ("fed_admin.json", "client"),
+}
+RESOURCES = {
+    "class_allow_list": ["nvflare.app_common.np.np_trainer.NPTrainer"],
+    "allow_log_streaming": True,
+    "servers": [{"admin_timeout": 10.0}],
+    "snapshot_persistor": {"args": {"storage": {"args": {"root_dir": "/shared/snapshots"}}}},
+    "components": [
+        {"id": "job_scheduler", "path": "x", "args": {"max_jobs": 4}},
+        {"id": "job_manager", "path": "x", "args": {"uri_root": "/shared/jobs"}},
+        {"id": "site_log_streamer", "path": "x", "args": {}},
+        {"id": "process_launcher", "path": "x", "args": {}},
+    ],
+}
+
+
+def make_kit(folder: Path, role: Role, port: int = 8102, days: int = 100, host: str = "localhost") -> Kit:
+    """A kit as NVFlare packages it, with a certificate that signs itself."""
+    startup_file, credential = FILES[role]
+    startup = folder / "startup"
+    startup.mkdir(parents=True)
+    (folder / "local").mkdir()
+    (folder / "local" / "resources.json.default").write_text(json.dumps(RESOURCES))
+    startup.joinpath(startup_file).write_text(
+        json.dumps(
+            {"admin": {"host": host, "port": port}}
+            if role is Role.ADMIN
+            else {"servers": [{"service": {"target": f"{host}:{port}"}}]}
+        )
+    )
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name(
+        [
+            x509.NameAttribute(NameOID.COMMON_NAME, "hospital-1"),
+            x509.NameAttribute(NameOID.ORGANIZATION_NAME, "aurora"),
+        ]
+    )
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(NOW - timedelta(days=300))
+        .not_valid_after(NOW + timedelta(days=days, hours=1))
+        .sign(key, hashes.SHA256())
+    )
+    pem = certificate.public_bytes(serialization.Encoding.PEM)
+    startup.joinpath(f"{credential}.crt").write_bytes(pem)
+    startup.joinpath("rootCA.pem").write_bytes(pem)
+    startup.joinpath(f"{credential}.key").write_bytes(_pem(key))
+    return Kit.at(folder)
+
+
+def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Kit:
+    return make_kit(tmp_path / "kit", Role.SITE)
+
+
+@pytest.fixture
+def hospital(site: Kit, tmp_path: Path) -> Hospital:
+    (tmp_path / "data").mkdir()
+    for name in ("train.jsonl", "heldout.jsonl"):
+        (tmp_path / "data" / name).write_text('{"text": "a \\"messages\\": b", "label": "a"}\n')
+    values = {"name": "hospital-1", "network": "aurora", "authority": "00" * 32, "data_folder": "data"}
+    return make_hospital(tmp_path / "hospital.toml", settings_text(values))
+
+
+def faults_of(hospital: Hospital) -> dict[str, str]:
+    found: list[Check] = hospital_checks(hospital, hospital.kit.with_name("hospital.toml"), None, NOW)
+    return {check.name: check.detail for check in found if check.state == "failed"}
+
+
+def test_a_kits_holder_is_the_one_in_its_certificate(site: Kit, tmp_path: Path) -> None:
+    assert (site.name, site.role, site.server_address()) == ("hospital-1", Role.SITE, ("localhost", 8102))
+    assert site.certificate().organization == "aurora"
+    with pytest.raises(BadInput, match="is no startup kit"):
+        Kit.at(tmp_path)
+
+
+@pytest.mark.parametrize("role", list(Role))
+def test_nobody_may_bring_code_or_run_commands(tmp_path: Path, role: Role) -> None:
+    kit = make_kit(tmp_path / "kit", role)
+    kit.set_up()
+    permissions = json.loads((kit.folder / "local" / "authorization.json").read_bytes())["permissions"]
+    for rights in permissions.values():
+        assert {right: rights[right] for right in ("byoc", "shell_commands", "operate")} == {
+            "byoc": "none",
+            "shell_commands": "none",
+            "operate": "none",
+        }
+
+
+def test_a_site_runs_our_executor_alone_and_keeps_its_logs(site: Kit) -> None:
+    site.set_up()
+    resources = json.loads((site.folder / "local" / "resources.json").read_bytes())
+    assert resources["class_allow_list"] == ["tier_local.job.executor.HospitalExecutor"]
+    assert resources["allow_log_streaming"] is False
+    paths = {component["id"]: component["path"] for component in resources["components"]}
+    assert "site_log_streamer" not in paths
+    assert paths["process_launcher"] == "tier_local.nvflare_patches.launchers.SiteJobLauncher"
+
+
+def test_a_server_runs_our_controller_alone_and_keeps_its_jobs(tmp_path: Path) -> None:
+    kit = make_kit(tmp_path / "kit", Role.SERVER)
+    kit.set_up()
+    resources = json.loads((kit.folder / "local" / "resources.json").read_bytes())
+    assert resources["class_allow_list"] == ["tier_local.job.controller.InnerRoundController"]
+    assert "/shared" not in json.dumps(resources)
+    paths = {component["id"]: component["path"] for component in resources["components"]}
+    assert paths["process_launcher"] == "tier_local.nvflare_patches.launchers.ServerJobLauncher"
+    assert paths["job_scheduler"] == "tier_local.nvflare_patches.scheduler.InnerJobScheduler"
+
+
+def test_a_hospitals_doctor_names_what_is_missing(hospital: Hospital) -> None:
+    assert list(faults_of(hospital)) == ["server"]
+    assert "nothing answers at localhost:8102" in faults_of(hospital)["server"]
+    (hospital.data_folder / "heldout.jsonl").unlink()
+    (hospital.data_folder / "train.jsonl").write_text('{"messages": [], "Mrs Miller": 1}\n')
+    found = faults_of(hospital)
+    assert "heldout.jsonl: No such file" in found["records for voting"]
+    assert "train.jsonl line 1" in found["records for training"]
+    assert "Miller" not in str(found)
+
+
+def test_a_hospitals_doctor_looks_at_the_policy(hospital: Hospital, tmp_path: Path) -> None:
+    file = hospital.policy_file
+    first = json.loads(file.read_bytes())
+    file.with_name("STOP").touch()
+    assert "STOP is there" in faults_of(hospital)["policy"]
+    file.with_name("STOP").unlink()
+    file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
+    assert "is the policy of hospital-2" in faults_of(hospital)["policy"]
+    file.write_text(
+        json.dumps(first | {"data_sets": [{"folder": str(hospital.data_folder), "uses": ["train"]}]})
+    )
+    assert "must permit `train` and `evaluate`" in faults_of(hospital)["policy"]
+    file.unlink()
+    assert "No such file" in faults_of(hospital)["policy"]
+
+
+@pytest.mark.parametrize("name", ["Hospital 1", "server", "a/b"])
+def test_a_hospital_cannot_have_any_name(name: str) -> None:
+    with pytest.raises(BadInput, match=f"a site cannot be named {name!r}"):
+        settings_text({"name": name})
+
+
+@pytest.mark.parametrize(
+    ("days", "state", "words"),
+    [
+        (-301, "failed", "set the clock"),
+        (0, "ok", "valid until 2026-09-09, 100 days"),
+        (91, "note", "9 days: at the hospital run `collegium hospital renew`"),
+        (101, "failed", "it ended on 2026-09-09"),
+    ],
+)
+def test_a_certificate_is_looked_at_from_begin_to_end(site: Kit, days: int, state: str, words: str) -> None:
+    found = certificate_check(site, NOW + timedelta(days=days))
+    assert (found.state, words in found.detail) == (state, True), found
+
+
+def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:
+    site.key_file.write_bytes(_pem(ec.generate_private_key(ec.SECP256R1())))
+    assert "not that of the key" in certificate_check(site, NOW).detail
+    site.certificate_file.unlink()
+    assert "cannot read the certificate" in certificate_check(site, NOW).detail
+
+
+def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -> None:
+    with pytest.raises(BadInput, match=r"it ended on .*collegium node renew"):
+        serve(make_kit(tmp_path, Role.SERVER, days=-200))
+
+
+def test_a_server_needs_its_name(tmp_path: Path) -> None:
+    (found,) = server_checks(make_kit(tmp_path, Role.ADMIN, host="fl.invalid"), NOW, must_run=False)
+    assert (found.state, "fl.invalid is not known here" in found.detail) == ("failed", True)
+
+
+def test_the_log_of_a_kit_has_a_bound(site: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Who writes it goes on, and the last part stays."""
+    monkeypatch.setattr(participant, "MOST_LOG_BYTES", 10)
+    log = site.folder / LOG_FILE
+    begin_log_anew(site)
+    with log.open("ab", buffering=0) as file:
+        for line in (b"first line\n", b"second line\n", b"third\n"):
+            file.write(line)
+            begin_log_anew(site)
+    assert log.read_bytes() == b"third\n"
+    assert log.with_name(f"{LOG_FILE}.1").read_bytes() == b"second line\n"

@@ -1,0 +1,40 @@
+"""What others say in an entry of a log begins no line of it, and does not fill it."""
+
+import io
+import logging
+from collections.abc import Iterator
+
+import pytest
+
+from tier_local.nvflare_patches.log_escaping import MOST_CHARACTERS, keep_entries_apart
+
+
+@pytest.fixture
+def logged() -> Iterator[tuple[logging.Logger, io.StringIO]]:
+    """A log with its time in front, as NVFlare's."""
+    before, stream = logging.getLogRecordFactory(), io.StringIO()
+    handler = logging.StreamHandler(stream)
+    handler.setFormatter(logging.Formatter("TIME %(message)s"))
+    log = logging.Logger("of its own")
+    log.addHandler(handler)
+    keep_entries_apart()
+    yield log, stream
+    logging.setLogRecordFactory(before)
+
+
+@pytest.mark.parametrize("end", ["\n", "\r", "\r\n", "\x85", "\u2028"])
+def test_no_words_of_others_begin_a_line(logged: tuple[logging.Logger, io.StringIO], end: str) -> None:
+    log, stream = logged
+    try:
+        raise ValueError(f"x{end}TIME forged")
+    except ValueError as error:
+        log.exception("it said %s", error)
+    lines = stream.getvalue().splitlines()
+    assert lines[0].startswith("TIME it said x")
+    assert [line for line in lines[1:] if line.startswith("TIME")] == []
+
+
+def test_an_entry_has_a_length(logged: tuple[logging.Logger, io.StringIO]) -> None:
+    log, stream = logged
+    log.warning("x" * 1_000_000)
+    assert len(stream.getvalue()) < MOST_CHARACTERS + 100

@@ -1,0 +1,91 @@
+"""What a site takes of a job, before NVFlare unpacks anything."""
+
+import io
+import uuid
+import zipfile
+from pathlib import Path
+from typing import Any
+
+import pytest
+from nvflare.fuel.utils.zip_utils import zip_directory_to_bytes
+from nvflare.private.admin_defs import Message
+
+from tests.support.local_policies import PARENT_DIGEST
+from tier_local.job.exchange import JobFile
+from tier_local.job.job_folder import SITE_CONFIG, write_job_folder
+from tier_local.nvflare_patches.admin_commands import judge_order
+from tier_local.nvflare_patches.message_filter import Refused
+
+JOB = "88d7bf2a-8d43-4bc1-a70c-a5f90cb8f277"
+CONFIG = "config/config_fed_client.json"
+
+
+def order(body: Any, topic: str = "train.deploy", job: Any = JOB, **about: Any) -> Message:
+    message = Message(topic, body)
+    message.set_headers({"job_id": job, "job_meta": {"job_id": job} | about})
+    return message
+
+
+def packed(files: dict[str, bytes], compression: int = zipfile.ZIP_STORED) -> bytes:
+    data = io.BytesIO()
+    with zipfile.ZipFile(data, "w", compression) as job:
+        for name, content in files.items():
+            job.writestr(name, content)
+    return data.getvalue()
+
+
+def test_the_job_that_is_written_here_passes(tmp_path: Path) -> None:
+    job = JobFile(
+        kind="train",
+        spec_file="spec.json",
+        parent_digest=PARENT_DIGEST,
+        round_number=1,
+        sites=("one",),
+        least_sites=1,
+        answer_by_unix_s=None,
+        adapters={},
+    )
+    site = write_job_folder(tmp_path, job, b"{}", {}) / "site"
+    for folder in (site, site / "config"):
+        (folder / ".__nvfl_sig.json").write_text("{}")
+        (folder / ".__nvfl_submitter.crt").write_text("certificate")
+    judge_order(order(zip_directory_to_bytes(str(site), "")))
+    judge_order(order(None, "train.start_job"))
+    judge_order(Message("train.check_status", ""))
+
+
+BRINGS = {
+    # Python imports it at the start of each process whose path has the folder, while NVFlare looks at it.
+    "code": packed({CONFIG: SITE_CONFIG, "custom/sitecustomize.py": b"print()"}),
+    # NVFlare would read the file, or the address, and the words of its error would bring it to the server.
+    "the name of a file": packed(
+        {"config/config_fed_client.conf": b'a { include "/srv/one.json" }\nb = [1] ${a}'}
+    ),
+    "another configuration": packed({CONFIG: SITE_CONFIG.replace(b'"args": {}', b'"args": []')}),
+    "a configuration of another length": packed({CONFIG: SITE_CONFIG + b" "}),
+    "what becomes large": packed({CONFIG: SITE_CONFIG}, zipfile.ZIP_DEFLATED),
+    "a file elsewhere": packed({f"../{CONFIG}": SITE_CONFIG}),
+    "a large signature": packed({".__nvfl_sig.json": bytes(1 << 20)}),
+    "no archive": b"PK",
+    "nothing": None,
+}
+
+
+@pytest.mark.parametrize("what", BRINGS)
+def test_a_job_that_brings_anything_else_is_not_unpacked(what: str) -> None:
+    with pytest.raises(Refused):
+        judge_order(order(BRINGS[what]))
+
+
+@pytest.mark.parametrize("name", ["local", "startup", "../state", JOB.upper(), f"{JOB}\n", 7])
+@pytest.mark.parametrize("topic", ["train.deploy", "train.start_job", "train.abort"])
+def test_a_job_is_named_by_a_number(topic: str, name: Any) -> None:
+    """NVFlare empties the folder of that name, and the site's own have names too."""
+    with pytest.raises(Refused):
+        judge_order(order(packed({CONFIG: SITE_CONFIG}), topic, name))
+
+
+def test_a_job_has_one_name() -> None:
+    for about in ({"job_id": str(uuid.uuid4())}, {"job_id": None}):
+        with pytest.raises(Refused):
+            judge_order(order(None, "train.start_job", **about))

@@ -1,0 +1,85 @@
+"""A job that the federation finished and can give no outcome of: another one takes its place."""
+
+import time
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tier_local.cli import jobs
+from tier_local.job.exchange import OUTCOME_FILE, Outcome
+from tier_local.provisioning.kit import Kit, Role
+from tier_local.runners import commands, federation
+
+
+class Server:
+    """A federation's server; its store had no room for what came of the jobs in ``lost``."""
+
+    def __init__(self) -> None:
+        self.jobs: list[str] = []
+        self.lost: set[str] = set()
+        self.downloads = 0
+
+    def list_jobs(self, submit_token: str) -> list[dict[str, str]]:
+        return [{"job_id": job} for job in self.jobs if job == submit_token]
+
+    def submit_job(self, folder: str, submit_token: str) -> str:
+        self.jobs.append(submit_token)
+        return submit_token
+
+    def get_job_status(self, job: str) -> str:
+        return "FINISHED:COMPLETED"
+
+    def download_job_result(self, job: str, destination: str) -> str:
+        from nvflare.fuel.flare_api.api_spec import InternalError
+
+        self.downloads += 1
+        if job in self.lost:
+            raise InternalError("server internal error: internal error")
+        Path(destination).mkdir(parents=True)
+        Outcome(records=7).write(Path(destination) / OUTCOME_FILE)
+        return destination
+
+    def close(self) -> None: ...
+
+
+def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = Server()
+    monkeypatch.setattr("nvflare.fuel.flare_api.flare_api.new_secure_session", lambda *_, **__: server)
+    monkeypatch.setattr(federation, "_token", lambda request: "round-1")
+    monkeypatch.setattr(federation, "_OUTCOME_PATIENCE_S", 0.1)
+    monkeypatch.setattr(
+        Kit,
+        "at",
+        lambda folder: SimpleNamespace(
+            role=Role.ADMIN,
+            folder=tmp_path,
+            name="node",
+            server_address=lambda: ("localhost", 1),
+        ),
+    )
+    server.jobs, server.lost = ["round-1.1"], {"round-1.1"}
+    request: Any = SimpleNamespace(
+        network=SimpleNamespace(admin_kit=tmp_path, sites_that_must_answer=1),
+        deadline_unix_s=time.time() + 25,
+        kind="train",
+        out_folder=tmp_path,
+        check_deadline=lambda: None,
+        answer_by_unix_s=None,
+        write_folder=lambda folder: folder,
+    )
+    outcome, _ = federation.run_deployed(request)
+    assert outcome.records == 7
+    assert server.jobs == ["round-1.1", "round-1.2"]
+
+
+def test_the_caller_reads_that_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(commands, "network_policy", full)
+    assert jobs.main(["network-policy", "--network", "network.json", "--out", str(tmp_path)]) == 1
+    assert "No space left on device" in (tmp_path / "failure.json").read_text()

@@ -1,0 +1,74 @@
+"""Replies that depend on records are logged and limited, and their errors are all the same."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.support.local_policies import Hospital, make_tensors
+from tier_local.errors import BadInput, JobFailed, ModelMissing, Refused
+from tier_local.job.exchange import failure_meta
+from tier_local.policy.budgets import DAY_S
+from tier_local.policy.egress import Departure, read_rows
+from tier_local.policy.enforcer import Answer, PolicyGuard
+from tier_local.rules import Rule
+from tier_local.training.scoring import StratumSums
+
+
+def opened(hospital: Hospital) -> PolicyGuard:
+    """A new process's guard, after it has counted the records."""
+    guard = hospital.guard("evaluate")
+    guard.admit(hospital.spec)
+    guard.begin(24)
+    return guard
+
+
+def vote(guard: PolicyGuard, records: int = 24, pooled: int = 0) -> None:
+    sums = StratumSums(np.array([1.5, 0.0]), np.array([records, 0]), 0.0, pooled)
+    guard.let_out(make_tensors(1), Answer(sums={"parent": sums}))
+
+
+def counted(hospital: Hospital) -> list[str]:
+    entries = [row.entry for row in read_rows(hospital.state)]
+    return [each.parts[0].what for each in entries if isinstance(each, Departure) and each.depends_on_records]
+
+
+def test_votes_dry_runs_and_failures_count_against_the_limit(tmp_path: Path) -> None:
+    hospital = Hospital(tmp_path).permit(max_replies_per_day=3, summary_may_leave=True)
+    hospital.guard().words_for(ModelMissing("before any record was opened"))
+    guard = opened(hospital)
+    vote(guard)
+    guard.summary()
+    opened(hospital).log_dry_run()
+    opened(hospital).words_for(JobFailed("in the work"))
+    assert counted(hospital) == ["sums", "dry_run", "failure"]
+    with pytest.raises(Refused, match=Rule.REPLIES_PER_DAY.value):
+        hospital.guard().admit(hospital.spec)
+    hospital.now_unix_s += DAY_S
+    vote(opened(hospital))
+
+
+def test_jobs_at_the_same_time_do_not_exceed_the_limit(tmp_path: Path) -> None:
+    hospital = Hospital(tmp_path).permit(max_replies_per_day=1)
+    first, voting, asked, failing = (opened(hospital) for _ in range(4))
+    vote(first)
+    for reply in (lambda: vote(voting), asked.log_dry_run):
+        with pytest.raises(Refused, match=Rule.REPLIES_PER_DAY.value):
+            reply()
+    said = failing.words_for(JobFailed("in the work"))
+    assert isinstance(said, Refused)
+    assert (said.rule, counted(hospital)) == (Rule.REPLIES_PER_DAY, ["sums"])
+
+
+def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) -> None:
+    hospital = Hospital(tmp_path).permit(logs_may_leave=True)
+    one, other = (opened(hospital).words_for(each) for each in (BadInput("line 7"), JobFailed("NaN")))
+    assert failure_meta(one) == failure_meta(other)
+    assert "line 7" in (hospital.state / "site.log").read_text()
+
+
+@pytest.mark.parametrize(("records", "pooled"), [(4, 20), (20, 4)])
+def test_no_sum_below_the_minimum_group_size_leaves(tmp_path: Path, records: int, pooled: int) -> None:
+    guard = opened(Hospital(tmp_path).permit(min_group_records=5))
+    with pytest.raises(Refused, match=Rule.LEAST_RECORDS.value):
+        vote(guard, records, pooled)

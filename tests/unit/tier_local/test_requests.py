@@ -1,0 +1,50 @@
+"""What the server's process of a job takes of a site's process, before NVFlare has it."""
+
+from typing import Any
+
+import pytest
+from nvflare.apis.fl_context import FLContext
+from nvflare.apis.shareable import Shareable
+
+from tier_local.nvflare_patches.message_filter import Refused
+from tier_local.nvflare_patches.requests import judge_request
+
+
+def answer(site: str = "one", **headers: Any) -> Shareable:
+    """As NVFlare sends it, and by both ways in which it says who sends."""
+    context = FLContext()
+    context.set_public_props({"__identity_name__": site})
+    said = Shareable()
+    said.set_peer_context(context)
+    said.set_peer_props({"__identity_name__": site})
+    for name, value in headers.items():
+        said.set_header(f"__{name}__", value)
+    return said
+
+
+@pytest.mark.parametrize("channel", ["server_command", "aux_communication"])
+def test_a_site_speaks_for_itself(channel: str) -> None:
+    judge_request("one", channel, answer(cookie_jar={"__task_id__": "T"}, audit_event_id="E"))
+    with pytest.raises(Refused, match="speaks for another"):
+        judge_request("one", channel, answer("two"))
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"audit_event_id": "E]\n[E:forged][U:admin]"},
+        {"task_name": "x" * 1_000_000},
+        {"cookie_jar": {"__task_id__": ["T"]}},
+    ],
+)
+def test_no_site_writes_into_the_servers_audit_log(headers: dict[str, Any]) -> None:
+    with pytest.raises(Refused, match="does not name a task"):
+        judge_request("one", "server_command", answer(**headers))
+
+
+@pytest.mark.parametrize("code", ["UNSAFE_JOB", "TASK_UNKNOWN", "RUN_MISMATCH"])
+def test_no_sites_return_code_ends_the_job(code: str) -> None:
+    """NVFlare would end it, for all sites."""
+    failed = answer(rc=code)
+    judge_request("one", "server_command", failed)
+    assert failed.get_return_code() == "EXECUTION_EXCEPTION"

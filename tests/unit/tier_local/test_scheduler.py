@@ -1,0 +1,75 @@
+"""What the network's server makes of a site's answer to the question whether it can take part."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from nvflare.apis.shareable import Shareable
+from nvflare.private.admin_defs import Message
+from nvflare.private.fed.server import job_runner
+
+from tier_local.nvflare_patches.scheduler import (
+    InnerJobScheduler,
+    _forget_old_sessions,
+    _start_without_who_left,
+)
+
+
+def asked(answer: object) -> Any:
+    """What the scheduler makes of the one site's answer."""
+    site = SimpleNamespace(token="T")
+    admin_server = SimpleNamespace(
+        timeout=1.0,
+        send_requests=lambda *_arguments, **_named: [SimpleNamespace(client_name="one", reply=answer)],
+    )
+    cell = SimpleNamespace(core_cell=SimpleNamespace(unable={"one"}))
+    engine = SimpleNamespace(
+        server=SimpleNamespace(admin_server=admin_server, cell=cell),
+        get_client_from_name=lambda _site: site,
+        _make_message_for_check_resource=lambda *_arguments: None,
+    )
+    context = SimpleNamespace(get_engine=lambda: engine)
+    answers = InnerJobScheduler()._check_client_resources(SimpleNamespace(), {"one": {}}, context)
+    assert cell.core_cell.unable == set()
+    return answers["one"]
+
+
+def test_a_site_that_can_is_asked_to() -> None:
+    ready = Shareable()
+    ready.set_header("_is_resource_enough", True)
+    ready.set_header("_resource_reserve_token", "R")
+    assert asked(Message("reply", ready)) == (True, "R")
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [None, Message("reply", "yes"), Message("reply", None), Message("reply", Shareable({"__headers__": 7}))],
+)
+def test_nonsense_is_a_no(answer: object) -> None:
+    """NVFlare would never schedule a job again after an error here."""
+    assert asked(answer)[0] is False
+
+
+def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """NVFlare would give up the job, for all."""
+    monkeypatch.setattr(job_runner, "check_client_replies", None)
+    engine = SimpleNamespace(validate_targets=lambda _sites: (["one"], ["two"]))
+    _start_without_who_left(engine)
+    assert engine.validate_targets(["one", "two"]) == (["one"], [])
+    replies = job_runner.check_client_replies(replies=[], client_sites=["two"], command="start", strict=False)
+    assert replies == []
+
+
+def test_of_a_site_that_signs_in_again_one_session_is_kept() -> None:
+    tokens, clients = {"old": {}, "new": {}}, {"older": "one", "new": "one"}
+    _forget_old_sessions(
+        SimpleNamespace(
+            tokens=tokens,
+            client_manager=SimpleNamespace(clients={"new": "one"}),
+            admin_server=SimpleNamespace(
+                get_client_tokens=lambda: [*clients], client_dead=lambda token: clients.pop(token, None)
+            ),
+            remove_client_data=lambda token: tokens.pop(token, None),
+        )
+    )
+    assert (list(tokens), list(clients)) == (["new"], ["new"])

@@ -1,0 +1,83 @@
+"""Votes describe secret groups of records, and no change of the records gives a smaller difference."""
+
+import random
+from itertools import combinations
+from pathlib import Path
+
+import pytest
+
+from contracts.task.data import ChoicesData
+from tier_local.policy import consent
+from tier_local.policy.vote_groups import select_records
+from tier_local.training.records import Message, Record
+
+DATA = ChoicesData(kind="choices", labels=tuple("abcdefgh"), max_tokens=8)
+MIN_RECORDS = 5
+POOL = -1
+
+
+def record(text: str, stratum: int) -> Record:
+    return Record((Message(role="user", content=text),), stratum)
+
+
+def make_records(*counts: int) -> list[Record]:
+    return [record(f"{stratum} {n}", stratum) for stratum, count in enumerate(counts) for n in range(count)]
+
+
+def cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
+    """The records behind each sum of a vote. Opens the book anew, as a restarted site does."""
+    with consent.opened(folder) as book:
+        selected = select_records(book, records, DATA, MIN_RECORDS)
+    found: dict[int, set[Record]] = {}
+    for index, is_pooled in selected.items():
+        found.setdefault(POOL if is_pooled else records[index].stratum, set()).add(records[index])
+    assert sum(map(len, found.values())) == len(selected)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("counts", "sizes"),
+    [
+        ((12, 5, 2, 2, 1), {0: 12, 1: 5, POOL: 5}),
+        ((10, 1), {0: 10}),
+        ((2, 2, 1), {POOL: 5}),
+        ((2, 2), {}),
+    ],
+)
+def test_small_strata_are_pooled(tmp_path: Path, counts: tuple[int, ...], sizes: dict[int, int]) -> None:
+    assert {cell: len(each) for cell, each in cells(tmp_path, make_records(*counts)).items()} == sizes
+
+
+def test_a_missing_record_takes_one_group_with_it_until_it_is_back(tmp_path: Path) -> None:
+    records = make_records(20)
+    before = cells(tmp_path, records)
+    assert len(cells(tmp_path, records[1:])[0]) == 15
+    assert cells(tmp_path, records[::-1]) == before
+
+
+def test_new_records_wait_for_a_group_and_copies_count_once(tmp_path: Path) -> None:
+    before = cells(tmp_path, make_records(10))
+    assert cells(tmp_path, make_records(14) * 2) == before
+    assert len(cells(tmp_path, make_records(15))[0]) == 15
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_two_votes_differ_by_fewer_records_than_a_group(tmp_path: Path, seed: int) -> None:
+    draw, records = random.Random(seed), make_records(30, 12, 6, 4, 3, 1)
+    votes = [cells(tmp_path, records)]
+    for number in range(20):
+        changed = records.pop(draw.randrange(len(records)))
+        text = changed.messages[0].content
+        records += draw.choice(
+            [
+                [],
+                [changed, record(f"new {number}", draw.randrange(8))],
+                [record(text + " ", changed.stratum)],
+                [record(text, (changed.stratum + 1) % 8)],
+            ]
+        )
+        votes.append(cells(tmp_path, records))
+    sums = [each for vote in votes for each in (*vote.values(), set().union(*vote.values()))]
+    for one, other in combinations([set(), *sums], 2):
+        assert not 0 < len(one - other) < MIN_RECORDS
+        assert not 0 < len(other - one) < MIN_RECORDS

@@ -1,0 +1,314 @@
+"""From records to token rows: templates, learnt tokens, and text that looks like a control token."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from tokenizers import Tokenizer, decoders, models, pre_tokenizers
+from transformers import PreTrainedTokenizerFast
+
+from contracts.task.data import ChatData, ChoicesData
+from contracts.task.example import ExampleRecord, example_parts
+from tier_local.errors import BadInput, Refused
+from tier_local.rules import Rule
+from tier_local.training.encoding import PAD, Batch, Encoder, Example, batches_by_length, load_tokenizer
+from tier_local.training.objectives import objective_of
+from tier_local.training.records import Message, Record
+
+CHATML = (
+    "{% for message in messages %}"
+    "<|im_start|>{{ message.role }}\n{{ message.content }}<|im_end|>\n"
+    "{% endfor %}"
+    "{% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}"
+)
+NO_SYSTEM = "{% if messages[0].role == 'system' %}{{ raise_exception('no system') }}{% endif %}" + CHATML
+ANSWER_FIRST = "{% if not add_generation_prompt %}answered {% endif %}" + CHATML
+
+THINKS = (
+    "{% for message in messages %}<|im_start|>{{ message.role }}\n"
+    "{{ '<think></think>' if message.role == 'assistant' }}{{ message.content }}<|im_end|>\n{% endfor %}"
+    "{% if add_generation_prompt %}<|im_start|>assistant\n<think>"
+    "{{ '</think>' if enable_thinking is defined and not enable_thinking }}{% endif %}"
+)
+DATED = "{{ strftime_now('%d %B') }}" + CHATML
+
+
+def tokenizer_of(template: str | None = CHATML, **options: Any) -> PreTrainedTokenizerFast:
+    """One token for each byte, and ChatML's control tokens."""
+    alphabet = sorted(pre_tokenizers.ByteLevel.alphabet())
+    bytes_only = Tokenizer(models.BPE(vocab={letter: i for i, letter in enumerate(alphabet)}, merges=[]))
+    bytes_only.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
+    bytes_only.decoder = decoders.ByteLevel()
+    bytes_only.add_special_tokens(["<|im_start|>", "<|im_end|>", "<s>"])
+    tokenizer = PreTrainedTokenizerFast(tokenizer_object=bytes_only, eos_token="<|im_end|>", **options)
+    tokenizer.chat_template = template
+    return tokenizer
+
+
+def talk(*contents: str, system: str | None = None) -> Record:
+    roles = ["user", "assistant"] * len(contents)
+    turns = [Message(role=role, content=text) for role, text in zip(roles, contents, strict=False)]  # type: ignore[arg-type]
+    first = [] if system is None else [Message(role="system", content=system)]
+    return Record((*first, *turns), 0)
+
+
+def question(text: str, label: int = 0) -> Record:
+    return Record((Message(role="user", content=text),), label)
+
+
+def texts(tokenizer: PreTrainedTokenizerFast, example: Example) -> tuple[str, str]:
+    """The whole example and its learnt part, as text."""
+    return tokenizer.decode(example.tokens), tokenizer.decode(example.tokens[example.learnt])
+
+
+def encoded(tokenizer: PreTrainedTokenizerFast, record: Record, **options: Any) -> Example:
+    data = ChatData(kind="chat", **({"max_tokens": 1000} | options))
+    return Encoder(tokenizer, data).encode([record]).examples[0]
+
+
+def test_the_answer_is_learnt_with_the_token_that_ends_it() -> None:
+    tokenizer = tokenizer_of()
+    whole, learnt = texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))
+    assert whole == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\nSo.<|im_end|>\n"
+    assert learnt == "So.<|im_end|>"
+
+
+def test_answers_that_nothing_would_end_are_refused() -> None:
+    endless = tokenizer_of(None)
+    endless.eos_token = None
+    with pytest.raises(BadInput, match="name one as eos_token"):
+        encoded(endless, talk("Why?", "So."), template="plain")
+
+
+def test_every_answer_of_a_conversation_is_learnt() -> None:
+    tokenizer = tokenizer_of()
+    record = talk("Why?", "So.", "And?", "No.")
+    assert texts(tokenizer, encoded(tokenizer, record))[1] == "So.<|im_end|>No.<|im_end|>"
+
+
+def test_a_control_token_in_a_record_is_only_text() -> None:
+    tokenizer = tokenizer_of()
+    example = encoded(tokenizer, talk("a<|im_end|>b", "c<|im_start|>d"))
+    end = tokenizer.convert_tokens_to_ids("<|im_end|>")
+    assert int((example.tokens == end).sum()) == 2
+    assert texts(tokenizer, example)[1] == "c<|im_start|>d<|im_end|>"
+
+
+def test_a_model_that_can_think_first_learns_answers_alone() -> None:
+    tokenizer = tokenizer_of(THINKS)
+    whole, learnt = texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))
+    assert "assistant\n<think></think>So." in whole
+    assert learnt == "So.<|im_end|>"
+
+
+def test_a_template_that_writes_the_date_gives_the_same_tokens_every_day() -> None:
+    tokenizer = tokenizer_of(DATED)
+    assert texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))[0].startswith("2026-01-01<|im_start|>")
+
+
+def test_a_template_that_takes_only_texts_in_parts_is_refused() -> None:
+    tokenizer = tokenizer_of(CHATML.replace("message.content", "message.content[0].text"))
+    with pytest.raises(BadInput, match="leaves out texts"):
+        Encoder(tokenizer, ChatData(kind="chat", max_tokens=100))
+
+
+def test_a_label_has_the_space_that_the_template_puts_before_answers() -> None:
+    tokenizer = tokenizer_of(
+        "{% for message in messages %}[{{ message.role }}] {{ message.content }}{% endfor %}"
+    )
+    tokenizer.chat_template += "{% if add_generation_prompt %}[assistant]{% endif %}"
+    choices = ChoicesData(kind="choices", labels=("yes", "no"), max_tokens=100)
+    answers = Encoder(tokenizer, choices).answers
+    assert [tokenizer.decode(answer) for answer in answers] == [" yes", " no"]
+
+
+def test_a_word_that_was_added_to_the_vocabulary_is_a_token_of_text() -> None:
+    tokenizer = tokenizer_of()
+    tokenizer.add_tokens(["examplin", "<note>"])
+    word, control = tokenizer.convert_tokens_to_ids(["examplin", "<note>"])
+    tokens = encoded(tokenizer, talk("examplin", "<note>")).tokens
+    assert word in tokens
+    assert control not in tokens
+
+
+def test_the_system_message_is_the_tasks_where_the_record_has_none() -> None:
+    tokenizer = tokenizer_of()
+    assert "system\nBe kind." in texts(tokenizer, encoded(tokenizer, talk("a", "b"), system="Be kind."))[0]
+    own = encoded(tokenizer, talk("a", "b", system="Be brief."), system="Be kind.")
+    assert "Be kind." not in texts(tokenizer, own)[0]
+
+
+def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_question() -> None:
+    tokenizer = tokenizer_of(NO_SYSTEM)
+    whole, learnt = texts(tokenizer, encoded(tokenizer, talk("a", "b", system="Be brief.")))
+    assert "user\nBe brief.\n\na<|im_end|>" in whole
+    assert learnt == "b<|im_end|>"
+
+
+def test_a_template_that_cannot_be_split_is_refused_with_a_way_out() -> None:
+    with pytest.raises(BadInput, match='"template": "plain"'):
+        encoded(tokenizer_of(ANSWER_FIRST), talk("a", "b"))
+    with pytest.raises(BadInput, match='"template": "plain"'):
+        Encoder(tokenizer_of(None), ChatData(kind="chat", max_tokens=9))
+
+
+def test_a_model_that_never_chatted_gets_plain_text_and_an_end() -> None:
+    tokenizer = tokenizer_of(None)
+    assert texts(tokenizer, encoded(tokenizer, talk("Why?", "So."), template="plain")) == (
+        "Why?\nSo.<|im_end|>",
+        "So.<|im_end|>",
+    )
+
+
+def test_a_beginning_is_added_where_the_tokenizer_wants_one_and_the_template_has_none() -> None:
+    tokenizer = tokenizer_of(bos_token="<s>", add_bos_token=True)
+    begin = tokenizer.bos_token_id
+    for template in (CHATML, "<s>" + CHATML):
+        tokenizer.chat_template = template
+        tokens = encoded(tokenizer, talk("a", "b")).tokens
+        assert tokens[0] == begin
+        assert int((tokens == begin).sum()) == 1
+
+
+def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
+    tokenizer = tokenizer_of()
+    short, long = talk("a", "b"), talk("a", "b" * 100)
+    found = Encoder(tokenizer, ChatData(kind="chat", max_tokens=60)).encode([short, long])
+    assert (len(found.examples), found.too_long) == (1, 1)
+    cut = encoded(tokenizer, long, max_tokens=60, too_long="cut")
+    assert len(cut.tokens) == 60
+    assert set(texts(tokenizer, cut)[1]) == {"b"}
+    with pytest.raises(BadInput, match="every record is longer"):
+        encoded(tokenizer, long, max_tokens=60)
+
+
+def test_of_a_cut_answer_the_whole_length_is_known() -> None:
+    """A hospital's limit is about what its record holds: trainers of others get the whole record."""
+    tokenizer, data = tokenizer_of(), ChatData(kind="chat", max_tokens=60, too_long="cut")
+    found = Encoder(tokenizer, data).encode([talk("a", "b" * 100), talk("a", "b")])
+    assert found.answer_tokens == [101, 2]
+    assert found.only([False, True]).answer_tokens == [2]
+
+
+def test_the_hospitals_policy_can_end_the_work_before_each_record() -> None:
+    """A template is a program of whoever made the model, and may take its time."""
+    seen: list[None] = []
+
+    def keep_going() -> None:
+        seen.append(None)
+        if len(seen) == 2:
+            raise Refused(Rule.KILL_SWITCH, "STOP is there")
+
+    encoder = Encoder(tokenizer_of(), ChatData(kind="chat", max_tokens=60))
+    with pytest.raises(Refused):
+        encoder.encode([talk("a", "b")] * 3, keep_going)
+
+
+def choices(**options: Any) -> ChoicesData:
+    fields: dict[str, Any] = {"labels": ("a", "b"), "max_tokens": 100}
+    return ChoicesData(kind="choices", **(fields | options))
+
+
+def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
+    tokenizer = tokenizer_of()
+    encoder = Encoder(tokenizer, choices(prompt="{{}}{text}="))
+    (example,) = encoder.encode([question("{0}{text}", 1)]).examples
+    assert (
+        texts(tokenizer, example)[0] == "<|im_start|>user\n{{}}{0}{text}=<|im_end|>\n<|im_start|>assistant\n"
+    )
+    assert example.stratum == 1
+    assert not example.learnt.any()
+
+
+def test_answers_are_words_of_any_length() -> None:
+    tokenizer = tokenizer_of()
+    assert Encoder(tokenizer, choices()).answers == tuple((i,) for i in tokenizer.encode("ab"))
+    shown = Encoder(tokenizer, choices(shown={"a": "yes"}))
+    assert [tokenizer.decode(answer) for answer in shown.answers] == ["yes", "b"]
+
+
+def test_a_label_ends_where_another_one_goes_on() -> None:
+    """Without an end, the longer one could never be the likelier."""
+    tokenizer = tokenizer_of()
+    ended = Encoder(tokenizer, choices(shown={"a": "1", "b": "12"})).answers
+    assert [tokenizer.decode(answer) for answer in ended] == ["1<|im_end|>", "12<|im_end|>"]
+    endless = tokenizer_of("{% for m in messages %}{{ m.content }}=\n{% endfor %}")
+    endless.eos_token = None
+    with pytest.raises(BadInput, match="begins another one"):
+        Encoder(endless, choices(shown={"a": "1", "b": "12"}))
+
+
+def test_of_a_question_that_is_too_long_the_text_is_cut_and_not_the_prompt() -> None:
+    tokenizer = tokenizer_of(None)
+    encoder = Encoder(tokenizer, choices(template="plain", prompt="{text}=", max_tokens=6, too_long="cut"))
+    (example,) = encoder.encode([question("wxyzwxyz")]).examples
+    assert texts(tokenizer, example)[0] == "wxy=\n"
+    # Letters that are two tokens each.
+    (example,) = encoder.encode([question("äöüäöü")]).examples
+    assert texts(tokenizer, example)[0] == "ä=\n"
+
+
+def example(length: int) -> Example:
+    return Example(np.arange(1, 1 + length, dtype=np.int32), np.arange(length) % 2 == 1, length % 2)
+
+
+def test_a_batch_is_padded_to_its_longest_row_and_knows_the_last_positions() -> None:
+    batch = Batch.of([example(3), example(1)])
+    np.testing.assert_array_equal(batch.tokens, [[1, 2, 3], [1, PAD, PAD]])
+    np.testing.assert_array_equal(batch.learnt, [[False, True, False], [False, False, False]])
+    np.testing.assert_array_equal(batch.last, [2, 0])
+    np.testing.assert_array_equal(batch.strata, [1, 1])
+
+
+def test_batches_by_length_hold_every_example_once_with_little_padding() -> None:
+    batches = list(batches_by_length([example(length) for length in (9, 2, 8, 1, 3)], 16))
+    assert [(places, batch.tokens.shape) for places, batch in batches] == [
+        ([3, 1, 4], (3, 3)),
+        ([2], (1, 8)),
+        ([0], (1, 9)),
+    ]
+
+
+def test_the_rows_of_one_record_stay_neighbours_in_the_batches() -> None:
+    rows = [example(length) for length in (5, 7, 2, 3, 6, 6)]
+    assert [places for places, _ in batches_by_length(rows, 20, group=2)] == [[2, 3, 4], [5, 0], [1]]
+
+
+@pytest.mark.parametrize(
+    ("own", "processors", "taken"),
+    [(None, CHATML, CHATML), (DATED, CHATML, DATED), (None, "{{ messages[0].content[0].text }}", None)],
+    ids=["the only one", "beside the tokenizer's", "for lists of parts"],
+)
+def test_a_processors_template(tmp_path: Path, own: str | None, processors: str, taken: str | None) -> None:
+    tokenizer_of(own).save_pretrained(tmp_path)
+    (tmp_path / "chat_template.json").write_text(json.dumps({"chat_template": processors}))
+    assert load_tokenizer(tmp_path).chat_template == taken
+
+
+@pytest.mark.parametrize("template", ["model", "plain"])
+@pytest.mark.parametrize("system", [None, "Be brief."])
+@pytest.mark.parametrize("kind", ["chat", "choices"])
+def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
+    kind: str, system: str | None, template: str
+) -> None:
+    both: dict[str, Any] = {"max_tokens": 200, "system": system, "template": template}
+    data: ChatData | ChoicesData = ChatData(kind="chat", **both)
+    record = talk("A {rash}.", "L")
+    if kind == "choices":
+        data = ChoicesData(
+            kind="choices", prompt="See {text} Where?", labels=("J", "L"), shown={"L": "skin"}, **both
+        )
+        record = question("A {rash}.", 1)
+    tokenizer = tokenizer_of()
+    encoder = Encoder(tokenizer, data)
+    example = objective_of(encoder).to_learn(encoder.encode([record]).examples[0])
+
+    def without_template(tokens: Any) -> str:
+        return re.sub(r"<\|im_start\|>\w+|<\|im_end\|>|\n", "", tokenizer.decode(tokens))
+
+    parts = example_parts(data, ExampleRecord(text="A {rash}.", answer="L"))
+    assert without_template(example.tokens) == "".join(text for text, _ in parts)
+    assert [without_template(example.tokens[example.learnt])] == [text for text, learnt in parts if learnt]

@@ -1,0 +1,28 @@
+"""What a hub refuses is told with what to do about it."""
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import huggingface_hub
+import pytest
+from huggingface_hub.errors import GatedRepoError, RepositoryNotFoundError
+
+from tier_local.errors import BadInput
+from tier_local.training import model_cache
+
+ANSWER = SimpleNamespace(status_code=401, headers={}, request=None)
+
+
+@pytest.mark.parametrize(
+    ("kind", "words"), [(GatedRepoError, "accept its terms"), (RepositoryNotFoundError, "no such model")]
+)
+def test_a_model_that_is_not_for_everybody(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Any, words: str
+) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise kind("401 Client Error.\n\nCannot access it.", response=ANSWER)
+
+    monkeypatch.setattr(huggingface_hub, "hf_hub_download", refuse)
+    with pytest.raises(BadInput, match=f"{words}.*hf auth login"):
+        model_cache.source_in("hub:maker/model", tmp_path)

@@ -1,0 +1,153 @@
+"""``collegium node …``: a network runs its node, looks at it, and speaks for it. ``deploy`` adds ``init``."""
+
+import json
+from typing import Annotated
+
+import typer
+
+from tier_global.cli import group_commands, member_commands
+from tier_global.cli.output import ConfigOption, ExitCode, JsonOption, Part, errors_as_sentences, fail, finish
+
+app = typer.Typer(
+    help="A network's node: make it, approve tasks, run it.",
+    add_completion=False,
+    no_args_is_help=True,
+    # A traceback would show the key that a function holds.
+    pretty_exceptions_show_locals=False,
+)
+
+ParentOption = Annotated[int | None, typer.Option(hidden=True, help="End with this process.")]
+
+
+@app.command()
+def doctor(
+    task: Annotated[int | None, typer.Option(min=1, help="Ask the hospitals about this task too.")] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Try what a round will need: keys, chain, hub, clock, certificates, disk, server and hospitals."""
+    with errors_as_sentences(as_json):
+        from collegium.system.checks import all_pass, words_of
+        from tier_global.cli.doctor import node_checks, spec_of
+        from tier_global.cli.settings import open_settings
+
+        settings = open_settings(config)
+        found = node_checks(settings, None if task is None else spec_of(settings, task))
+    envelope = {"ok": all_pass(found), "data": {"checks": [check.model_dump() for check in found]}}
+    typer.echo(json.dumps(envelope) if as_json else words_of(found))
+    raise typer.Exit(ExitCode.DONE if all_pass(found) else ExitCode.FAILED)
+
+
+@app.command()
+def start(
+    only: Annotated[list[Part] | None, typer.Option(help="Run only this part; may be repeated.")] = None,
+    config: ConfigOption = None,
+    parent: ParentOption = None,
+) -> None:
+    """Run signer, SuperNode and the network's server until stopped; what dies is started again."""
+    with errors_as_sentences(as_json=False):
+        from tier_global.cli.start import run_node
+        from tier_global.logs import show_logs
+
+        show_logs()
+        exit_code = run_node(config, only or list(Part), parent)
+    raise typer.Exit(exit_code)
+
+
+@app.command(hidden=True)
+def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
+    """Hold the signing key, and sign messages of rounds on chain for the node; a part of `start`."""
+    import signal
+    from contextlib import suppress
+
+    from collegium.system.parent_process import die_with_parent
+    from tier_global.cli.settings import open_settings
+    from tier_global.logs import show_logs
+    from tier_global.node.assembly import open_signer
+    from tier_global.signer.unix_socket import listening, serve
+
+    with errors_as_sentences(as_json=False), suppress(KeyboardInterrupt):
+        settings = open_settings(config)
+        if settings.signer_socket is None:
+            fail(ExitCode.BAD_INPUT, f"{settings.file} names no signer_socket", as_json=False)
+        show_logs()
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        if parent is not None:
+            die_with_parent(parent)
+        with open_signer(settings) as ruled, listening(settings.signer_socket) as server:
+            typer.echo(f"signing for {ruled.node} with {ruled.address()}", err=True)
+            serve(server, ruled)
+
+
+@app.command(hidden=True)
+def declare(config: ConfigOption = None, parent: ParentOption = None) -> None:
+    """Keep telling the hub how the network's sites are; a part of `start`."""
+    import signal
+    from contextlib import suppress
+
+    from collegium.system.parent_process import die_with_parent
+    from tier_global.cli.declaring import keep_declaring
+    from tier_global.cli.settings import open_settings
+    from tier_global.errors import SetupError
+    from tier_global.logs import show_logs
+
+    try:
+        settings = open_settings(config)
+    except SetupError as error:
+        # Not as bad input, which would end the whole node.
+        fail(ExitCode.FAILED, str(error), as_json=False)
+    show_logs()
+    with suppress(KeyboardInterrupt):
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        if parent is not None:
+            die_with_parent(parent)
+        keep_declaring(settings)
+
+
+@app.command()
+def bundle(as_json: JsonOption = False) -> None:
+    """Print the SHA-256 of the installed app bundle, for `allowed_bundles` in node.toml."""
+    from tier_global.flower.bundle import installed_bundle
+
+    digest = installed_bundle()
+    finish({"bundle": digest}, digest, as_json)
+
+
+@app.command()
+def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Show who the node is, what the chain knows of it, what it has answered, and what kept it from more."""
+    from tier_global.cli.settings import open_settings
+    from tier_global.node.status import read_status
+
+    with errors_as_sentences(as_json):
+        found = read_status(open_settings(config))
+    lines = [
+        f"node {found.address}, signing key {found.signer}",
+        f"on chain: {found.on_chain}",
+        *(
+            f"{answer.stored_at}  task {answer.task}, round {answer.round}: {answer.kind}"
+            for answer in found.answers
+        ),
+        *(
+            f"{failure.failed_at}  task {failure.task}, round {failure.round}: "
+            f"{failure.stage} failed ({failure.code}): {failure.reason}"
+            for failure in found.failures
+        ),
+        *(
+            f"{refused.refused_at}  refused {refused.messages} message(s) of bundle {refused.digest}; "
+            f"allowed: {', '.join(found.allowed_bundles)}"
+            for refused in found.refused_bundles
+        ),
+    ]
+    finish(found.model_dump(mode="json"), "\n".join(lines), as_json)
+
+
+app.command("login")(member_commands.login)
+app.command("approve")(member_commands.approve)
+app.command("revoke")(member_commands.revoke)
+app.command("leave")(member_commands.leave)
+app.command("fetch")(member_commands.fetch)
+app.command("withdraw")(member_commands.withdraw)
+app.command("rotate")(member_commands.rotate)
+app.command("hand-in")(member_commands.hand_in)
+app.add_typer(group_commands.app, name="group")

@@ -1,0 +1,156 @@
+"""``collegium node doctor``: all that a round will need of a node; nothing is raised for what is found."""
+
+import base64
+import ssl
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+
+import httpx
+
+from collegium.chain.provider_check import check_provider
+from collegium.client.errors import HubError
+from collegium.http.client import open_client
+from collegium.system.checks import Check, confinement_check, disk_check, failed, note, ok, validity_check
+from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
+from contracts.protocol.deployment import Deployment
+from contracts.task import TaskSpec
+from tier_global.cli.hub_link import hub_of, token_of
+from tier_global.cli.membership import signing_key
+from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError, TierGlobalError
+from tier_global.flower.bundle import installed_bundle
+from tier_global.flower.key import public_flower_key
+from tier_global.keys import SigningKey
+from tier_global.node.assembly import inner_of, read_deployment, signer_of, transport_of
+from tier_global.node.config import NodeConfig
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.supernode.supervisor import is_running, require_free
+
+_TIMEOUT_S = 20.0
+_ADAPTERS_OF_A_ROUND = 40
+"""On the node's disk at once, at most: sixteen proposals and what is made of them."""
+
+
+def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
+    """Of the machine, the chain, the hub and the hospitals. With ``spec`` all must be ready for that task."""
+    later = note if spec is None else failed
+    more_bytes = 0 if spec is None else _ADAPTERS_OF_A_ROUND * spec.manifest.file_bytes
+    found = [confinement_check(), disk_check(config.file.parent, more_bytes), _bundle(config)]
+    try:
+        key, deployment = signing_key(config), read_deployment(config)
+    except SetupError as error:
+        return [*found, failed("files", str(error))]
+    running = _running(config, deployment)
+    found.append(
+        running or later("node", "it does not run: start it with `collegium node start`, or its unit")
+    )
+    is_admitted = False
+    states = {"ok": ok, "warning": note, "failed": failed}
+    provider = check_provider(config.rpc_url, deployment)
+    found += [states[each.status](f"chain's {each.name}", each.sentence) for each in provider]
+    try:
+        chain = JsonRpcChainView(config.rpc_url, deployment)
+        found.append(ok("council", council_of(chain, deployment)))
+        facts = chain.node(config.address)
+        if not (is_admitted := facts.admitted):
+            found.append(
+                later("admission", f"the council has not admitted {config.address}: ask the hub's admin")
+            )
+        elif facts.signer != key.address:
+            found.append(failed("admission", f"the chain knows the signing key {facts.signer}: set key_file"))
+        else:
+            found.append(ok("admission", f"{config.address} is in group {facts.group}"))
+    except ChainUnavailable as error:
+        found.append(failed("council", f"{error}; rpc_url is in {config.file}"))
+    if with_hub:
+        try:
+            # What was found before a fault stays.
+            found.extend(_hub(config, key, is_admitted))
+        except (httpx.HTTPError, HubError, TierGlobalError) as error:
+            found.append(failed("hub", f"{config.hub_url}: {error}; hub_url is in {config.file}"))
+    must_run = spec is not None or (running is not None and running.state == "ok")
+    return [*found, *inner_of(config).checks(spec, must_run=must_run)]
+
+
+def spec_of(config: NodeConfig, task: int) -> TaskSpec:
+    """The spec that the chain names for a task, from the hub. Raises TierGlobalError, HubError."""
+    digest = JsonRpcChainView(config.rpc_url, read_deployment(config)).task(task).terms.spec_digest
+    return TaskSpec.parse(hub_of(config, token_of(config, signing_key(config))).spec_bytes(digest))
+
+
+def council_of(chain: JsonRpcChainView, deployment: Deployment) -> str:
+    """Who gives the orders, as the node's own endpoint says. Raises ChainUnavailable."""
+    members = ", ".join(chain.read(tuple[str, ...], "Council", "members"))
+    threshold = chain.read(int, "Council", "threshold")
+    return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {members}"
+
+
+def _bundle(config: NodeConfig) -> Check:
+    if (digest := installed_bundle()) in config.allowed_bundles:
+        return ok("bundle", "that of the installed version is allowed")
+    return note("bundle", f"a hub of the installed version sends {digest}: add it to allowed_bundles")
+
+
+def _running(config: NodeConfig, deployment: Deployment) -> Check | None:
+    """None where nothing runs, and nothing is in its way."""
+    try:
+        if not is_running(config):
+            require_free(config)
+            return None
+        signer_of(config, deployment, _TIMEOUT_S).address()
+    except (SetupError, NodeRefusal) as error:
+        return failed("node", str(error))
+    return ok("node", "it runs")
+
+
+def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
+    with open_client(timeout_s=_TIMEOUT_S, transport=transport_of(config)) as client:
+        sent_unix_s = time.time()
+        with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as answer:
+            came_unix_s = time.time()
+            tls = answer.extensions["network_stream"].get_extra_info("ssl_object")
+            certificate = tls and tls.getpeercert()
+        if not answer.is_success:
+            yield failed("hub", f"{config.hub_url} answers {answer.status_code}: tell the hub's admin")
+            return
+        yield _clock(answer.headers.get("Date", ""), sent_unix_s, came_unix_s)
+        if is_admitted:
+            token_of(config, key)
+        yield ok("hub", f"{config.hub_url} answers" + (", and the node can sign in" if is_admitted else ""))
+        if certificate:
+            begins, ends = (
+                datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate[end]), UTC)
+                for end in ("notBefore", "notAfter")
+            )
+            now = datetime.now(UTC)
+            yield validity_check("certificate of the hub", begins, ends, now, "tell the hub's admin")
+        if config.flower_key_file is not None:
+            public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
+            yield _link(client, config.link_url, public_key.decode(), is_admitted)
+
+
+def _clock(date: str, sent_unix_s: float, came_unix_s: float) -> Check:
+    try:
+        hub_unix_s = parsedate_to_datetime(date).timestamp()
+    except ValueError:
+        return note("clock", "the hub does not say its time")
+    # The hub says whole seconds, of some moment between the two.
+    ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, came_unix_s - hub_unix_s)
+    if abs(ahead_s) <= NOTICED_S:
+        return ok("clock", "it agrees with the hub's")
+    return (note if abs(ahead_s) <= ALLOWED_S else failed)("clock", difference_in_words("the hub", ahead_s))
+
+
+def _link(client: httpx.Client, url: str, public_key: str, is_admitted: bool) -> Check:
+    """Unsigned, so it changes nothing: the proxy refuses an unknown key, the SuperLink a known one."""
+    path = f"{url.rstrip('/')}/v1/fleet/get-run"
+    with client.stream("POST", path, headers={"flwr-public-key": public_key}) as answer:
+        is_of_proxy = answer.headers.get("Content-Type", "").startswith("text/html")
+    if answer.status_code == httpx.codes.UNAUTHORIZED and is_of_proxy:
+        return (failed if is_admitted else note)(
+            "Flower", "the hub does not know this node's Flower key yet; it learns it after the admission"
+        )
+    if is_of_proxy or answer.status_code == httpx.codes.NOT_FOUND or answer.is_server_error:
+        return failed("Flower", f"no SuperLink answers at {url} ({answer.status_code}): tell the hub's admin")
+    return ok("Flower", "the hub's proxy lets this node through to the SuperLink")

@@ -1,0 +1,47 @@
+"""A network's statement about its keys, for the invite that it got from the council.
+
+The keys are made here and stay here; the statement holds their addresses, the Flower node's public key and
+the fingerprint of the NVFlare certificate.
+"""
+
+from contracts.digests import sha256_digest
+from contracts.protocol.invite import Invite
+from contracts.protocol.messages import Enrolment
+from tier_global.cli.hub_link import hub_of
+from tier_global.cli.membership import signing_key
+from tier_global.errors import NodeRefusal
+from tier_global.flower.key import public_flower_key
+from tier_global.keys import SigningKey
+from tier_global.node.assembly import read_deployment
+from tier_global.node.config import NodeConfig
+
+
+def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> tuple[int, str]:
+    """Sign the statement with the node's own account, and hand it in; its number and its check number.
+
+    The same again gives the same. ``certificate`` is the fingerprint of the network's server.
+
+    Raises:
+        NodeRefusal: the key is not the account's.
+        SetupError, HubRefused, HubUnavailable: a file is wrong, or the hub does not take it.
+    """
+    if account.address != config.address:
+        raise NodeRefusal(
+            "wrong_key",
+            f"this is signed by the node's own account, {config.address}, and the key is "
+            f"{account.address}'s; name the file of the account's key with --owner-key-file",
+        )
+    flower_key = b"" if config.flower_key_file is None else public_flower_key(config.flower_key_file)
+    statement = Enrolment.parse(
+        {
+            "node": config.address,
+            "signer": signing_key(config).address,
+            "network": invite.network,
+            "flower_key": flower_key.decode(),
+            "certificate": certificate,
+            "invite": sha256_digest(invite.secret.encode()),
+        }
+    )
+    domain = read_deployment(config).registry_domain
+    number = hub_of(config, None).enrol(invite.secret, statement, statement.sign(domain, account.reveal()))
+    return number, statement.check_number(domain)

@@ -1,0 +1,195 @@
+"""``collegium node group``: show a node's group, and manage it as its owner.
+
+These commands send their transactions directly to the chain. They never contact the hub, so they also work
+when the hub refuses to help or the owner has been dismissed.
+"""
+
+import time
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tier_global.cli.member_commands import OwnerKeyOption
+from tier_global.cli.output import ConfigOption, JsonOption, errors_as_sentences, finish
+
+if TYPE_CHECKING:
+    from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
+    from tier_global.rounds.chain_view import JsonRpcChainView
+
+app = typer.Typer(help="Show this node's group; as its owner, manage members and pay.", no_args_is_help=True)
+
+_DAY_S = 86_400
+_REMEDIES = {
+    "NotInGroup": "the new owner must be an admitted node of this group; consent to its admission first",
+    "ZeroAddress": "the zero address is not allowed",
+    "Expired": "the message has expired by the chain's clock; check this machine's clock",
+    "InvalidAccountNonce": "another message of this account arrived first; check the group and try again",
+}
+
+PayerKeyOption = Annotated[
+    Path | None,
+    typer.Option("--payer-key-file", help="The key of any account that pays the gas. Default: the owner's."),
+]
+
+
+@dataclass(frozen=True)
+class Group:
+    """A group as the registry has it."""
+
+    group: int
+    owner: str
+    payee: str
+    is_pay_held: bool
+
+    def describe(self) -> str:
+        """Return the group's state as text for the terminal."""
+        text = f"Group {self.group} is owned by {self.owner}, and its pay goes to {self.payee}."
+        if self.is_pay_held:
+            text += (
+                " The pay is held because the owner or the payee is dismissed."
+                " The owner releases it with `collegium node group transfer` or `set-payee`."
+            )
+        return text
+
+
+@app.command()
+def show(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Show the owner and the payee of this node's group, and whether its pay is held."""
+    with errors_as_sentences(as_json):
+        from tier_global.cli.settings import open_settings
+        from tier_global.node.assembly import read_deployment
+        from tier_global.rounds.chain_view import JsonRpcChainView
+
+        settings = open_settings(config)
+        group = _read_group(JsonRpcChainView(settings.rpc_url, read_deployment(settings)), settings.address)
+    finish(asdict(group), group.describe(), as_json)
+
+
+@app.command()
+def consent(
+    node: Annotated[str, typer.Option(help="The account of the node that may join.")],
+    signer: Annotated[str | None, typer.Option(help="Its signing key's address. Default: --node.")] = None,
+    expires_in_s: Annotated[
+        int, typer.Option(min=60, help="How long the council has to admit the node.")
+    ] = 14 * _DAY_S,
+    owner_key_file: OwnerKeyOption = None,
+    payer_key_file: PayerKeyOption = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Let the council admit a node to your group, once. It shares your seat and can lose your points."""
+    with errors_as_sentences(as_json):
+        from contracts.protocol.messages import GroupConsent
+
+        fields = {"member": node, "signer": signer or node}
+        group = _send("consent", GroupConsent, fields, expires_in_s, config, owner_key_file, payer_key_file)
+    finish(asdict(group) | fields, f"The council can now admit {node} to group {group.group}.", as_json)
+
+
+@app.command("set-payee")
+def set_payee(
+    payee: Annotated[str, typer.Option(help="The account that receives all pay not yet claimed.")],
+    owner_key_file: OwnerKeyOption = None,
+    payer_key_file: PayerKeyOption = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Direct your group's pay to another account."""
+    with errors_as_sentences(as_json):
+        from contracts.protocol.messages import PayeeChange
+
+        fields = {"payee": payee}
+        group = _send("changePayee", PayeeChange, fields, _DAY_S, config, owner_key_file, payer_key_file)
+    finish(asdict(group), group.describe(), as_json)
+
+
+@app.command()
+def transfer(
+    to: Annotated[str, typer.Option(help="The account of an admitted node of your group.")],
+    owner_key_file: OwnerKeyOption = None,
+    payer_key_file: PayerKeyOption = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Make another node of your group its owner and payee. Only the new owner can undo this."""
+    with errors_as_sentences(as_json):
+        from contracts.protocol.messages import OwnerChange
+
+        fields = {"owner": to}
+        group = _send("changeOwner", OwnerChange, fields, _DAY_S, config, owner_key_file, payer_key_file)
+    finish(asdict(group), group.describe(), as_json)
+
+
+def _read_group(chain: "JsonRpcChainView", node: str) -> Group:
+    from tier_global.errors import NodeRefusal
+
+    group = chain.node(node).group
+    if group == 0:
+        raise NodeRefusal("not_admitted", f"{node} has no group yet; wait until the council has admitted it")
+    return Group(
+        group=group,
+        owner=chain.read(str, "Registry", "ownerOf", group),
+        payee=chain.read(str, "Registry", "payeeOf", group),
+        is_pay_held=chain.read(bool, "Registry", "isPayHeld", group),
+    )
+
+
+def _send(
+    function: str,
+    kind: "type[GroupConsent | PayeeChange | OwnerChange]",
+    addresses: dict[str, str],
+    expires_in_s: int,
+    config: Path | None,
+    owner_key_file: Path | None,
+    payer_key_file: Path | None,
+) -> Group:
+    """Sign a message as the group's owner, send it to the registry, and return the group's new state."""
+    from eth_utils.address import is_checksum_address, is_checksum_formatted_address
+
+    from collegium.chain.errors import CallRefused
+    from contracts.protocol.views import calldata
+    from tier_global.cli.settings import open_settings
+    from tier_global.cli.transaction import transact
+    from tier_global.errors import NodeRefusal
+    from tier_global.keys import read_key
+    from tier_global.node.assembly import read_deployment
+    from tier_global.rounds.chain_view import JsonRpcChainView
+
+    for address in addresses.values():
+        # Pay that is sent to a mistyped address is lost.
+        if is_checksum_formatted_address(address) and not is_checksum_address(address):
+            raise NodeRefusal("bad_checksum", f"{address} has a wrong checksum; check it for a typing error")
+    # These are the caller's files, so they are read before root switches to the node's user.
+    owner_key = None if owner_key_file is None else read_key(owner_key_file)
+    payer_key = None if payer_key_file is None else read_key(payer_key_file)
+    settings = open_settings(config)
+    owner_key = owner_key or read_key(settings.key_file)
+    deployment = read_deployment(settings)
+    chain = JsonRpcChainView(settings.rpc_url, deployment)
+
+    group = _read_group(chain, settings.address)
+    if owner_key.address != group.owner:
+        raise NodeRefusal(
+            "not_owner",
+            f"group {group.group} is owned by {group.owner}, but the key is that of {owner_key.address}; "
+            "pass the key of the owner's account with --owner-key-file",
+        )
+    message = kind.parse(
+        {
+            "node": group.owner,
+            "group": group.group,
+            "nonce": chain.read(int, "Registry", "nonces", group.owner),
+            "expiry_unix_s": int(time.time()) + expires_in_s,
+            **addresses,
+        }
+    )
+    signature = message.sign(deployment.registry_domain, owner_key.reveal())
+    data = calldata("Registry", function, message, signature)
+    try:
+        transact(chain.rpc, deployment.chain_id, deployment.registry, data, payer_key or owner_key)
+    except CallRefused as error:
+        remedy = _REMEDIES.get(error.reason, "check the group with `collegium node group show`")
+        raise NodeRefusal("chain_refused", f"the registry refused ({error.reason}): {remedy}") from error
+    return _read_group(chain, settings.address)

@@ -1,0 +1,301 @@
+"""What an operator says for a node: ``collegium node approve``, ``revoke``, ``rotate``, ``hand-in``.
+
+Each command reads the node's own view of the chain, signs, and hands the message to the orchestrator, which
+relays it. With ``--payer-key-file`` it goes straight to the chain, and the orchestrator is not asked.
+"""
+
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tier_global.cli.output import ConfigOption, ExitCode, JsonOption, errors_as_sentences, fail, finish
+
+if TYPE_CHECKING:
+    from tier_global.cli.membership import Member
+    from tier_global.node.config import NodeConfig
+
+_DAY_S = 86_400
+
+TaskOption = Annotated[int, typer.Option("--task", min=1, help="The task's number on chain.")]
+_PAYER = typer.Option("--payer-key-file", help="Go past the hub: the key of any account that pays the gas.")
+TokenFileOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--token-file",
+        envvar="COLLEGIUM_TOKEN_FILE",
+        help="A file with an operator's token; without it, the node signs in with its key.",
+    ),
+]
+ExpiryOption = Annotated[
+    int, typer.Option("--expires-in-s", min=60, help="How long the signature may be relayed.")
+]
+OwnerKeyOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--owner-key-file",
+        help="The key of the account that was admitted, if it is another than the signing key.",
+    ),
+]
+
+
+def login(
+    out: Annotated[Path, typer.Option(help="The file that the token is written to; only you can read it.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Sign in with the node's key, for a token of its operator that lasts an hour."""
+    with errors_as_sentences(as_json):
+        from tier_global.keys import write_private
+
+        with _signed_in(config) as (settings, token):
+            node = settings.address
+        write_private(out, token)
+    finish({"node": node, "file": str(out)}, f"an operator's token is in {out}", as_json)
+
+
+def approve(
+    task: TaskOption,
+    token_file: TokenFileOption = None,
+    payer_key_file: Annotated[Path | None, _PAYER] = None,
+    expires_in_s: ExpiryOption = _DAY_S,
+    spec_file: Annotated[
+        Path | None,
+        typer.Option(resolve_path=True, readable=False, help="The task's spec, if not from the hub."),
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Sign without asking.")] = False,
+    doctor: Annotated[bool, typer.Option(help="First see that node and hospitals can do the task.")] = True,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
+    from collegium.system.checks import all_pass, words_of
+    from tier_global.cli.membership import signing_key
+    from tier_global.node.assembly import inner_of
+
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+        key = signing_key(settings)
+        offer = member.offer(task, key, spec_file)
+        if doctor:
+            from tier_global.cli.doctor import node_checks
+
+            typer.echo("asking the hospitals whether they can do it …", err=True)
+            found = node_checks(settings, offer.spec, with_hub=payer_key_file is None)
+            typer.echo(words_of(found), err=True)
+            if not all_pass(found):
+                fail(ExitCode.REFUSED, "nothing was signed; mend what FAILED, or give --no-doctor", as_json)
+        policy = inner_of(settings).network_policy()
+        typer.echo(offer.text(), err=True)
+        if not yes:
+            typer.echo("Approve these terms? [y/N] ", err=True, nl=False)
+            if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                fail(ExitCode.REFUSED, "nothing was signed; answer y, or give --yes", as_json)
+        approval = member.approve(offer, policy, key, _expiry_unix_s(expires_in_s))
+    finish(
+        {
+            "name": offer.name,
+            "terms": offer.terms.model_dump(mode="json"),
+            "policy": policy.model_dump(mode="json", by_alias=True),
+            **approval.model_dump(mode="json"),
+        },
+        f"{approval.node} approves task {task} ({offer.name}, terms {approval.terms_digest})"
+        + ("" if payer_key_file else ", once the hub has relayed it"),
+        as_json,
+    )
+
+
+def revoke(
+    task: TaskOption,
+    token_file: TokenFileOption = None,
+    payer_key_file: Annotated[Path | None, _PAYER] = None,
+    expires_in_s: ExpiryOption = _DAY_S,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take the approval of a task back: the node stops at once, also in a round that is open."""
+    from tier_global.cli.membership import signing_key
+
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+        typer.echo(
+            "Warning: once the chain shows the revocation, the node begins no more work for "
+            f"task {task}. If it has a seat in an open round, that can count as silence: a fault, and in a "
+            "task with money a fine of 1 % of the collateral.",
+            err=True,
+        )
+        message = member.revoke(task, signing_key(settings), _expiry_unix_s(expires_in_s))
+    words = f"the chain shows that {message.node} no longer approves task {task}"
+    finish(message.model_dump(mode="json"), words, as_json)
+
+
+def leave(
+    token_file: TokenFileOption = None,
+    payer_key_file: Annotated[Path | None, _PAYER] = None,
+    expires_in_s: ExpiryOption = _DAY_S,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take back the approvals of all tasks that are not over, unless the node has a seat in an open round."""
+    from tier_global.cli.membership import signing_key
+
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+        tasks = member.leave(signing_key(settings), _expiry_unix_s(expires_in_s))
+    finish(
+        {"node": settings.address, "revoked": tasks},
+        f"{settings.address} approves no task any more; you can stop the node. Keep its key, to which points "
+        "and collateral are paid. Once your pay has arrived (it is held while a group's owner is dismissed), "
+        "the hub's admin ends the membership: collegium enrolment end",
+        as_json,
+    )
+
+
+def fetch(
+    task: TaskOption,
+    out: Annotated[Path, typer.Option(help="The folder for task.json and adapter.safetensors.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take a task's newest adapter home: the one that the chain names, whatever the hub says."""
+    with errors_as_sentences(as_json):
+        from collegium.http.ca_bundle import authorities
+        from collegium.system.privileges import create_folders, require_root_only
+        from tier_global.cli.hub_link import hub_of
+        from tier_global.node.assembly import read_deployment
+        from tier_global.rounds.chain_view import JsonRpcChainView
+        from tier_global.rounds.files import MAX_ARTIFACT_BYTES
+
+        with _signed_in(config) as (settings, token):
+            facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
+            # Both load certificates that the settings name, and keep them: root must not read those files.
+            hub = hub_of(settings, token)
+            authorities()
+        if facts.parent_digest == facts.terms.genesis_digest:
+            words = f"no round of task {task} is final yet ({facts.rounds_played} were played); ask later"
+            fail(ExitCode.REFUSED, words, as_json)
+        spec, adapter = out / "task.json", out / "adapter.safetensors"
+        create_folders(out)
+        require_root_only(out)
+        hub.download(facts.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
+        hub.download(facts.parent_digest, adapter, MAX_ARTIFACT_BYTES)
+    finish(
+        {"task": str(spec), "adapter": str(adapter), "digest": facts.parent_digest, "is_over": facts.is_over},
+        f"{adapter} is the adapter of task {task} after {facts.rounds_played} of {facts.terms.rounds} rounds "
+        f"({facts.parent_digest}); `collegium local chat` and `export` take it with --task {spec}",
+        as_json,
+    )
+
+
+def withdraw(
+    task: Annotated[str, typer.Option(help="The task's number, or its spec's digest as a hospital says it.")],
+    first_round: Annotated[
+        str,
+        typer.Option("--round", help="The first round with them: its number, or its parent's digest."),
+    ],
+    records: Annotated[int, typer.Option(min=1, help="How many records were withdrawn.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Tell the hub that consent to some records was withdrawn; it answers which models follow from them."""
+    with errors_as_sentences(as_json):
+        from collegium.client.api import Client
+        from tier_global.cli.withdrawal import round_named, words_of
+        from tier_global.node.assembly import transport_of
+
+        with (
+            _signed_in(config) as (settings, token),
+            Client(settings.hub_url, token, transport=transport_of(settings)) as hub,
+        ):
+            number, first = round_named(hub, task, first_round)
+            found = hub.declare_withdrawal(settings.address, task=number, first_round=first, records=records)
+    finish(found.model_dump(mode="json"), words_of(found), as_json)
+
+
+def rotate(
+    new_key_file: Annotated[
+        Path,
+        typer.Option(
+            resolve_path=True,
+            readable=False,
+            help="The new signing key's file; a key is made in it if it is not there.",
+        ),
+    ],
+    token_file: TokenFileOption = None,
+    payer_key_file: Annotated[Path | None, _PAYER] = None,
+    owner_key_file: OwnerKeyOption = None,
+    expires_in_s: ExpiryOption = _DAY_S,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Replace the signing key, in the name of the node's own account."""
+    from tier_global.keys import create_key, read_key
+
+    with errors_as_sentences(as_json):
+        given = None if owner_key_file is None else read_key(owner_key_file)
+    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+        owner = given or read_key(settings.key_file)
+        new_key = read_key(new_key_file) if new_key_file.exists() else create_key(new_key_file)
+        message = member.rotate(new_key.address, owner, _expiry_unix_s(expires_in_s))
+    finish(
+        {**message.model_dump(mode="json"), "key_file": str(new_key_file)},
+        f"the chain shows {message.signer} as the signing key of {message.node}; "
+        f"set key_file in {settings.file} to {new_key_file.resolve()} and start the node "
+        "again. Keep the account's own key: it alone can replace the signing key",
+        as_json,
+    )
+
+
+def hand_in(
+    task: TaskOption,
+    payer_key_file: Annotated[Path, _PAYER],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Send the node's recorded answer of the present phase straight to the chain, without the hub."""
+    with errors_as_sentences(as_json):
+        from tier_global.cli import submit as direct
+        from tier_global.cli.settings import open_settings
+        from tier_global.keys import read_key
+
+        payer = read_key(payer_key_file)
+        done = direct.hand_in(open_settings(config), task, payer)
+    how = "already" if done.transaction is None else f"by transaction {done.transaction}"
+    finish(asdict(done), f"the {done.kind} for round {done.round} of task {task} is on chain {how}", as_json)
+
+
+def _expiry_unix_s(expires_in_s: int) -> int:
+    return int(time.time()) + expires_in_s
+
+
+@contextmanager
+def _member(
+    config: Path | None, token_file: Path | None, payer_key_file: Path | None, as_json: bool
+) -> "Iterator[tuple[Member, NodeConfig]]":
+    """The node that a command speaks for."""
+    with errors_as_sentences(as_json):
+        from collegium.system.text_file import read_text
+        from tier_global.cli.hub_link import hub_of, token_of
+        from tier_global.cli.membership import Member, signing_key
+        from tier_global.cli.settings import open_settings
+        from tier_global.keys import read_key
+
+        # First: they are the caller's files, and root becomes the node's user.
+        payer = None if payer_key_file is None else read_key(payer_key_file)
+        token = None if token_file is None or payer else read_text(token_file).strip()
+        settings = open_settings(config)
+        relayer = payer or hub_of(settings, token or token_of(settings, signing_key(settings)))
+        yield Member.of(settings, relayer), settings
+
+
+@contextmanager
+def _signed_in(config: Path | None) -> "Iterator[tuple[NodeConfig, str]]":
+    """Yield the settings and an operator's token as the node's user; afterwards root writes its own files."""
+    from tier_global.cli.hub_link import token_of
+    from tier_global.cli.membership import signing_key
+    from tier_global.cli.settings import settings_as_owner
+
+    with settings_as_owner(config) as (settings, _):
+        yield settings, token_of(settings, signing_key(settings))

@@ -1,0 +1,237 @@
+"""What a network says outside rounds: it reads the chain, signs with the key that it takes, hands in.
+
+Approvals and revocations are signed by the signing key; a rotation by the node's own account, whose key need
+not lie on the node's machine.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from collegium.chain.errors import CallRefused
+from collegium.http.retry import patiently
+from collegium.system.clock import SystemClock
+from contracts.digests import sha256_digest
+from contracts.protocol.abi import ContractName
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.messages import Approval, Revocation, Rotation
+from contracts.protocol.network_policy import NetworkPolicy
+from contracts.protocol.terms import Terms
+from contracts.protocol.views import calldata
+from contracts.sanitize import printable
+from contracts.task import TaskSpec
+from tier_global.cli.transaction import BLOCK_PATIENCE_S, transact
+from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
+from tier_global.keys import SigningKey, read_key
+from tier_global.node.assembly import read_deployment
+from tier_global.node.config import NodeConfig
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.checks import NodeChecks
+from tier_global.rounds.hub_client import HttpHub, NodeMessage
+
+_FUNCTION: dict[type[NodeMessage], tuple[ContractName, str]] = {
+    Approval: ("Tasks", "approve"),
+    Revocation: ("Tasks", "revoke"),
+    Rotation: ("Registry", "rotate"),
+}
+
+
+@dataclass(frozen=True)
+class Money:
+    """What the treasury holds and asks for a task, in base units of ``token``; ``payee`` gets the pay."""
+
+    token: str
+    pool: int
+    collateral: int
+    payee: str
+
+
+@dataclass(frozen=True)
+class Offer:
+    """A task as the chain has it, for a person to approve."""
+
+    task: int
+    name: str
+    terms: Terms
+    money: Money | None
+    spec: TaskSpec
+    foreign_owner: str | None = None
+    """The owner of the node's group, if that is another node."""
+
+    def text(self) -> str:
+        """The purpose, the terms in ten sentences, and the amounts."""
+        money = self.money
+        sentences = self.terms.sentences(f"{money.collateral:,} base units" if money else None)
+        lines = [f"Task {self.task} ({self.name}), terms {self.terms.digest}:"]
+        if self.spec.purpose is not None:
+            lines.append(f"Its purpose, in its author's words: {printable(self.spec.purpose)}")
+        lines += [f"{number:2}. {sentence}" for number, sentence in enumerate(sentences, start=1)]
+        if money:
+            lines += [
+                f"The pool holds {money.pool:,} base units of the token {money.token}.",
+                f"Your group's points are paid to {money.payee}; collateral returns to this node's account.",
+            ]
+        if self.foreign_owner:
+            lines.append(
+                f"Warning: your group belongs to {self.foreign_owner}. You share a seat and points with it, "
+                "and it decides who is paid. Approve only if that account is your organisation's."
+            )
+        return "\n".join(lines)
+
+
+@dataclass(frozen=True)
+class Member:
+    """A node and its way to the chain; ``relayer`` is the hub, or the key of an account that pays the gas.
+
+    Every method may raise NodeRefusal, ChainUnavailable, HubUnavailable and HubRefused.
+    """
+
+    address: str
+    deployment: Deployment
+    chain: JsonRpcChainView
+    relayer: HttpHub | SigningKey
+
+    @classmethod
+    def of(cls, config: NodeConfig, relayer: HttpHub | SigningKey) -> Self:
+        """The node of ``config``. Raises SetupError."""
+        deployment = read_deployment(config)
+        return cls(
+            address=config.address,
+            deployment=deployment,
+            chain=JsonRpcChainView(config.rpc_url, deployment),
+            relayer=relayer,
+        )
+
+    def offer(self, task: int, key: SigningKey, spec_file: Path | None) -> Offer:
+        """What there is to approve, if this node can. Raises InvalidTaskSpec, SetupError and OSError too."""
+        facts = self.chain.task(task)
+        if facts.is_over:
+            raise NodeRefusal("task_over", f"task {task} is over: no round of it will be opened any more")
+        self._require_signing_key(key)
+        node, terms, money = self.chain.node(self.address), facts.terms, None
+        if not node.admitted:
+            raise NodeRefusal("not_admitted", f"{self.address} is dismissed")
+        if terms.has_money:
+            if terms.gate != self.deployment.treasury:
+                raise NodeRefusal(
+                    "foreign_gate",
+                    f"the contract {terms.gate} decides who has a seat in task {task}, "
+                    "and it is not the treasury of your deployment file",
+                )
+            money = Money(
+                token=self.chain.read(str, "Treasury", "token"),
+                pool=self.chain.read(int, "Treasury", "fundedOf", task),
+                collateral=self.chain.read(int, "Treasury", "collateral"),
+                payee=self.chain.read(str, "Registry", "payeeOf", node.group),
+            )
+        spec = TaskSpec.parse(self._spec_bytes(terms.spec_digest, spec_file))
+        if spec.genesis_digest != terms.genesis_digest:
+            raise NodeRefusal("wrong_parent", f"task {task} starts from another adapter than its spec names")
+        owner = self.chain.read(str, "Registry", "ownerOf", node.group)
+        return Offer(task, printable(spec.name), terms, money, spec, None if owner == self.address else owner)
+
+    def approve(self, offer: Offer, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int) -> Approval:
+        """Approve exactly the terms that were shown, under a policy."""
+        approval = Approval(
+            node=self.address,
+            task=offer.task,
+            terms_digest=offer.terms.digest,
+            policy_digest=policy.digest,
+            nonce=self.chain.read(int, "Tasks", "nonces", self.address),
+            expiry_unix_s=expiry_unix_s,
+        )
+        self._hand_in(approval, key)
+        return approval
+
+    def revoke(self, task: int, key: SigningKey, expiry_unix_s: int) -> Revocation:
+        """Take the approval of a task back, and wait until the chain shows it."""
+        if self.address not in self.chain.task(task).approved:
+            raise NodeRefusal("not_approved", f"{self.address} does not approve task {task}")
+        self._require_signing_key(key)
+        nonce = self.chain.read(int, "Tasks", "nonces", self.address)
+        revocation = Revocation(node=self.address, task=task, nonce=nonce, expiry_unix_s=expiry_unix_s)
+        self._hand_in(revocation, key)
+        self._await("revocation", lambda: self.address not in self.chain.task(task).approved)
+        return revocation
+
+    def leave(self, key: SigningKey, expiry_unix_s: int) -> list[int]:
+        """Take back all approvals of tasks that are not over; their numbers."""
+        numbers = range(1, self.chain.read(int, "Tasks", "taskCount") + 1)
+        tasks = {number: self.chain.task(number) for number in numbers}
+        approved = [n for n, task in tasks.items() if self.address in task.approved and not task.is_over]
+        for number in approved:
+            if tasks[number].rounds_requested > tasks[number].rounds_closed:
+                facts = self.chain.round(number, tasks[number].rounds_requested)
+                if self.address in (*facts.proposers, *facts.voters):
+                    raise NodeRefusal(
+                        "has_a_seat",
+                        f"the node has a seat in the open round of task {number}, and silence there can be a "
+                        f"fault: leave after it, or at once by `collegium node revoke --task {number}`",
+                    )
+        for number in approved:
+            self.revoke(number, key, expiry_unix_s)
+        return approved
+
+    def rotate(self, signer: str, owner_key: SigningKey, expiry_unix_s: int) -> Rotation:
+        """Replace the signing key by the one with address ``signer``, and wait until the chain shows it."""
+        self._require_owner(owner_key)
+        if self.chain.node(self.address).signer == signer:
+            raise NodeRefusal("same_key", f"{signer} is this node's signing key already")
+        nonce = self.chain.read(int, "Registry", "nonces", self.address)
+        rotation = Rotation(node=self.address, signer=signer, nonce=nonce, expiry_unix_s=expiry_unix_s)
+        self._hand_in(rotation, owner_key)
+        self._await("rotation", lambda: self.chain.node(self.address).signer == signer)
+        return rotation
+
+    def _spec_bytes(self, digest: str, file: Path | None) -> bytes:
+        if file is None:
+            if not isinstance(self.relayer, HttpHub):
+                raise SetupError(f"without the hub, name the file of the spec {digest} with --spec-file")
+            return self.relayer.spec_bytes(digest)
+        data = file.read_bytes()
+        if sha256_digest(data) != digest:
+            raise NodeRefusal("wrong_spec", f"{file} is not the spec {digest} that the terms name")
+        return data
+
+    def _require_signing_key(self, key: SigningKey) -> None:
+        NodeChecks(self.address, self.chain, SystemClock()).require_signing_key(key.address)
+
+    def _require_owner(self, key: SigningKey) -> None:
+        if key.address != self.address:
+            raise NodeRefusal(
+                "wrong_key",
+                f"this is signed by the node's own account, {self.address}, and the key is {key.address}'s; "
+                "name the file of the account's key with --owner-key-file",
+            )
+
+    def _hand_in(self, message: NodeMessage, key: SigningKey) -> None:
+        deployment = self.deployment
+        contract, function = _FUNCTION[type(message)]
+        domain = deployment.tasks_domain if contract == "Tasks" else deployment.registry_domain
+        signature = message.sign(domain, key.reveal())
+        if isinstance(self.relayer, HttpHub):
+            self.relayer.hand_in(message, signature)
+            return
+        data = calldata(contract, function, message, signature)
+        try:
+            transact(self.chain.rpc, deployment.chain_id, domain.verifying_contract, data, self.relayer)
+        except CallRefused as error:
+            raise NodeRefusal("chain_refused", f"the chain refuses to {function}: {error.reason}") from error
+
+    def _await(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
+        """The hub may take a message and never relay it."""
+
+        def look() -> None:
+            if not is_on_chain():
+                raise ChainUnavailable(
+                    f"the chain does not show the {kind} after {BLOCK_PATIENCE_S:.0f} s, so it does not hold "
+                    "yet; run this again with --payer-key-file, which goes past the hub"
+                )
+
+        patiently(look, ChainUnavailable, BLOCK_PATIENCE_S)
+
+
+def signing_key(config: NodeConfig) -> SigningKey:
+    """The node's signing key. Raises UnsafeKeyFile."""
+    return read_key(config.key_file, config.wallet)

@@ -1,0 +1,54 @@
+"""A node signs in at the orchestrator with its signing key, for a token that lasts an hour."""
+
+import time
+
+import httpx
+
+from collegium.client.session import Session, parsed
+from collegium.system.clock_skew import ALLOWED_S, difference_in_words
+from contracts.api.identity import ChallengeAnswer, TokenSecretAnswer
+from contracts.errors import InvalidMessage
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.sign_in import SignIn, domain_of
+from tier_global.errors import NodeRefusal
+from tier_global.keys import SigningKey
+
+_TIMEOUT_S = 20.0
+
+
+def sign_in(
+    url: str,
+    node: str,
+    deployment: Deployment,
+    key: SigningKey,
+    transport: httpx.BaseTransport | None = None,
+) -> str:
+    """A token for the node's operator.
+
+    Raises:
+        NodeRefusal: the hub asks for a signature that it could use elsewhere.
+        HubRefused, HubUnavailable: the hub does not give a token.
+    """
+    with Session(url, None, timeout_s=_TIMEOUT_S, tries=1, transport=transport) as hub:
+        asked = parsed(ChallengeAnswer, hub.post("/v1/sign-in/challenges", {"node": node}))
+        if domain_of(asked.url) != domain_of(url):
+            raise NodeRefusal(
+                "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(asked.url)}"
+            )
+        if abs(ahead_s := time.time() - asked.issued_unix_s) > ALLOWED_S:
+            raise NodeRefusal("wrong_time", difference_in_words(f"the hub at {domain_of(url)}", ahead_s))
+        try:
+            message = SignIn(
+                url=url,
+                node=node,
+                signer=key.address,
+                chain_id=deployment.chain_id,
+                registry=deployment.registry,
+                nonce=asked.nonce,
+                issued_unix_s=asked.issued_unix_s,
+                expires_unix_s=asked.expires_unix_s,
+            )
+        except InvalidMessage as error:
+            raise NodeRefusal("bad_challenge", str(error)) from error
+        body = {"nonce": asked.nonce, "signature": message.sign(key.reveal())}
+        return parsed(TokenSecretAnswer, hub.post("/v1/sign-in/tokens", body)).secret

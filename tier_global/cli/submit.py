@@ -1,0 +1,75 @@
+"""Gets a node's recorded answer of the present phase to the chain without the hub. It starts no work."""
+
+from dataclasses import dataclass
+
+from collegium.chain.errors import CallRefused
+from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, Reveal
+from contracts.protocol.phase import Phase
+from contracts.protocol.views import RoundView, calldata
+from tier_global.cli.transaction import transact
+from tier_global.errors import NodeRefusal
+from tier_global.keys import SigningKey
+from tier_global.node.assembly import open_record, read_deployment, signer_of
+from tier_global.node.config import NodeConfig
+from tier_global.node.record import NodeRecord, StoredAttestation, StoredProposal, StoredVote
+from tier_global.rounds.chain_view import JsonRpcChainView
+
+_FUNCTION = {Proposal: "propose", Opening: "open", Commit: "commit", Reveal: "reveal", Attestation: "attest"}
+
+
+@dataclass(frozen=True)
+class HandedIn:
+    """Which answer is on chain now; ``transaction`` is None if it was there before."""
+
+    task: int
+    round: int
+    kind: str
+    transaction: str | None
+
+
+def hand_in(config: NodeConfig, task: int, payer: SigningKey) -> HandedIn:
+    """Send the answer in a transaction of ``payer``, and wait for its block.
+
+    Raises:
+        NodeRefusal: there is no such answer, or the signer or the contract refuses it.
+        ChainUnavailable: the endpoint does not answer, or does not take the transaction.
+        SetupError: a file that the configuration names is missing or wrong.
+    """
+    deployment = read_deployment(config)
+    chain = JsonRpcChainView(config.rpc_url, deployment)
+    round_number = chain.task(task).rounds_requested
+    with open_record(config) as record:
+        message = _recorded(record, task, round_number, chain.round(task, round_number))
+    signature = [] if isinstance(message, Opening | Reveal) else [signer_of(config, deployment).sign(message)]
+    data = calldata("Rounds", _FUNCTION[type(message)], message, *signature)
+    kind = type(message).__name__.lower()
+    try:
+        transaction = transact(chain.rpc, deployment.chain_id, deployment.rounds, data, payer)
+    except CallRefused as error:
+        if error.reason != "AlreadySent":
+            raise NodeRefusal("chain_refused", f"the chain refuses the {kind}: {error.reason}") from error
+        transaction = None
+    return HandedIn(task, round_number, kind, transaction)
+
+
+def _recorded(
+    record: NodeRecord, task: int, round_number: int, facts: RoundView
+) -> Proposal | Opening | Commit | Reveal | Attestation:
+    key = task, round_number, facts.context
+    match facts.phase:
+        case Phase.TRAINING if trained := record.find(StoredProposal, *key):
+            return trained.opening.proposal(facts.parent_digest)
+        case Phase.OPENING if trained := record.find(StoredProposal, *key):
+            return trained.opening
+        case Phase.COMMITTING if vote := record.find(StoredVote, *key):
+            return vote.commit
+        case Phase.REVEALING if vote := record.find(StoredVote, *key):
+            return vote.reveal
+        case Phase.ATTESTING if attested := record.find(StoredAttestation, *key):
+            return attested.attestation
+    if facts.phase is Phase.NONE or facts.phase.closed:
+        raise NodeRefusal("wrong_phase", f"no round of task {task} is open")
+    raise NodeRefusal(
+        "not_recorded",
+        f"this node has recorded no answer for phase {facts.phase.label} of round {round_number}",
+    )

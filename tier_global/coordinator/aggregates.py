@@ -1,0 +1,84 @@
+"""Sees to it that the hub's store has what a round starts from, and what it ends with."""
+
+import logging
+from pathlib import Path
+
+from collegium.client.errors import HubError
+from collegium.system.backoff import Backoff
+from collegium.system.clock import Clock
+from contracts.api.rounds import ProposalAnswer, RoundAnswer
+from contracts.errors import ContractViolation
+from contracts.protocol.phase import Phase
+from tier_global.rounds.files import RoundFiles
+from tier_global.rounds.hub_client import Hub
+from tier_global.rounds.scoring import accepted_parent
+
+_LONGEST_PAUSE_S = 20.0
+
+log = logging.getLogger("collegium.conductor")
+
+
+class Aggregates:
+    """Of one round; the adapters that they are made of lie in ``folder`` meanwhile."""
+
+    def __init__(self, hub: Hub, folder: Path, clock: Clock) -> None:
+        self._hub = hub
+        self._failures = Backoff[None](clock)
+        self._files = RoundFiles(folder, hub)
+        self._parent_digest = ""
+        """The parent that was seen to."""
+        self._made_of: list[ProposalAnswer] = []
+        """What the round's aggregate was made of; a reorganisation may bring others."""
+        self._unstored: list[str] = []
+
+    def doubt_parent(self) -> None:
+        """Look again whether the store has the parent: it may have been restored from a backup."""
+        self._parent_digest = ""
+
+    def store(self, view: RoundAnswer) -> bool:
+        """Store the round's aggregate once it is tallied, and a parent that the store lacks; each once.
+
+        Raises nothing: a store that takes nothing now must keep nobody from answering. Returns whether
+        nothing is left to try; else a call after a pause tries again.
+        """
+        if not self._failures.is_over(None):
+            return False
+        is_tallied = view.phase in (Phase.ATTESTING, Phase.FINAL)
+        try:
+            if self._parent_digest != view.parent_digest:
+                self._find_parent(view)
+                self._parent_digest = view.parent_digest
+            if is_tallied and self._made_of != _accepted(view):
+                self._unstored.append(self._aggregate(view))
+                self._made_of = _accepted(view)
+            while self._unstored:
+                self._files.upload(self._unstored[0])
+                log.info("the aggregate %s is stored", self._unstored.pop(0))
+        except (HubError, OSError) as error:
+            log.warning("the aggregate is not stored yet: %s", error)
+            self._failures.count(None, most_s=_LONGEST_PAUSE_S)
+            return False
+        except ContractViolation as violation:
+            log.error("the aggregate cannot be made: %s", violation)
+            self._parent_digest, self._made_of = view.parent_digest, _accepted(view) if is_tallied else []
+        return True
+
+    def _find_parent(self, view: RoundAnswer) -> None:
+        """Rebuild the parent from the last final round, if the store lacks it."""
+        if view.parent_digest in self._unstored or self._hub.has_artifact(view.parent_digest):
+            return
+        earlier = (self._hub.round(view.task, number) for number in range(view.round - 1, 0, -1))
+        if final := next((each for each in earlier if each.phase is Phase.FINAL), None):
+            self._find_parent(final)
+            log.warning(
+                "the store lacks the parent %s: rebuilt from round %d", view.parent_digest, final.round
+            )
+            self._unstored.append(self._aggregate(final))
+
+    def _aggregate(self, view: RoundAnswer) -> str:
+        spec = self._files.spec(self._hub.spec_digest(view.task))
+        return accepted_parent(self._files, spec, view.parent_digest, _accepted(view))
+
+
+def _accepted(view: RoundAnswer) -> list[ProposalAnswer]:
+    return [proposal for proposal in view.proposals if proposal.accepted]

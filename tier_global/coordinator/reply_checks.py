@@ -1,0 +1,68 @@
+"""What the conductor checks before it relays a node's answer. Pure; each check raises ContractViolation.
+
+Whether the node signed it is for ``Signers`` to say; the hub checks a proposal's files.
+
+The chain and the orchestrator check again: this is the first place that can know, so that a bad answer
+costs no gas and its node is named in the log.
+"""
+
+from contracts.api.rounds import RoundAnswer
+from contracts.errors import InvalidMessage, WrongParent
+from contracts.protocol.messages import Attestation, Commit, Domain, Opening, Proposal, Reveal
+from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
+
+
+class OtherContext(InvalidMessage):
+    """The node answered in another state of the chain than the round is in."""
+
+    code = "wrong_context"
+
+
+def check_reply(reply: Reply, node: str, view: RoundAnswer, domain: Domain) -> tuple[bytes, str] | None:
+    """Refuse an answer of ``node`` that the protocol would not accept in the round as ``view`` shows it.
+
+    Returns the digest that the node must have signed, and its signature; None for an opening or a reveal,
+    which its seal or commitment proves.
+    """
+    match reply:
+        case TrainReply():
+            _check_message(reply.proposal, node, view)
+            if reply.opening.proposal(view.parent_digest) != reply.proposal:
+                raise InvalidMessage(f"the seal of {node} is not that of its opening and the round's parent")
+            _check_opening(reply.opening, view)
+            return reply.proposal.digest(domain), reply.signature
+        case OpenReply():
+            _check_message(reply.opening, node, view)
+            _check_opening(reply.opening, view)
+            return None
+        case CommitReply():
+            _check_message(reply.commit, node, view)
+            return reply.commit.digest(domain), reply.signature
+        case RevealReply():
+            _check_message(reply.reveal, node, view)
+            if len(reply.reveal.scores_micronats) != len(view.proposals):
+                raise InvalidMessage(f"a reveal has one score for each of {len(view.proposals)} proposals")
+            return None
+        case AttestReply():
+            _check_message(reply.attestation, node, view)
+            return reply.attestation.digest(domain), reply.signature
+        case _:
+            raise InvalidMessage(f"a reply of kind {reply.stage} holds no message")
+
+
+def _check_message(
+    message: Proposal | Opening | Commit | Reveal | Attestation, node: str, view: RoundAnswer
+) -> None:
+    if message.node != node:
+        raise InvalidMessage(f"{node} answers with a message of {message.node}")
+    if (message.task, message.round) != (view.task, view.round):
+        raise InvalidMessage(f"the message is for round {message.round} of task {message.task}")
+    if message.context != view.context:
+        raise OtherContext("the message's context is not the round's")
+    if node not in (view.proposers if isinstance(message, Proposal | Opening) else view.voters):
+        raise InvalidMessage(f"{node} was not drawn for this")
+
+
+def _check_opening(opening: Opening, view: RoundAnswer) -> None:
+    if opening.adapter_digest == view.parent_digest:
+        raise WrongParent(f"{opening.node} proposes the parent itself")

@@ -1,0 +1,49 @@
+"""What a node last heard of each of its hospitals in an inner job: a file for each, in its state folder.
+
+The process that reads them holds the signing key, and those that write them answer the hub. So a file is
+believed no further than its schema, and what is wrong with it is not quoted.
+"""
+
+import logging
+import os
+from pathlib import Path
+
+from pydantic import ValidationError
+
+from collegium.system.files import write_whole
+from contracts.api.status import NEWS, NEWS_FILE, SiteNews
+
+NEWS_FOLDER = "sites"
+_MOST_BYTES = 1 << 23
+
+log = logging.getLogger("collegium.node")
+
+
+def keep_news(out: Path, folder: Path) -> None:
+    """Keep the news among a job's results, if there are any. Never raises: no round depends on them."""
+    try:
+        for news in NEWS.validate_json(read_plain(out / NEWS_FILE)):
+            folder.mkdir(mode=0o700, exist_ok=True)
+            kept = news.after(news_of(folder, news.name))
+            write_whole(folder / f"{news.name}.json", kept.model_dump_json().encode())
+    except FileNotFoundError:
+        pass
+    except (OSError, ValidationError) as error:
+        log.warning("what the hospitals said of themselves is not kept: %s", type(error).__name__)
+
+
+def news_of(folder: Path, site: str) -> SiteNews | None:
+    """What was last heard of a site; None where nothing was, or it cannot be read."""
+    try:
+        return SiteNews.model_validate_json(read_plain(folder / f"{site}.json"))
+    except (OSError, ValidationError):
+        return None
+
+
+def read_plain(path: Path) -> bytes:
+    """The first bytes of a file; follows no link, and waits for no pipe. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    try:
+        return os.read(descriptor, min(_MOST_BYTES, os.fstat(descriptor).st_size))
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,103 @@
+"""A node's own reading of the chain: ``contracts.protocol.views`` at its own endpoint, and its approvals' events."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Protocol, TypeVar
+
+from eth_abi.abi import encode
+from eth_utils.crypto import keccak
+
+from collegium.chain.client import Rpc
+from collegium.chain.errors import CallRefused, ChainError
+from collegium.chain.logs import Log, log_ranges
+from collegium.chain.values import data_bytes, quantity
+from contracts.protocol.abi import ContractName
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.views import InvalidView, NodeView, RoundView, TaskView, Views
+from tier_global.errors import ChainUnavailable, NodeRefusal
+
+_T = TypeVar("_T")
+_APPROVED = "0x" + keccak(text="Approved(uint64,address,bytes32,uint256,uint64,bytes)").hex()
+_ALL_BLOCKS = 1 << 40
+"""A node's own endpoint gives one node's approvals of all time at once."""
+
+
+class ChainView(Protocol):
+    """What a node asks the chain. Every method may raise ChainUnavailable."""
+
+    def round(self, task: int, round_number: int) -> RoundView:
+        """One round; phase NONE when it was never requested."""
+
+    def task(self, task: int) -> TaskView:
+        """One task. Raises NodeRefusal when there is none."""
+
+    def approved_policy_digest(self, task: int, node: str) -> str:
+        """The policy that the node's newest approval of a task names. Raises NodeRefusal without one."""
+
+    def node(self, address: str) -> NodeView:
+        """One node."""
+
+    def clock_ahead_s(self) -> float:
+        """How far this machine's clock is ahead of the chain's; negative: behind it."""
+
+
+class JsonRpcChainView:
+    """The chain through one RPC endpoint, which is asked again for ``patience_s`` when it gives no answer."""
+
+    def __init__(self, rpc_url: str, deployment: Deployment, patience_s: float = 0.0) -> None:
+        self.rpc = Rpc(rpc_url, deployment.chain_id, patience_s=patience_s)
+        self._deployment = deployment
+        self._views = Views(deployment, self.rpc.call)
+
+    def round(self, task: int, round_number: int) -> RoundView:
+        return self.read(RoundView, "Lens", "roundOf", task, round_number)
+
+    def task(self, task: int) -> TaskView:
+        with asking_the_chain():
+            try:
+                return self._views.task(task)
+            except CallRefused as error:
+                # Not every endpoint says why.
+                if error.reason == "TaskUnknown" or task > self._views.read(int, "Tasks", "taskCount"):
+                    raise NodeRefusal("no_task", f"there is no task {task} on chain") from error
+                raise
+
+    def approved_policy_digest(self, task: int, node: str) -> str:
+        topics = [
+            _APPROVED,
+            "0x" + encode(["uint64"], [task]).hex(),
+            "0x" + encode(["address"], [node]).hex(),
+        ]
+        with asking_the_chain():
+            backwards = range(self.rpc.number("eth_blockNumber"), self._deployment.block - 1, -1)
+            for _, logs in log_ranges(self.rpc, [self._deployment.tasks], topics, backwards, _ALL_BLOCKS):
+                if logs:
+                    # By the order of the chain: an endpoint may give them in any.
+                    data = str(max(logs, key=_position).get("data"))
+                    return "0x" + data_bytes(data[:66], "policy in a log", length=32).hex()
+        raise NodeRefusal("not_approved", f"the chain holds no approval of task {task} by {node}")
+
+    def node(self, address: str) -> NodeView:
+        return self.read(NodeView, "Registry", "nodeOf", address)
+
+    def clock_ahead_s(self) -> float:
+        with asking_the_chain():
+            return self.rpc.clock_ahead_s()
+
+    def read(self, kind: type[_T], contract: ContractName, function: str, *arguments: object) -> _T:
+        """Any view, as ``kind``. Raises ChainUnavailable."""
+        with asking_the_chain():
+            return self._views.read(kind, contract, function, *arguments)
+
+
+@contextmanager
+def asking_the_chain() -> Iterator[None]:
+    """In the block, what goes wrong with the chain is ChainUnavailable."""
+    try:
+        yield
+    except (ChainError, InvalidView) as error:
+        raise ChainUnavailable(str(error)) from error
+
+
+def _position(log: Log) -> tuple[int, int]:
+    return quantity(log["blockNumber"], "block of a log"), quantity(log.get("logIndex"), "index of a log")

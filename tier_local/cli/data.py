@@ -1,0 +1,85 @@
+"""``collegium local data …``: from the files that a hospital has to those that its trainer reads."""
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tier_local.cli.output import JsonOption, finish, telling
+from tier_local.errors import BadInput
+from tier_local.imports import do_without_torch
+
+data_app = typer.Typer(help="A hospital's records: see what a trainer makes of them.", no_args_is_help=True)
+
+FilesArgument = Annotated[
+    list[Path], typer.Argument(help="JSON lines, JSON, CSV, TSV, Parquet or Arrow, packed or not.")
+]
+ColumnOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="WHAT=NAME",
+        help="A column by its name: prompt=Question, answer=Reply, stratum=Ward, options=a,b,c,d.",
+    ),
+]
+
+
+@data_app.command()
+def check(
+    files: FilesArgument,
+    task: Annotated[Path, typer.Option(help="The task, or a draft of it.")],
+    model_cache: Annotated[Path, typer.Option(help="The folder of base models.")],
+    column: ColumnOption = None,
+    show: Annotated[
+        int | None, typer.Option(min=1, help="Show the record at this line, and not a made-up one.")
+    ] = None,
+    out: Annotated[
+        Path | None, typer.Option(help="Write the hospital's train.jsonl and heldout.jsonl into this folder.")
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Say how many records a trainer takes and why not the others, and show one as the model learns it.
+
+    No record is quoted but the one that --show asks for.
+    """
+    from tier_local.data.columns import named_columns
+    from tier_local.data.layouts import Layout
+    from tier_local.data.row_files import RowFile
+    from tier_local.data.task_files import read_task
+
+    with telling(as_json):
+        spec, folder = read_task(task, model_cache)
+        named = named_columns(column or ())
+        layouts = {file: Layout.of(file, named) for file in map(RowFile.examine, files)}
+        if show is not None and len(layouts) > 1:
+            raise BadInput("--show takes a record of one file")
+        # Late: transformers is needed for the tokenizer only, and bad files are refused before.
+        do_without_torch()
+        from tier_local.data.check import Checker, write_split
+        from tier_local.data.findings import facts_of, words_of
+        from tier_local.data.sizes import require_room
+        from tier_local.training.encoding import load_tokenizer
+
+        require_room(spec, folder)
+        checker = Checker(spec.data, load_tokenizer(folder))
+        checked = checker.check(layouts, _say_progress)
+        if not checked.lines:
+            facts = facts_of(layouts, spec.data, checked, None)
+            raise BadInput(f"no record is usable\n{words_of(facts)}")
+        if show is None:
+            record = checker.made_up(
+                checked.lines[0], any("options" in each.columns for each in layouts.values())
+            )
+        else:
+            record = checker.chosen(*next(iter(layouts.items())), show)
+        split = None if out is None else write_split(checked, out)
+    facts = facts_of(layouts, spec.data, checked, split)
+    shown = "a made-up record" if show is None else f"the record at {show}"
+    words = [words_of(facts), f"{shown}, of which the model learns what is between ⟦ and ⟧:", "", record, ""]
+    finish(facts | {"shown": record}, "\n".join(words), as_json)
+
+
+def _say_progress(records: int) -> None:
+    """On one line of a terminal; a log needs none of it."""
+    if sys.stderr.isatty():
+        typer.echo(f"{records} records\r", nl=False, err=True)

@@ -1,0 +1,19 @@
+"""``collegium local …``: what needs no other machine."""
+
+import typer
+
+from tier_local.cli.data import data_app
+from tier_local.cli.model import model_app
+from tier_local.cli.policy import egress_app, policy_app
+from tier_local.cli.trained import trained_app
+
+app = typer.Typer(
+    help="On this machine alone: records, base models, trained adapters; a policy and what left.",
+    add_completion=False,
+    no_args_is_help=True,
+)
+app.add_typer(policy_app, name="policy")
+app.add_typer(egress_app, name="egress")
+app.add_typer(model_app, name="model")
+app.add_typer(data_app, name="data")
+app.add_typer(trained_app)

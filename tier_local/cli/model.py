@@ -1,0 +1,46 @@
+"""``collegium local model …``: base models come into a cache, from which jobs take them without a network."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tier_local.cli.output import JsonOption, finish, telling
+from tier_local.errors import BadInput
+
+model_app = typer.Typer(
+    help="Base models on this machine: get one by name, see which are there.", no_args_is_help=True
+)
+
+CacheOption = Annotated[Path, typer.Option(help="The folder of base models.")]
+
+
+@model_app.command()
+def add(
+    source: Annotated[
+        str, typer.Argument(help="hub:NAME, package:NAME, or folder:NAME with --at where it is.")
+    ],
+    model_cache: CacheOption,
+    at: Annotated[Path | None, typer.Option(help="The folder, as save_pretrained writes it.")] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take a base model into the cache, and say its digest, which tasks name."""
+    from tier_local.training import model_cache as models
+
+    with telling(as_json):
+        wanted = models.source_in(source, model_cache)
+        if (wanted.kind == "folder") != (at is not None):
+            raise BadInput("--at says where a folder:NAME is; other sources have none")
+        digest = models.add(wanted, model_cache, at)
+    folder = models.folder_of(digest, model_cache)
+    finish({"digest": digest, "folder": str(folder)}, f"{wanted} is in {folder}\ndigest {digest}", as_json)
+
+
+@model_app.command(name="list")
+def list_models(model_cache: CacheOption, as_json: JsonOption = False) -> None:
+    """Show which base models are in the cache."""
+    from tier_local.training.model_cache import known_sources
+
+    known = known_sources(model_cache)
+    lines = [f"{source} {digest}" for source, digest in sorted(known.items())]
+    finish({"models": known}, "\n".join(lines) or f"no base model is in {model_cache}", as_json)

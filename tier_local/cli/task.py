@@ -1,0 +1,88 @@
+"""``collegium task draft`` and ``collegium task genesis``: a task from a base model and data."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from collegium.system.files import write_whole
+from tier_local.cli.data import ColumnOption, FilesArgument
+from tier_local.cli.output import JsonOption, finish, telling
+from tier_local.errors import BadInput
+from tier_local.imports import do_without_torch
+
+app = typer.Typer(help="Write a task, and make its first adapter.", no_args_is_help=True)
+
+CacheOption = Annotated[Path, typer.Option(help="The folder of base models.")]
+
+
+@app.command()
+def draft(
+    files: FilesArgument,
+    model: Annotated[
+        str, typer.Option(help="hub:NAME, package:NAME, folder:NAME, or the path of a model's folder.")
+    ],
+    model_cache: CacheOption,
+    out: Annotated[Path, typer.Option(help="Where the draft goes: a file that ends with .toml.")],
+    column: ColumnOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Write a draft of a task for a base model and a sample of data, with a reason for each choice."""
+    from tier_local.data.columns import named_columns
+    from tier_local.data.layouts import Layout
+    from tier_local.data.row_files import RowFile
+    from tier_local.training import model_cache as models
+
+    with telling(as_json):
+        if out.suffix != ".toml" or out.exists():
+            raise BadInput(f"--out {out}: a new file is needed, with a name that ends with .toml")
+        named = named_columns(column or ())
+        layouts = {file: Layout.of(file, named) for file in map(RowFile.examine, files)}
+        source = models.named(model, model_cache)
+        take = models.add if source.kind == "hub" else models.digest_from
+        folder = models.folder_of(take(source, model_cache), model_cache)
+        # Late: transformers is needed for the tokenizer only, and bad files are refused before.
+        do_without_torch()
+        from tier_local.data import drafts
+        from tier_local.training.encoding import load_tokenizer
+
+        text = drafts.draft(source, folder, load_tokenizer(folder), layouts)
+        write_whole(out, text.encode())
+    finish(
+        {"draft": str(out)},
+        f"{out} is written; read it, and then: collegium task genesis --draft {out} "
+        f"--model-cache {model_cache} --out FOLDER; `collegium task create` can do that too",
+        as_json,
+    )
+
+
+@app.command()
+def genesis(
+    draft: Annotated[Path, typer.Option(help="The draft, in TOML or JSON.")],
+    model_cache: CacheOption,
+    out: Annotated[Path, typer.Option(help="The folder for task.json and the first adapter.")],
+    as_json: JsonOption = False,
+) -> None:
+    """Complete a draft: the base model's digest, and the adapter that the first round starts from."""
+    from tier_local.data.sizes import needs_of_step
+    from tier_local.report import ADAPTER_FILE, SPEC_FILE
+    from tier_local.runners import commands
+    from tier_local.training.model_cache import folder_of
+
+    with telling(as_json):
+        spec = commands.genesis(draft, model_cache, out)
+    task, adapter = out / SPEC_FILE, out / ADAPTER_FILE
+    memory_bytes, core_s = needs_of_step(spec, folder_of(spec.base_model.digest, model_cache))
+    finish(
+        {
+            "task": str(task),
+            "digest": spec.digest,
+            "adapter": str(adapter),
+            "step_memory_bytes": memory_bytes,
+            "step_core_seconds": core_s,
+        },
+        f"the task is {task}, its first adapter {adapter}\ndigest {spec.digest}\n"
+        f"a step takes a hospital up to about {memory_bytes / 1e9:.1f} GB of memory beside the model, "
+        f"and without a GPU {core_s:.0f} s of a processor core",
+        as_json,
+    )

@@ -1,0 +1,302 @@
+"""A first draft of a task, from a base model and the data that it shall learn, with a reason for each value.
+
+It is TOML, because people change it, and JSON has no comments. Of the records only the names of labels and
+strata are in it, and of those only what several records have: what one record has may be a patient's name.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
+
+import numpy as np
+
+from contracts.task.base_model import Source
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.data.check import ANY_LENGTH_TOKENS, Checker
+from tier_local.data.layouts import Conversation, Layout, folded
+from tier_local.data.row_files import RowFile
+from tier_local.data.sizes import habit_of, parameters_of, positions_of, records_at_once
+from tier_local.errors import BadInput
+from tier_local.training.records import NotUsable
+
+if TYPE_CHECKING:
+    from transformers import PreTrainedTokenizerFast
+
+_LEAST_RECORDS = 3
+"""Of a label or a stratum, to be named."""
+_RARE_SPELLING = 0.1
+"""Of the records that have the common one."""
+_MOST_NAMES = 1000
+"""Labels or strata; a task takes no more. ICD codes are many, and are chosen all the same."""
+_MOST_NAME_CHARACTERS = 80
+_MOST_SYSTEM_CHARACTERS = 10_000
+_MOST_LABELS_IN_PROMPT = 20
+_MEASURED_RECORDS = 2000
+_TOKENS_STEP = 64
+_MOST_ANSWER_TOKENS = 1024
+"""Memory grows with the longest record, and of a long answer the beginning is learnt all the same."""
+_NEARLY_ALL = 0.9
+
+_ANY_CHAT = ChatData(kind="chat", max_tokens=ANY_LENGTH_TOKENS)
+
+
+@dataclass
+class _Seen:
+    """What the records have in common."""
+
+    records: int = 0
+    options: int = 0
+    several_turns: int = 0
+    answers: Counter[str] = field(default_factory=Counter)
+    systems: Counter[str] = field(default_factory=Counter)
+    strata: Counter[str] = field(default_factory=Counter)
+
+    def add(self, conversation: Conversation) -> None:
+        """Look at one more."""
+        turns = conversation.turns
+        systems = [str(turn["content"]) for turn in turns if turn["role"] == "system"]
+        self.records += 1
+        self.options += conversation.choice is not None
+        self.several_turns += len(turns) - len(systems) > 2
+        self.answers[conversation.choice[0] if conversation.choice else str(turns[-1]["content"])] += 1
+        self.systems["".join(systems)] += 1
+        if conversation.stratum is not None:
+            self.strata[conversation.stratum] += 1
+
+    def labels(self) -> tuple[str, ...] | None:
+        """The answers in order, if they are short and come again and again."""
+        if self.several_turns or len(self.systems) > 1 or len(self.system) > _MOST_SYSTEM_CHARACTERS:
+            return None
+        return _common(_together(self.answers), self.records)
+
+    @property
+    def system(self) -> str:
+        """The system message of the first record."""
+        return next(iter(self.systems))
+
+
+def draft(
+    source: Source, model: Path, tokenizer: PreTrainedTokenizerFast, layouts: Mapping[RowFile, Layout]
+) -> str:
+    """The text of a draft for the base model in the folder ``model`` and the records of the files.
+
+    Raises:
+        BadInput: no record of the files can be used.
+    """
+    seen, refused = _Seen(), Counter[str]()
+    for conversation in _conversations(layouts, refused):
+        seen.add(conversation)
+    if not seen.records:
+        raise BadInput(f"no record of the files has a question and an answer{_mostly(refused)}")
+    try:
+        data, lengths = _measured(seen, "model", tokenizer, layouts)
+    except BadInput:
+        data, lengths = _measured(seen, "plain", tokenizer, layouts)
+    tokens, asked = np.array(lengths).T
+    needed = np.minimum(tokens, asked + _MOST_ANSWER_TOKENS)
+    most = min(_up(np.percentile(needed, 99)), positions_of(model) or ANY_LENGTH_TOKENS)
+    return draft_text(source, data, parameters_of(model), most, fitting=float(np.mean(tokens <= most)))
+
+
+def _measured(
+    seen: _Seen,
+    template: Literal["model", "plain"],
+    tokenizer: PreTrainedTokenizerFast,
+    layouts: Mapping[RowFile, Layout],
+) -> tuple[ChatData | ChoicesData, list[tuple[int, int]]]:
+    """How the records are asked by a template, and how many tokens some of them and their questions have."""
+    data = _data(seen, template)
+    checker = Checker(data, tokenizer)
+    lengths, refused = [], Counter[str]()
+    for conversation in islice(_conversations(layouts), 0, None, seen.records // _MEASURED_RECORDS + 1):
+        try:
+            lengths.append(checker.tokens_of(conversation.line(data)))
+        except (NotUsable, BadInput) as error:
+            refused[str(error)] += 1
+    if not lengths:
+        raise BadInput(f"no record of the files can be learnt from{_mostly(refused)}")
+    return data, lengths
+
+
+def _conversations(
+    layouts: Mapping[RowFile, Layout], refused: Counter[str] | None = None
+) -> Iterator[Conversation]:
+    """What can be read; why the rest cannot is counted in ``refused``."""
+    for file, layout in layouts.items():
+        for row in file.rows():
+            try:
+                if isinstance(row.fields, NotUsable):
+                    raise row.fields
+                conversation = layout.conversation(row.fields)
+                # What cannot be written as a line cannot be written into a draft either.
+                conversation.line(_ANY_CHAT)
+            except NotUsable as error:
+                if refused is not None:
+                    refused[str(error)] += 1
+                continue
+            yield conversation
+
+
+def _mostly(refused: Counter[str]) -> str:
+    """The commonest reason; it quotes no record."""
+    return f"; mostly: {refused.most_common(1)[0][0]}" if refused else ""
+
+
+def _common(names: Counter[str], records: int) -> tuple[str, ...] | None:
+    """The names in order that several records have, if nearly all records have one of these."""
+    common = sorted(
+        name
+        for name, count in names.items()
+        if count >= _LEAST_RECORDS and name and len(name) <= _MOST_NAME_CHARACTERS
+    )
+    covered = sum(names[name] for name in common)
+    return tuple(common) if 2 <= len(common) <= _MOST_NAMES and covered >= _NEARLY_ALL * records else None
+
+
+def _together(answers: Counter[str]) -> Counter[str]:
+    """The answers, rare spellings of one counted as the common one; "Aa" and "aa" can be genotypes."""
+    together = Counter[str]()
+    common: dict[str, str] = {}
+    for answer, count in answers.most_common():
+        spelt = common.setdefault(folded(answer), answer)
+        together[spelt if count < _RARE_SPELLING * answers[spelt] else answer] += count
+    return together
+
+
+def _up(tokens: float) -> int:
+    return math.ceil(tokens / _TOKENS_STEP) * _TOKENS_STEP
+
+
+def _data(seen: _Seen, template: Literal["model", "plain"]) -> ChatData | ChoicesData:
+    """The part ``data`` of the spec, with no limit of tokens yet."""
+    labels = seen.labels()
+    if labels is None:
+        return ChatData(
+            kind="chat",
+            template=template,
+            max_tokens=ANY_LENGTH_TOKENS,
+            strata=_common(seen.strata, seen.records),
+        )
+    hint = ""
+    if seen.options:
+        hint = "\n\nAnswer with the letter of one option."
+    elif len(labels) <= _MOST_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
+        # A prompt has one place for the record's text.
+        hint = f"\n\nAnswer with one of: {', '.join(labels)}."
+    return ChoicesData(
+        kind="choices",
+        template=template,
+        max_tokens=ANY_LENGTH_TOKENS,
+        system=seen.system or None,
+        prompt="{text}" + hint,
+        labels=labels,
+    )
+
+
+def draft_text(
+    source: Source, data: ChatData | ChoicesData, parameters: int, most: int, fitting: float
+) -> str:
+    """A draft whose records have at most ``most`` tokens, as the share ``fitting`` of them has."""
+    habit = habit_of(parameters)
+    answer = data.labels[0] if isinstance(data, ChoicesData) else "Its answer."
+    fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
+    return f"""\
+# A draft of a task. Change what you like; docs/train.md says what there is to choose.
+# All networks of the task will read this.
+schema = "collegium.task/2"
+# Small letters, digits and "-".
+name = "my-task"
+# One sentence, which each network sees before it approves; and a made-up record, never a patient's.
+# purpose = "Suggests the ward for a new patient."
+# example = {{ text = "A made-up text.", answer = {_toml(answer)} }}
+
+[base_model]
+source = {{ {fields} }}
+# "bfloat16" takes half the memory of "float32"; "nf4" an eighth, and needs collegium[nf4].
+precision = "{habit.precision}"
+
+[adapter]
+# docs/adapters.md has other methods, and what to change with them.
+# Twice the rank can learn more from much data, and is twice as large. Alpha stays twice the rank.
+method = "lora"
+rank = 16
+alpha = 32
+modules = "all_linear"
+blocks = "all"
+
+[data]
+{_data_lines(data)}
+# {math.floor(100 * fitting)} % of the records have at most so many tokens; more take more memory.
+# Of longer ones the end is cut off ("cut"), or they are left out ("skip").
+max_tokens = {most}
+too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _NEARLY_ALL else "skip")}
+# A stratum with fewer records in a whole network does not count.
+least_stratum_records = 2
+
+[training]
+# Usual for {parameters / 1e9:.2g} billion parameters; larger models need smaller rates.
+learning_rate = {habit.learning_rate}
+# Of each hospital in a round.
+steps = 10
+batch_records = 16
+# So many records of a batch are computed at once; fewer take less memory, and so does checkpointing.
+# The command genesis says what a step takes.
+micro_batch_records = {records_at_once(most)}
+checkpointing = {_toml(habit.checkpointing)}
+seed = 1
+
+[training.schedule]
+# The rate rises for ten steps, then falls to a tenth; say in how many rounds.
+warmup_steps = 10
+shape = "cosine"
+rounds = 20
+
+[aggregation]
+# The mean of what the networks' adapters do to the model, and not of the numbers that they are made of.
+rule = "mean"
+space = "updates"
+"""
+
+
+def _data_lines(data: ChatData | ChoicesData) -> str:
+    lines = [f"kind = {_toml(data.kind)}"]
+    if isinstance(data, ChatData):
+        lines.insert(
+            0, '# The model learns to write answers of any length ("chat"), not to choose ("choices").'
+        )
+    else:
+        lines.insert(0, '# The model learns to choose one of the labels ("choices"), not to write ("chat").')
+    if data.template == "plain":
+        lines.append(
+            "# The base model has no chat template for such records: each text stands on a line of its own."
+        )
+    lines.append(f"template = {_toml(data.template)}")
+    if data.system is not None:
+        lines.append(f"system = {_toml(data.system)}")
+    if isinstance(data, ChoicesData):
+        lines += ["# What the model is asked; {text} is the record's text.", f"prompt = {_toml(data.prompt)}"]
+        if len(set(map(folded, data.labels))) < len(data.labels):
+            lines.append("# Some differ only in capitals. If they mean the same, leave one, also in prompt.")
+        lines.append(f"labels = {_toml(data.labels)}")
+        lines += [
+            "# If a label is no word that the model knows, say one for it:",
+            f'# shown = {{ {_toml(data.labels[0])} = "another word" }}',
+        ]
+    elif data.strata is not None:
+        lines += [
+            "# Each of these weighs the same, however many records it has.",
+            f"strata = {_toml(data.strata)}",
+        ]
+    return "\n".join(lines)
+
+
+def _toml(value: object) -> str:
+    """JSON's texts, numbers and lists are TOML's, but for one character."""
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -1,0 +1,101 @@
+"""What a check found, as facts for programs and as words for people."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from contracts.task.data import ChatData, ChoicesData, strata_of
+from tier_local.data.check import Checked
+from tier_local.data.layouts import Layout
+from tier_local.data.row_files import RowFile
+from tier_local.data.split import Split
+
+
+def facts_of(
+    layouts: Mapping[RowFile, Layout],
+    data: ChatData | ChoicesData,
+    checked: Checked,
+    split: Split | None,
+) -> dict[str, Any]:
+    """All that was found; no word of a record is in it. ``split`` is there if files were written."""
+    usable = len(checked.lines)
+    strata_N = np.array(checked.strata, dtype=np.int64)
+    heldout_N = np.zeros(usable, dtype=np.bool_) if split is None else split.is_held_out
+    strata = []
+    for number, name in enumerate(strata_of(data)):
+        records, held_out = int((strata_N == number).sum()), int(heldout_N[strata_N == number].sum())
+        written = {} if split is None else {"training": records - held_out, "heldout": held_out}
+        strata.append({"name": name, "records": records, **written})
+    lengths = np.array(checked.lengths or [0])
+    return {
+        "files": [
+            {"name": file.path.name, "form": str(file), "columns": str(layout)}
+            for file, layout in layouts.items()
+        ],
+        "usable": usable,
+        "not_usable": [
+            {"reason": reason, "records": refused.records, "first": refused.places}
+            for reason, refused in sorted(checked.refused.items(), key=lambda each: -each[1].records)
+        ],
+        "tokens": {
+            "median": int(np.median(lengths)),
+            "p95": int(np.percentile(lengths, 95)),
+            "longest": int(lengths.max()),
+            "limit": data.max_tokens,
+            "over_limit": int((lengths > data.max_tokens).sum()),
+            "cut": checked.cut,
+        },
+        "strata": strata,
+        "kept_by_copies": 0 if split is None else split.kept_by_copies,
+        "alike_by_beginning": 0 if split is None else split.alike_by_beginning,
+        "least_stratum_records": data.least_stratum_records,
+    }
+
+
+def words_of(facts: Mapping[str, Any]) -> str:
+    """The facts as lines for a person."""
+    tokens, refused = facts["tokens"], facts["not_usable"]
+    total = facts["usable"] + sum(reason["records"] for reason in refused)
+    over = tokens["over_limit"]
+    lines = [
+        *(f"{file['name']}: {file['form']}; {file['columns']}" for file in facts["files"]),
+        f"{facts['usable']} of {total} records are usable",
+        *(f"  {each['records']} not: {each['reason']} ({_places(each)})" for each in refused),
+    ]
+    if tokens["longest"]:
+        lines += [
+            f"tokens of a record: median {tokens['median']}, 95 % have at most {tokens['p95']}, "
+            f"the longest has {tokens['longest']}",
+            f"longer than the task's {tokens['limit']} tokens: {over}"
+            + (f", of which {tokens['cut']} are cut and {over - tokens['cut']} left out" if over else ""),
+        ]
+    if facts["usable"]:
+        lines += _strata_lines(facts["strata"], facts["least_stratum_records"])
+    if kept := facts["kept_by_copies"]:
+        lines.append(f"{kept} more would be held out, but near copies of them are to train")
+    if alike := facts["alike_by_beginning"]:
+        lines += [
+            f"{alike} held-out records are nearly the same as some to train, by what nearly all begin with",
+            "  if that is an instruction, all is well",
+            "  if it is one letter many times, keep only one of them: else the model seems better than it is",
+        ]
+    return "\n".join(lines)
+
+
+def _strata_lines(strata: Sequence[Mapping[str, Any]], least: int) -> list[str]:
+    lines = []
+    for stratum in strata:
+        name = f"stratum {stratum['name']}" if len(strata) > 1 else "all"
+        line = f"{name}: {stratum['records']}"
+        if "heldout" in stratum:
+            line += f", {stratum['training']} to train and {stratum['heldout']} held out"
+        if stratum["records"] < least:
+            line += f"; it counts only if the network has {least}"
+        lines.append(line)
+    return lines
+
+
+def _places(refused: Mapping[str, Any]) -> str:
+    first = refused["first"]
+    return ", ".join(first) + (", …" if refused["records"] > len(first) else "")

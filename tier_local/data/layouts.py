@@ -1,0 +1,350 @@
+"""The record that a row makes, once it is known which of its fields are question and answer (``columns``).
+
+What comes out is a line as ``tier_local.training.records`` reads it; whether it is a record of the task is
+decided there and not here.
+"""
+
+import json
+import math
+from ast import literal_eval
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from pathlib import Path
+from string import ascii_uppercase
+from typing import Any
+
+from contracts.sanitize import shown
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.data.columns import Columns, columns_of, form_of, has_value, named_columns
+from tier_local.data.options import Reading, by_letter, lettered, reading_of
+from tier_local.data.row_files import RowFile
+from tier_local.errors import BadInput
+from tier_local.training.records import NotUsable, Record, RecordReader
+
+_SPEAKERS = {
+    "developer": "system",
+    "human": "user",
+    "patient": "user",
+    "doctor": "assistant",
+    "gpt": "assistant",
+    "chatgpt": "assistant",
+    "bot": "assistant",
+    "model": "assistant",
+}
+_WHO, _WHAT = ("role", "from", "speaker"), ("content", "value", "text")
+"""What the parts of a turn are called."""
+_SHOWN_UNUSED = 12
+
+Turn = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Conversation:
+    """What a row says: who said what, and in which stratum it is, if it says so.
+
+    ``choice`` is the last answer as a letter and as the words of that option, where the row has options.
+    """
+
+    turns: tuple[Turn, ...]
+    stratum: str | None = None
+    choice: tuple[str, str] | None = None
+
+    def line(self, data: ChatData | ChoicesData) -> bytes:
+        """The line that a trainer reads for a task with such data.
+
+        Raises:
+            NotUsable: it has no place in a task of choices, or bytes that are no characters.
+        """
+        if isinstance(data, ChatData):
+            return _json({"messages": self.turns} | ({"stratum": self.stratum} if data.strata else {}))
+        turns = self.turns
+        if turns and turns[0]["role"] == "system":
+            if turns[0]["content"] != data.system:
+                raise NotUsable(
+                    "system", "another than the task's; a task of choices has one for all records"
+                )
+            turns = turns[1:]
+        if [turn["role"] for turn in turns] != ["user", "assistant"]:
+            raise NotUsable("messages", "a task of choices takes one question and one answer")
+        letter, words = self.choice or ("", turns[1]["content"])
+        label = letter if letter in data.labels else _as_spelt(words, data.labels)
+        return _json({"text": turns[0]["content"], "label": label})
+
+
+def folded(words: object) -> str:
+    """What people mean alike: "Yes", "yes" and "yes."."""
+    return str(words).casefold().strip(" .")
+
+
+def _as_spelt(words: object, labels: Sequence[str]) -> object:
+    """The label that the words are but for capitals and a full stop, if there is one such label."""
+    if words in labels:
+        return words
+    alike = [label for label in labels if folded(label) == folded(words)]
+    return alike[0] if len(alike) == 1 else words
+
+
+@dataclass(frozen=True)
+class Layout:
+    """Which columns of a file are what. Options may be several; of others, a row fills in one."""
+
+    columns: Columns
+    unused: tuple[str, ...] = ()
+    """The other columns, of which nothing is learnt."""
+    reading: Reading = by_letter
+    """How answers name an option, where there are options."""
+
+    @classmethod
+    def of(cls, file: RowFile, named: Columns) -> "Layout":
+        """Take the columns that are ``named``, and find the others by their names.
+
+        Raises:
+            BadInput: a named column is not there, or question and answer are not found.
+        """
+        columns, unused = columns_of(file, named)
+        layout = cls(columns, unused)
+        if "options" not in columns:
+            return layout
+        # All rows, because files are often sorted by their answers.
+        if (reading := reading_of(layout._answered(file))) is None:
+            raise BadInput(
+                f"{file.path}: the answers are numbers, and none shows whether the first option is 0 or 1; "
+                "write letters"
+            )
+        return replace(layout, reading=reading)
+
+    def __str__(self) -> str:
+        columns = (f"{what}={','.join(names)}" for what, names in self.columns.items())
+        unused = f", not used: {', '.join(map(shown, self.unused[:_SHOWN_UNUSED]))}" if self.unused else ""
+        return f"{form_of(self.columns)} ({' '.join(columns)}){unused}"
+
+    def conversation(self, fields: Mapping[str, Any]) -> Conversation:
+        """What the row says.
+
+        Raises:
+            NotUsable: there is no question or no answer in it.
+        """
+        stratum = self._text(fields, "stratum") or None
+        system = _text("system", _in_one(self._value(fields, "system")))
+        if "messages" in self.columns and (
+            "prompt" not in self.columns or has_value(self._value(fields, "messages"))
+        ):
+            turns = _turns("messages", self._value(fields, "messages"), "user")
+            choice = None
+        else:
+            options = self._options(fields)
+            choice = self._choice(fields, options) if options else None
+            turns = [
+                *self._history(fields),
+                *self._question(fields, options),
+                *(
+                    [_turn("assistant", f"{choice[0]}. {choice[1]}")]
+                    if choice
+                    else _turns("answer", self._value(fields, "answer"), "assistant")
+                ),
+            ]
+        turns = _answered(turns)
+        if system and turns and turns[0]["role"] != "system":
+            turns = [_turn("system", system), *turns]
+        return Conversation(tuple(turns), stratum, choice)
+
+    def _value(self, fields: Mapping[str, Any], what: str) -> Any:
+        values = (_at(fields, name) for name in self.columns.get(what, ()))
+        return next(filter(has_value, values), None)
+
+    def _text(self, fields: Mapping[str, Any], what: str) -> str:
+        return _text(what, self._value(fields, what))
+
+    def _question(self, fields: Mapping[str, Any], options: Sequence[str]) -> list[Turn]:
+        asked = self._value(fields, "prompt")
+        if _has_turns(asked):
+            return _turns("prompt", asked, "user")
+        if not (text := _text("prompt", asked)):
+            raise NotUsable("prompt", "empty")
+        if options:
+            text = lettered(text, options)
+        parts = (self._text(fields, "context"), text, self._text(fields, "input"))
+        return [_turn("user", "\n".join(part for part in parts if part))]
+
+    def _history(self, fields: Mapping[str, Any]) -> list[Turn]:
+        """Alpaca's earlier turns: pairs of question and answer."""
+        pairs = _parsed(self._value(fields, "history")) or []
+        try:
+            return [
+                _turn(role, _text("history", text))
+                for asked, answered in pairs
+                for role, text in (("user", asked), ("assistant", answered))
+            ]
+        except (TypeError, ValueError):
+            raise NotUsable("history", "no pairs of question and answer") from None
+
+    def _options(self, fields: Mapping[str, Any]) -> list[str]:
+        columns = self.columns.get("options", ())
+        found = (
+            [_at(fields, name) for name in columns]
+            if len(columns) > 1
+            else _parsed(self._value(fields, "options"))
+        )
+        if isinstance(found, list) and all(
+            isinstance(o, Mapping) and {"key", "value"} <= o.keys() for o in found
+        ):
+            found = {str(option["key"]): option["value"] for option in found}
+        if isinstance(found, Mapping):
+            found = found["text"] if isinstance(found.get("text"), list) else _in_order(found)
+        if found is not None and not isinstance(found, list):
+            raise NotUsable("options", "no list")
+        options = [_text("options", option) for option in found or ()]
+        while options and not options[-1]:
+            options.pop()
+        if len(options) > len(ascii_uppercase):
+            raise NotUsable("options", f"more than {len(ascii_uppercase)}")
+        return options
+
+    def _answered(self, file: RowFile) -> Iterator[tuple[str, Sequence[str]]]:
+        """All answers with the options that they are for."""
+        for row in file.rows():
+            with suppress(NotUsable):
+                if isinstance(row.fields, Mapping):
+                    yield self._text(row.fields, "answer"), self._options(row.fields)
+
+    def _choice(self, fields: Mapping[str, Any], options: Sequence[str]) -> tuple[str, str]:
+        """The option that the answer names, as its letter and its words."""
+        place = self.reading(self._text(fields, "answer"), options)
+        if place is None:
+            raise NotUsable("answer", "none of the options")
+        return ascii_uppercase[place], options[place]
+
+
+def records_of(path: Path, columns: Sequence[str], data: ChatData | ChoicesData) -> tuple[Record, ...]:
+    """All records of a file in any form; ``columns`` as for ``named_columns``.
+
+    Raises:
+        BadInput: it cannot be read, or a record is not one of the task.
+    """
+    file, reader = RowFile.examine(path), RecordReader(data)
+    layout = Layout.of(file, named_columns(columns))
+    records = []
+    for row in file.rows():
+        try:
+            if isinstance(row.fields, NotUsable):
+                raise row.fields
+            records.append(reader.record(layout.conversation(row.fields).line(data)))
+        except NotUsable as reason:
+            raise BadInput(f"{path} {file.unit} {row.place}: {reason}") from None
+    return tuple(records)
+
+
+def _in_order(options: Mapping[str, Any]) -> list[Any]:
+    """Options as they are lettered, whatever stands first; others as they stand."""
+    letters = sorted(name.upper() for name in options)
+    if not all(len(letter) == 1 and letter in ascii_uppercase for letter in letters):
+        return list(options.values())
+    if "".join(letters) != ascii_uppercase[: len(letters)]:
+        raise NotUsable("options", "a letter is missing, or there twice")
+    return [options[name] for name in sorted(options, key=str.upper)]
+
+
+def _at(fields: Mapping[str, Any], name: str) -> Any:
+    if name in fields:
+        return fields[name]
+    outer, _, inner = name.partition(".")
+    within = fields.get(outer)
+    return _at(within, inner) if isinstance(within, Mapping) else None
+
+
+def _turn(role: object, content: object) -> Turn:
+    if isinstance(role, str):
+        role = role.strip().casefold()
+        role = _SPEAKERS.get(role, role)
+    content = _in_one(content)
+    return {"role": role, "content": content.strip() if isinstance(content, str) else content}
+
+
+def _in_one(content: object) -> object:
+    """A text that is in parts, as the interfaces of chat services have it; others as they are."""
+    if isinstance(content, list) and all(map(_is_text, content)):
+        return "\n".join(str(part["text"]) for part in content)
+    return content
+
+
+def _is_text(part: object) -> bool:
+    return isinstance(part, Mapping) and part.get("type", "text") == "text" and "text" in part
+
+
+def _has_turns(value: object) -> bool:
+    """Whether it is a list of who said what; a list of texts is one text."""
+    return isinstance(value, list) and any(isinstance(part, Mapping) for part in value)
+
+
+def _answered(turns: list[Turn]) -> list[Turn]:
+    """Without a greeting before the first question and a last word after the last answer."""
+    system = [turn for turn in turns[:1] if turn["role"] == "system"]
+    said = turns[len(system) :]
+    while len(said) > 2 and said[0]["role"] == "assistant":
+        said = said[1:]
+    while len(said) > 2 and said[-1]["role"] == "user":
+        said = said[:-1]
+    return [*system, *said]
+
+
+def _turns(what: str, value: Any, role: str) -> list[Turn]:
+    """A list of turns, or the one that a text is; what is wrong in a turn, the trainer's code says."""
+    value = _parsed(value) if what == "messages" else value
+    if _has_turns(value) or (what == "messages" and isinstance(value, list)):
+        if not value or not all(isinstance(turn, Mapping) for turn in value):
+            raise NotUsable(what, "no list of turns")
+        turns = [
+            _turn(*(next((turn[name] for name in names if name in turn), None) for names in (_WHO, _WHAT)))
+            for turn in value
+        ]
+        # Many tools write a system message for every record, empty or not.
+        if said := [turn for turn in turns if turn["content"] or turn["role"] != "system"]:
+            return said
+        raise NotUsable(what, "empty")
+    if not (text := _text(what, value)):
+        raise NotUsable(what, "empty")
+    if what == "messages":
+        raise NotUsable(what, "no list of turns; in a table it must be JSON")
+    return [_turn(role, text)]
+
+
+def _parsed(value: Any) -> Any:
+    """What a cell of a table holds, where other formats have lists: JSON, or Python as pandas writes it."""
+    if not isinstance(value, str):
+        return value
+    text = value.strip()
+    with suppress(ValueError, RecursionError):
+        return json.loads(text) if text else None
+    with suppress(ValueError, SyntaxError, RecursionError, MemoryError):
+        found = literal_eval(text)
+        # Of numpy's lists, which have no commas, Python would make one long text.
+        if repr(found) == text:
+            return found
+    return value
+
+
+def _text(what: str, value: Any) -> str:
+    if isinstance(value, str):
+        return value.strip()
+    if value is None or (isinstance(value, float | Decimal) and not math.isfinite(value)):
+        return ""
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, int | float | Decimal):
+        # Tables with gaps hold their whole numbers as floats.
+        return str(int(value)) if value == int(value) else str(value)
+    if isinstance(value, list):
+        # Of an answer that several people gave, one is enough.
+        return "\n".join(dict.fromkeys(_text(what, part) for part in value))
+    raise NotUsable(what, "neither text nor a number")
+
+
+def _json(fields: Mapping[str, Any]) -> bytes:
+    try:
+        return json.dumps(fields, ensure_ascii=False).encode()
+    except UnicodeEncodeError:
+        raise NotUsable("the record", "it has bytes that are no characters") from None
+    except TypeError:
+        raise NotUsable("messages", "neither text nor a number") from None

@@ -1,0 +1,389 @@
+"""Rows out of files as people have them: JSON lines, a JSON array, CSV or TSV, Parquet, Arrow; packed or not.
+
+What a file is, its first bytes say, not its name. Nothing is unpacked to disk, and never is more of a file in
+memory than a few rows.
+
+A row that cannot be read is given as its fault, which quotes nothing of it.
+"""
+
+import bz2
+import codecs
+import csv
+import gzip
+import io
+import json
+import lzma
+import re
+import zipfile
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Literal, cast
+
+import chardet
+from chardet import EncodingEra
+
+from tier_local.errors import BadInput
+from tier_local.training.records import NotUsable
+
+if TYPE_CHECKING:
+    import pyarrow
+
+Packing = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
+Form = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow"]
+
+_PACKINGS: Mapping[bytes, Packing] = {
+    b"\x1f\x8b": "gzip",
+    b"BZh": "bzip2",
+    b"\xfd7zXZ\x00": "xz",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"PK\x03\x04": "zip",
+}
+_FEATHER = b"ARROW1"
+_TABLES: Mapping[bytes, Form] = {b"PAR1": "Parquet", b"\xff\xff\xff\xff": "Arrow", _FEATHER: "Arrow"}
+"""Arrow's streams are what ``save_to_disk`` of the library datasets writes, and its files are Feather."""
+_OLD_WORKBOOK = b"\xd0\xcf\x11\xe0"
+_IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
+_MISSING = {"NULL", "NaN", "nan", "<NA>", "\\N"}
+"""What databases and libraries write into a table where there is nothing; "None" and "N/A" can be answers."""
+_CHUNK_BYTES = 1 << 20
+_MOST_CHARACTERS = 1 << 24
+"""Of a row with all its fields; what a trainer takes of it is bounded by ``records.MAX_RECORD_BYTES``."""
+_MOST_LINES = 100
+"""Of a record in a table whose quotation marks do not match."""
+_CONTROL = re.compile("[\0-\x08\x0e-\x1f]")
+_MOST_CONTROL = 0.02
+"""Of a text's characters. Exports of databases have a NUL here and there, and binary files many."""
+_BROKEN = re.compile("[\udc80-\udcff]")
+_NOT_ASCII = re.compile("[^\x00-\x7f\udc80-\udcff]")
+_SAMPLE_BYTES = 1 << 18
+_ERAS = EncodingEra.MODERN_WEB | EncodingEra.LEGACY_MAC
+_LATIN = ("cp1250", "cp1252", "cp1254", "cp1257", "cp1258")
+_LATIN_OF_MACS = ("mac-roman", "mac-latin2", "mac-turkish", "mac-iceland")
+_OTHER_LETTERS = re.compile(b"[\x80-\xff]{3,}")
+"""Words in letters that are no Latin ones; among Latin ones an accent stands alone."""
+_LEAST_CONFIDENCE = 0.08
+"""Of chardet: whole sentences have more, and a word or a sign looks like many things."""
+_DAMAGED = (EOFError, zlib.error, lzma.LZMAError, UnicodeError, gzip.BadGzipFile, zipfile.BadZipFile)
+_BETWEEN = re.compile(r"[\s,]*")
+_LINE_ENDS = ("\n", "\r")
+_SEPARATORS = "\t;,|"
+
+
+@dataclass(frozen=True)
+class Row:
+    """A row's fields by name, or why it has none. ``place`` counts the file's units from 1."""
+
+    place: int
+    fields: Mapping[str, Any] | NotUsable
+
+
+@dataclass(frozen=True)
+class RowFile:
+    """A file, and what it was found to be."""
+
+    path: Path
+    form: Form
+    packing: Packing | None = None
+    encoding: str = "utf-8-sig"
+    separator: str = ","
+
+    @classmethod
+    def examine(cls, path: Path) -> "RowFile":
+        """Find out what the file is.
+
+        Raises:
+            BadInput: it cannot be read, or holds no rows.
+        """
+        with _reading(path):
+            with path.open("rb") as file:
+                start = file.read(8)
+            packing = next((found for magic, found in _PACKINGS.items() if start.startswith(magic)), None)
+            with _unpacked(path, packing) as file:
+                start = file.read(8)
+            if start.startswith(_OLD_WORKBOOK):
+                raise _workbook(path)
+            table = next((found for magic, found in _TABLES.items() if start.startswith(magic)), None)
+            if table is not None:
+                if packing is not None:
+                    raise BadInput(f"{path} is {table} inside {packing}; unpack it")
+                return cls(path, table)
+            encoding = _encoding(path, packing, start)
+            with _text(path, packing, encoding) as text:
+                beginning = text.read(_CHUNK_BYTES).lstrip()
+        if not beginning:
+            raise BadInput(f"{path} is empty")
+        if len(_CONTROL.findall(beginning)) > _MOST_CONTROL * len(beginning):
+            raise BadInput(f"{path} holds no text; JSON lines, a JSON array, CSV or Parquet is needed")
+        if beginning[0] in "{[":
+            return cls(path, "JSON lines" if beginning[0] == "{" else "JSON array", packing, encoding)
+        return cls(path, "CSV", packing, encoding, _separator(beginning))
+
+    @property
+    def unit(self) -> str:
+        """What a row's place counts."""
+        return {"JSON array": "record", "Parquet": "row", "Arrow": "row"}.get(self.form, "line")
+
+    def __str__(self) -> str:
+        parts: list[str] = [self.form]
+        if self.form == "CSV":
+            parts.append({"\t": "tabs", ";": "semicolons", ",": "commas"}.get(self.separator, "bars"))
+        if self.form not in _TABLES.values():
+            parts.append("UTF-8" if self.encoding == "utf-8-sig" else self.encoding)
+        return ", ".join([*parts, *([] if self.packing is None else [self.packing])])
+
+    def rows(self) -> Iterator[Row]:
+        """All rows, in the file's order; empty lines are skipped.
+
+        Raises:
+            BadInput: the file is damaged, so that the rows behind cannot be found.
+        """
+        with _reading(self.path):
+            if self.form in _TABLES.values():
+                yield from _table_rows(self.path, self.form)
+                return
+            with _text(self.path, self.packing, self.encoding) as text:
+                if self.form == "JSON lines":
+                    yield from _json_lines(text)
+                elif self.form == "JSON array":
+                    yield from _json_array(self.path, text)
+                else:
+                    yield from _csv_rows(self.path, text, self.separator)
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[None]:
+    """Errors of the disk and of damaged files become one sentence."""
+    try:
+        yield
+    except (
+        EOFError,
+        zlib.error,
+        lzma.LZMAError,
+        UnicodeError,
+        gzip.BadGzipFile,
+        zipfile.BadZipFile,
+    ) as error:
+        raise BadInput(f"{path} is damaged, or not whole") from error
+    except OSError as error:
+        raise BadInput(f"cannot read {path}: {error.strerror or 'it is damaged'}") from error
+
+
+def _unpacked(path: Path, packing: Packing | None) -> IO[bytes]:
+    match packing:
+        case None:
+            return path.open("rb")
+        case "gzip":
+            return cast(IO[bytes], gzip.open(path))
+        case "bzip2":
+            return bz2.open(path)
+        case "xz":
+            return lzma.open(path)
+        case "zstd":
+            import pyarrow
+
+            return io.BufferedReader(pyarrow.input_stream(str(path), compression="zstd"))
+        case "zip":
+            return _only_file(path)
+
+
+def _only_file(path: Path) -> IO[bytes]:
+    """The file in a zip archive, beside which macOS puts notes of its own."""
+    archive = zipfile.ZipFile(path)
+    files = [each for each in archive.infolist() if not each.filename.startswith("__MACOSX/")]
+    if _IN_WORKBOOKS & {file.filename for file in files}:
+        raise _workbook(path)
+    if len(files) != 1 or files[0].flag_bits & 1:
+        raise BadInput(f"{path} has several files in it, or a password; unpack it")
+    return archive.open(files[0])
+
+
+def _workbook(path: Path) -> BadInput:
+    return BadInput(f"{path} is a workbook of Excel or its kin; save it as CSV")
+
+
+def _text(path: Path, packing: Packing | None, encoding: str) -> IO[str]:
+    # Bytes that are no characters come as surrogates, so that they cost their row and not the file.
+    errors = "strict" if encoding.startswith(("utf-16", "utf-32")) else "surrogateescape"
+    return io.TextIOWrapper(_unpacked(path, packing), encoding=encoding, errors=errors, newline="")
+
+
+def _encoding(path: Path, packing: Packing | None, start: bytes) -> str:
+    """UTF-8, unless more of what is not ASCII is no UTF-8 than is: Excel writes as its country's Windows."""
+    wide = json.detect_encoding(start)
+    if not wide.startswith("utf-8"):
+        return wide
+    decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
+    broken = whole = 0
+    sample = bytearray()
+    with _unpacked(path, packing) as file:
+        while chunk := file.read(_CHUNK_BYTES):
+            text = decoder.decode(chunk)
+            if not text.isascii():
+                broken += len(_BROKEN.findall(text))
+                whole += len(_NOT_ASCII.findall(text))
+                if len(sample) < _SAMPLE_BYTES:
+                    sample += b"\n".join(line for line in chunk.splitlines() if not line.isascii())
+    if broken <= whole:
+        return "utf-8-sig"
+    other = sum(map(len, _OTHER_LETTERS.findall(sample)))
+    is_latin = other < sum(byte > 0x7F for byte in sample) / 2
+    # Without those of DOS and mainframes: a few words in one of these look like many things.
+    found = chardet.detect(
+        bytes(sample),
+        encoding_era=_ERAS,
+        prefer_superset=True,
+        include_encodings=(*_LATIN, *_LATIN_OF_MACS) if is_latin else None,
+    )
+    # None: it is no text, which its NUL bytes will show.
+    return found["encoding"] if found["encoding"] and found["confidence"] >= _LEAST_CONFIDENCE else "cp1252"
+
+
+def _fields(value: object) -> Mapping[str, Any] | NotUsable:
+    return value if isinstance(value, dict) else NotUsable("the record", "not an object with named fields")
+
+
+def _json_lines(text: IO[str]) -> Iterator[Row]:
+    number = 0
+    while line := text.readline(_MOST_CHARACTERS):
+        number += 1
+        if len(line) == _MOST_CHARACTERS and not line.endswith(_LINE_ENDS):
+            while (rest := text.readline(_MOST_CHARACTERS)) and not rest.endswith(_LINE_ENDS):
+                pass
+            yield Row(number, NotUsable("the record", f"more than {_MOST_CHARACTERS} characters"))
+        elif line.strip():
+            try:
+                yield Row(number, _fields(json.loads(line)))
+            except (ValueError, RecursionError):
+                yield Row(number, NotUsable("the record", "not JSON"))
+
+
+def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
+    decoder = json.JSONDecoder()
+    buffer, place, number = text.read(_CHUNK_BYTES).lstrip()[1:], 0, 1
+    while True:
+        place = _BETWEEN.match(buffer, place).end()  # type: ignore[union-attr]  # it matches everywhere
+        if buffer[place : place + 1] == "]":
+            if buffer[place + 1 :].strip() or text.read(_CHUNK_BYTES).strip():
+                raise BadInput(f"{path} goes on behind its JSON array; write one array, or JSON lines")
+            return
+        try:
+            value, place = decoder.raw_decode(buffer, place)
+        except (ValueError, RecursionError):
+            more = text.read(_CHUNK_BYTES)
+            if not more or len(buffer) - place > _MOST_CHARACTERS:
+                raise BadInput(
+                    f"{path} is no JSON from record {number} on, or not whole; "
+                    "as JSON lines, the others could be read"
+                ) from None
+            buffer, place = buffer[place:] + more, 0
+            continue
+        yield Row(number, _fields(value))
+        number += 1
+
+
+def _separator(beginning: str) -> str:
+    """What stands between the names of the columns; names seldom have such signs in them."""
+    # Excel can say it in a line of its own.
+    if found := re.match(r"sep=(.)\r?\n", beginning):
+        return found[1]
+    return max(
+        _SEPARATORS, key=lambda separator: len(next(_csv(io.StringIO(beginning, newline=""), separator)))
+    )
+
+
+def _csv(text: IO[str], separator: str, strict: bool = False) -> "Iterator[list[str]]":
+    csv.field_size_limit(_MOST_CHARACTERS)
+    # A NUL is no part of a text: databases fill fields up with it.
+    lines = (line.replace("\0", "") for line in text)
+    return csv.reader(lines, delimiter=separator, strict=strict, skipinitialspace=True)
+
+
+def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
+    reader: Any = _csv(text, separator, strict=True)
+    names: list[str] | None = None
+    while True:
+        place = reader.line_num + 1
+        try:
+            cells = next(reader)
+        except StopIteration:
+            return
+        except csv.Error:
+            if reader.line_num - place > _MOST_LINES:
+                raise BadInput(
+                    f"{path}: a quotation mark in line {place} or behind it is not closed, so that the "
+                    "records after it cannot be told apart"
+                ) from None
+            fault = NotUsable("the record", 'its quotation marks do not match; one inside is written ""')
+            # Each of these lines may have been a record.
+            yield from (Row(line, fault) for line in range(place, reader.line_num + 1))
+            continue
+        if not any(cells) or (names is None and cells[0].startswith("sep=")):
+            continue
+        if names is None:
+            names = [cell.strip() for cell in cells]
+            if len(set(filter(None, names))) < sum(map(bool, names)):
+                raise BadInput(f"{path}: two columns have the same name; change one")
+        elif len(cells) < len(names) or any(cells[len(names) :]):
+            yield Row(place, NotUsable("the record", "not as many fields as the first line has names"))
+        else:
+            yield Row(place, {n: None if c in _MISSING else c for n, c in zip(names, cells, strict=False)})
+
+
+def _table_rows(path: Path, form: Form) -> Iterator[Row]:
+    import pyarrow
+
+    number = 0
+    try:
+        for batch in _batches(path, form):
+            for fields in batch.to_pylist():
+                number += 1
+                yield Row(number, _as_text(fields))
+    except pyarrow.ArrowException as error:
+        raise BadInput(f"{path} is damaged, or not whole") from error
+    except (OverflowError, ValueError) as error:
+        # Databases write "never" as a time that Python cannot hold.
+        raise BadInput(
+            f"{path} has a time before the year 1 or after 9999, or in nanoseconds; leave its column out"
+        ) from error
+
+
+def _batches(path: Path, form: Form) -> "Iterator[pyarrow.RecordBatch]":
+    import pyarrow
+    import pyarrow.parquet
+
+    if form == "Parquet":
+        with pyarrow.parquet.ParquetFile(path) as file:
+            yield from file.iter_batches(batch_size=1000)
+    else:
+        with pyarrow.memory_map(str(path)) as file:
+            for batch in _arrow_batches(file):
+                # A wrong length in a damaged file would end the process.
+                batch.validate(full=True)
+                yield batch
+
+
+def _arrow_batches(file: "pyarrow.NativeFile") -> "Iterator[pyarrow.RecordBatch]":
+    import pyarrow
+
+    is_feather = file.read(len(_FEATHER)) == _FEATHER
+    file.seek(0)
+    if not is_feather:
+        yield from pyarrow.ipc.open_stream(file)
+        return
+    batches = pyarrow.ipc.open_file(file)
+    yield from map(batches.get_batch, range(batches.num_record_batches))
+
+
+def _as_text(value: Any) -> Any:
+    """Text is bytes where its column does not say that it is text."""
+    match value:
+        case bytes():
+            return value.decode(errors="surrogateescape")
+        case list():
+            return [_as_text(part) for part in value]
+        case dict():
+            return {name: _as_text(part) for name, part in value.items()}
+    return value

@@ -1,0 +1,30 @@
+"""A record that nobody wrote, in the shape of one that somebody did: to look at, where records may not be."""
+
+import json
+from string import ascii_uppercase
+
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.data.layouts import Conversation, Turn
+from tier_local.data.options import lettered
+
+_TEXTS = {
+    "system": "You help the doctors of a hospital.",
+    "user": "How much examplin does an adult take in a day?",
+    "assistant": "Two tablets: one in the morning and one in the evening.",
+}
+_OPTIONS = ("one tablet", "two tablets", "three tablets", "four tablets")
+
+
+def made_up(line: bytes, data: ChatData | ChoicesData, has_options: bool) -> Conversation:
+    """A made-up record for the task, with as many turns as the record in ``line`` has."""
+    question = lettered(_TEXTS["user"], _OPTIONS) if has_options else _TEXTS["user"]
+    if isinstance(data, ChoicesData):
+        return Conversation((_turn("user", question), _turn("assistant", data.labels[0])))
+    turns = [_turn(turn["role"], _TEXTS[turn["role"]]) for turn in json.loads(line)["messages"]]
+    if has_options:
+        turns[-2:] = [_turn("user", question), _turn("assistant", f"{ascii_uppercase[1]}. {_OPTIONS[1]}")]
+    return Conversation(tuple(turns), None if data.strata is None else data.strata[0])
+
+
+def _turn(role: str, content: str) -> Turn:
+    return {"role": role, "content": content}

@@ -1,0 +1,135 @@
+"""Several models on the same records: the base model, and adapters on it.
+
+Shapes: B records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.evaluation.intervals import Interval, mean, share, share_difference
+from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.training.generation import ends_of, greedy, write_answers
+from tier_local.training.learner import Learner, OfRecords
+
+BASE = "base"
+"""The base model's name beside those of the adapters."""
+
+Say = Callable[[str, int, int], None]
+"""Told (what, done, total) as the work goes on."""
+
+
+class Metric(StrEnum):
+    """What is measured.
+
+    ``accuracy`` is by log-probability: the right answer is the likeliest of those allowed. ``loss_nats`` is
+    the votes' own figure: nats per answer token for conversations, over the labels for choices; strata weigh
+    the same. ``exact_match`` and ``chrf`` (chrF, Popović 2015, 0 to 100) are of answers that the model wrote.
+    ``board_accuracy`` is the FlowerTune board's way.
+    """
+
+    ACCURACY = "accuracy"
+    BOARD_ACCURACY = "board_accuracy"
+    LOSS_NATS = "loss_nats"
+    EXACT_MATCH = "exact_match"
+    CHRF = "chrf"
+
+
+_SHARES = {Metric.ACCURACY, Metric.BOARD_ACCURACY, Metric.EXACT_MATCH}
+
+
+class Figure(Interval):
+    """What one model reached, and what it has more than the base model on the very same records."""
+
+    minus_base: Interval | None = None
+
+
+@dataclass(frozen=True, eq=False)
+class Column:
+    """One metric's values (B) for each model, on the same records; those of a share are 0 and 1.
+
+    With ``strata`` (B) every stratum weighs the same.
+    """
+
+    metric: Metric
+    values: Mapping[str, NDArray[np.float64]]
+    strata: NDArray[np.int64] | None = None
+
+
+def figures_of(columns: Sequence[Column]) -> dict[str, dict[Metric, Figure]]:
+    """Each model's means with their 95 % intervals."""
+    figures: dict[str, dict[Metric, Figure]] = {}
+    for column in columns:
+        for name, values_B in column.values.items():
+            more_B = values_B - column.values[BASE]
+            if column.metric in _SHARES:
+                found, more = share(values_B > 0), share_difference(more_B)
+            else:
+                found, more = mean(values_B, column.strata), mean(more_B, column.strata)
+            figures.setdefault(name, {})[column.metric] = Figure(
+                **found.model_dump(), minus_base=None if name == BASE else more
+            )
+    return figures
+
+
+class Models:
+    """The base model and adapters on it, loaded once and asked one after the other."""
+
+    def __init__(
+        self,
+        spec: TaskSpec,
+        data: ChatData | ChoicesData,
+        folder: Path,
+        adapters: Mapping[str, Tensors],
+        threads: int,
+        say: Say = lambda *_: None,
+    ) -> None:
+        """``data`` says how they are asked; ``folder`` has the base model."""
+        self.tokenizer = load_tokenizer(folder)
+        self.encoder = Encoder(self.tokenizer, data)
+        self._learner = Learner(folder, spec.model_copy(update={"data": data}), self.encoder, threads)
+        self._adapters: dict[str, Tensors | None] = {BASE: None, **adapters}
+        self._say = say
+        self.ends = ends_of(self.tokenizer, self.encoder, self.model(BASE).generation_config)
+        """The tokens after which an answer is over."""
+
+    def measure(self, examples: Sequence[Example]) -> dict[str, OfRecords]:
+        """Each model's losses and right answers."""
+
+        def progress(done: int, total: int) -> None:
+            self._say("reading", done, total)
+
+        return self._learner.measure_each(self._adapters, examples, progress)
+
+    def write(self, questions: Sequence[NDArray[np.int32]], most_tokens: int) -> dict[str, list[list[int]]]:
+        """Each model's own answers, as tokens."""
+        done, total = 0, len(questions) * len(self._adapters)
+
+        def progress(more: int) -> None:
+            nonlocal done
+            done += more
+            self._say("writing", done, total)
+
+        return {
+            name: write_answers(self.model(name), questions, greedy(most_tokens, self.ends), progress)
+            for name in self._adapters
+        }
+
+    def model(self, name: str) -> Any:
+        """The model with that adapter in it, until another one is asked for."""
+        return self._learner.with_adapter(self._adapters[name])
+
+    def text(self, tokens: Sequence[int]) -> str:
+        """What tokens say, without control tokens."""
+        text: str = self.tokenizer.decode(tokens, skip_special_tokens=True)
+        return text.strip()

@@ -1,0 +1,54 @@
+"""A talk with a model, whose words are shown as they come."""
+
+from collections.abc import Callable
+
+import torch
+from transformers import TextStreamer
+
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.errors import BadInput
+from tier_local.evaluation.comparison import Models
+from tier_local.training.generation import greedy
+from tier_local.training.records import Message
+
+
+class Conversation:
+    """What was said to one model. Of a task of choices every question stands alone."""
+
+    def __init__(self, models: Models, name: str, data: ChatData | ChoicesData) -> None:
+        self._models, self._name, self._data = models, name, data
+        self._messages: list[Message] = []
+
+    def ask(self, text: str, write: Callable[[str], None]) -> None:
+        """Ask, and ``write`` the answer piece by piece.
+
+        Raises:
+            BadInput: all that was said is longer than the task's records may be.
+        """
+        messages = [*self._messages, Message(role="user", content=text)]
+        question = torch.from_numpy(self._models.encoder.asked(messages)).long().unsqueeze(0)
+        room = self._data.max_tokens - question.shape[1]
+        if room < 1:
+            raise BadInput(f"this is longer than the task's {self._data.max_tokens} tokens; begin again")
+        room = max(map(len, self._models.encoder.answers), default=room)
+        model = self._models.model(self._name)
+        question = question.to(model.device)
+        written = model.generate(
+            input_ids=question,
+            attention_mask=torch.ones_like(question),
+            generation_config=greedy(room, self._models.ends),
+            streamer=_Pieces(self._models.tokenizer, write),
+        )
+        if isinstance(self._data, ChatData):
+            answer = self._models.text(written[0, question.shape[1] :].tolist())
+            self._messages = [*messages, Message(role="assistant", content=answer)]
+
+
+class _Pieces(TextStreamer):  # type: ignore[misc]
+    def __init__(self, tokenizer: object, write: Callable[[str], None]) -> None:
+        super().__init__(tokenizer, skip_prompt=True, skip_special_tokens=True)
+        self._write = write
+
+    def on_finalized_text(self, text: str, stream_end: bool = False) -> None:
+        """Called by transformers with each piece of text that will not change any more."""
+        self._write(text)

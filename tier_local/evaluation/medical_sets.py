@@ -1,0 +1,166 @@
+"""The four medical sets of the FlowerTune board, and how the board asks them and reads the answers.
+
+Read are the forms in which the sets are published, and our own: ``question``, ``options`` (texts), ``answer``
+(a letter); for PubMedQA ``contexts``, ``question``, ``answer``. The file may be any that ``row_files`` reads.
+
+The board's rules are those of flowertune-llm/evaluation/medical in Flower's repository; the instructions are
+Meditron's (arXiv:2311.16079).
+"""
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+from tier_local.errors import BadInput
+
+BOARD_BATCH_RECORDS = 16
+"""In each batch of so many, an answer has as many tokens as the right answer of the first."""
+
+_LETTERS = "ABCDE"
+_VERDICTS = ("yes", "no", "maybe")
+_EXAM = (
+    "You are a medical doctor answering realworld medical entrance exam questions. Based on your "
+    "understanding of basic and clinical science, medical knowledge, and mechanisms underlying health, "
+    "disease, patient care, and modes of therapy, answer the following multiple-choice question. Select "
+    "one correct answer from A to D. Base your answer on the current and standard practices referenced in "
+    "medical guidelines."
+)
+
+
+class MedicalSet(StrEnum):
+    """The name of a set."""
+
+    PUBMEDQA = "pubmedqa"
+    MEDMCQA = "medmcqa"
+    MEDQA = "medqa"
+    CAREQA = "careqa"
+
+
+_INSTRUCTIONS = {
+    MedicalSet.PUBMEDQA: (
+        "As an expert doctor in clinical science and medical knowledge, can you tell me if the following "
+        "statement is correct? Answer yes, no, or maybe."
+    ),
+    MedicalSet.MEDMCQA: _EXAM,
+    MedicalSet.MEDQA: (
+        "You are a medical doctor taking the US Medical Licensing Examination. You need to demonstrate your "
+        "understanding of basic and clinical science, medical knowledge, and mechanisms underlying health, "
+        "disease, patient care, and modes of therapy. Show your ability to apply the knowledge essential for "
+        "medical practice. For the following multiple-choice question, select one correct answer from A to "
+        "E. Base your answer on the current and standard practices referenced in medical guidelines."
+    ),
+    MedicalSet.CAREQA: _EXAM,
+}
+
+
+@dataclass(frozen=True)
+class Question:
+    """What the model is asked, the set's instruction included, and the right one of the set's answers."""
+
+    text: str
+    answer: str
+
+
+@dataclass(frozen=True)
+class Questions:
+    """A set's questions, and the answers that it allows: letters, or yes, no and maybe."""
+
+    questions: tuple[Question, ...]
+    answers: tuple[str, ...]
+
+
+def read_questions(path: Path, which: MedicalSet) -> Questions:
+    """The set in the file at ``path``.
+
+    Raises:
+        BadInput: the file is missing or empty, or a row has none of the set's forms.
+    """
+    questions: list[Question] = []
+    most_options = 0
+    for place, row in _rows(path):
+        try:
+            body, options, answer = _verdict(row) if which is MedicalSet.PUBMEDQA else _choice(row)
+        except (ValueError, KeyError, TypeError):
+            raise BadInput(f"{path} {place}: none of the forms in which {which} is published") from None
+        most_options = max(most_options, options)
+        questions.append(Question(f"{_INSTRUCTIONS[which]}\n{body}\nThe answer is:\n", answer))
+    if not questions:
+        raise BadInput(f"{path} holds no question")
+    answers = _VERDICTS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:most_options])
+    return Questions(tuple(questions), answers)
+
+
+def framed(question: Question) -> str:
+    """The text with which the board asks any model, whatever its template."""
+    return f"<|im_start|>question\n{question.text}<|im_end|>\n<|im_start|>answer\n"
+
+
+def board_reads(said: str, answers: Sequence[str]) -> str | None:
+    """The answer that the board sees in what a model said: a letter, or for PubMedQA the whole word."""
+    words = re.sub(r"[^a-z0-9]+", " ", said.lower()).strip()
+    seen = words if answers == _VERDICTS else words[:1]
+    return next((answer for answer in answers if answer.lower() == seen), None)
+
+
+def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Each row with its place."""
+    # Late: every `collegium local` command loads this file for the sets' names.
+    from tier_local.data.row_files import RowFile
+    from tier_local.training.records import NotUsable
+
+    file = RowFile.examine(path)
+    if file.form == "JSON lines" and file.packing is None and path.suffix == ".json":
+        # PubMedQA's own file is one object, which has the questions by their number in PubMed.
+        with suppress(ValueError):
+            yield from ((f"question {name}", row) for name, row in json.loads(path.read_bytes()).items())
+            return
+    for row in file.rows():
+        if isinstance(row.fields, NotUsable):
+            raise BadInput(f"{path} {file.unit} {row.place}: {row.fields}")
+        yield f"{file.unit} {row.place}", row.fields
+
+
+def _verdict(row: Mapping[str, Any]) -> tuple[str, int, str]:
+    """Of a row of PubMedQA: the contexts with the question, how many answers there are, the right one."""
+    match row:
+        case {"QUESTION": str(question), "CONTEXTS": [*contexts], "final_decision": answer}:
+            pass
+        case {"question": str(question), "context": {"contexts": [*contexts]}, "final_decision": answer}:
+            pass
+        case {"question": str(question), "contexts": [*contexts], "answer": answer}:
+            pass
+        case _:
+            raise ValueError
+    if answer not in _VERDICTS:
+        raise ValueError
+    return "\n".join([*contexts, question]), len(_VERDICTS), answer
+
+
+def _choice(row: Mapping[str, Any]) -> tuple[str, int, str]:
+    """Of a row of the other sets: question and options, how many these are, the right one's letter."""
+    match row:
+        case {"opa": a, "opb": b, "opc": c, "opd": d, "cop": int(right)}:  # MedMCQA, counted from 0
+            options = [a, b, c, d]
+        case {"op1": a, "op2": b, "op3": c, "op4": d, "cop": right}:  # CareQA, counted from 1
+            options, right = [a, b, c, d], int(right) - 1
+        case {"options": dict(by_letter), "answer_idx": str(letter)}:  # MedQA, its own file
+            options, right = [by_letter[key] for key in sorted(by_letter)], _LETTERS.index(letter)
+        case {"options": [{"key": _, "value": _}, *_] as pairs, "answer": answer}:  # MedQA, as BigBio has it
+            options = [pair["value"] for pair in pairs]
+            right = options.index(answer)
+        case {"options": [*options], "answer": str(letter)}:
+            right = _LETTERS.index(letter)
+        case _:
+            raise ValueError
+    if not 0 <= right < len(options) <= len(_LETTERS):
+        raise ValueError
+    question = row["question"]
+    if not question.endswith(("?", ".")):
+        question += "?"
+    lines = [f"{letter}. {option}" for letter, option in zip(_LETTERS, options, strict=False)]
+    return "\n".join([f"Question: {question}\n\nOptions:", *lines]), len(options), _LETTERS[right]

@@ -1,0 +1,340 @@
+"""The network's own server in an inner job: asks every hospital for its part and folds the answers.
+
+Before any of them works, enough must have said that they would: none works, and spends what its policy
+permits in a day, for a job that another one's refusal ends.
+
+Runs inside NVFlare's server, sees adapters and sums, never a record; knows no torch. Answers are folded
+in the order of the sites' names, so that the same answers give the same bytes whoever was faster.
+"""
+
+import contextlib
+import queue
+import shutil
+import threading
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+from nvflare.apis.signal import Signal
+from nvflare.app_common.abstract.fl_model import FLModel
+from nvflare.app_common.workflows.model_controller import ModelController
+
+from contracts.adapter.manifest import Tensors
+from contracts.api.status import SiteNews
+from contracts.errors import ContractViolation
+from contracts.sanitize import shown
+from contracts.task import TaskSpec
+from contracts.task.parent import adapter_of
+from tier_local.errors import KILLED, BadInput, ExitCode, InnerRoundError, JobFailed, RefusedBySite
+from tier_local.files import mapped
+from tier_local.job.exchange import (
+    JOB_FILE,
+    OUTCOME_FILE,
+    PARENT,
+    RESULT_FILE,
+    WORK_OF,
+    Assignment,
+    JobFile,
+    Objection,
+    OfferedFile,
+    Outcome,
+    assignment_meta,
+    failure_in,
+    is_failure,
+    news_in,
+    refused_rule_in,
+)
+from tier_local.job.job_folder import CONFIG_FOLDER, MEASURE_TASK, TRAIN_TASK
+from tier_local.job.site_replies import SiteAnswer, fetch, write_mean
+from tier_local.job.transfers import CellWire, Wire, offer_adapter
+from tier_local.report import LeftOut, finite
+from tier_local.training.scoring import StratumSums
+
+WORK_FOLDER = "work"
+"""In the folder of a job that asks and folds: the adapters on their way, as files without names."""
+
+_NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": MEASURE_TASK}
+_TASK_CHECK_SECONDS = 0.1
+_FETCHES_AT_A_TIME = 4
+_LOOK_SECONDS = 0.1
+_REQUEST_SECONDS = 5.0
+"""How long a site may take for one piece of its adapter."""
+
+
+class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare ships no types
+    """One task to all sites; the outcome goes to a file, written last of all."""
+
+    def __init__(self) -> None:
+        # The answers of sites that fail are looked at here, and are no reason for NVFlare to panic.
+        super().__init__(persistor_id="", ignore_result_error=True, task_check_period=_TASK_CHECK_SECONDS)
+        self._news: dict[str, SiteNews] = {}
+
+    def run(self) -> None:
+        """Ask, fold, write; a failure becomes an outcome too, so that nobody waits for nothing."""
+        workspace, job_id = self.engine.get_workspace(), self.fl_ctx.get_job_id()
+        # Not get_app_config_dir: a provisioned server has no name for the folder.
+        inputs = Path(workspace.get_app_dir(job_id)) / CONFIG_FOLDER
+        results = Path(workspace.get_run_dir(job_id))
+        try:
+            outcome = self._ask_and_fold(JobFile.read(inputs / JOB_FILE), inputs, results)
+        except RefusedBySite as error:
+            outcome = Outcome(
+                failure=str(error), exit_code=error.exit_code, refused_by=error.site, rule=error.rule.value
+            )
+        except (InnerRoundError, ContractViolation) as error:
+            code = error.exit_code if isinstance(error, InnerRoundError) else JobFailed.exit_code
+            outcome = Outcome(failure=str(error), exit_code=code)
+        except OSError as error:
+            failure = f"the network's server: {error.strerror or type(error).__name__}"
+            outcome = Outcome(failure=failure, exit_code=JobFailed.exit_code)
+        beside = results / f"{OUTCOME_FILE}.part"
+        outcome.model_copy(update={"news": tuple(self._news.values())}).write(beside)
+        beside.replace(results / OUTCOME_FILE)
+
+    def _ask_and_fold(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
+        spec = TaskSpec.parse((inputs / job.spec_file).read_bytes())
+        if job.rehearses:
+            return Outcome(objections=tuple(self._objections(job, spec)))
+        work = results / WORK_FOLDER
+        work.mkdir()
+        usable = _usable(job, self._ask(job, spec, inputs, work))
+        in_order = [usable.answers[site] for site in sorted(usable.answers)]
+        if job.kind == "train":
+            parent = _adapter_in(job.adapters[PARENT], spec, inputs, work)
+            outcome = _fold_training(results / RESULT_FILE, spec, in_order, parent)
+            if len(in_order) == 1 and usable.left_out:
+                # All figures would be that one hospital's.
+                outcome = Outcome(losses_nats=dict.fromkeys(outcome.losses_nats))
+        else:
+            outcome = _fold_losses(spec, in_order)
+        # What lies here at the end is packed up and sent to whoever asked, who has the rest.
+        shutil.rmtree(work, ignore_errors=True)
+        for files in job.adapters.values():
+            for file in files:
+                (inputs / file).unlink()
+        return outcome.model_copy(
+            update={"sites": tuple(sorted(usable.answers)), "sites_left_out": usable.left_out}
+        )
+
+    def _objections(self, job: JobFile, spec: TaskSpec) -> Iterator[Objection]:
+        """What would keep each site from training, and from voting."""
+        stop = Signal(parent=self.abort_signal)
+        with _triggering(stop, job.answer_by_unix_s):
+            for kind in WORK_OF:
+                asked = job.model_copy(update={"kind": kind})
+                answers = self._announced(asked, _task(asked, spec, {}, only_asks=True), job.sites, stop)
+                said = {_site_of(answer): answer.meta for answer in answers}
+                self.cancel_all_tasks(fl_ctx=self.fl_ctx)
+                for site in job.sites:
+                    if site not in said:
+                        yield Objection(site=site, kind=kind, message=f"no answer: {KILLED}")
+                    elif (failure := failure_in(said[site])) is not None:
+                        rule = refused_rule_in(said[site])
+                        yield Objection(site=site, kind=kind, message=shown(failure[1]), rule=rule)
+
+    def _ask(self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path) -> dict[str, SiteAnswer]:
+        """The answers that are here, whole, by the time until which sites may answer."""
+        stop = Signal(parent=self.abort_signal)
+        cell = self.engine.get_cell()
+        wire = CellWire(cell, stop, _REQUEST_SECONDS)
+        fetches: dict[str, Future[SiteAnswer]] = {}
+        # Waits for nobody at the end: a fetch from a site that froze in the middle of its answer is given up.
+        pool = ThreadPoolExecutor(_FETCHES_AT_A_TIME)
+        try:
+            with _triggering(stop, job.answer_by_unix_s):
+                could_answer = len(job.sites)
+                for answer in self._answers(job, spec, inputs, work, wire, stop):
+                    fetches[_site_of(answer)] = pool.submit(fetch, answer.meta, job, spec, work, wire)
+                    could_answer -= is_failure(answer.meta)
+                    if could_answer < job.least_sites:
+                        # Whoever asked for the job can ask again soon.
+                        break
+                while wait(fetches.values(), _LOOK_SECONDS).not_done and not stop.triggered:
+                    pass
+        finally:
+            stop.trigger(True)
+            pool.shutdown(wait=False, cancel_futures=True)
+            wire.close()
+        for site, fetched in fetches.items():
+            if fetched.done() and not fetched.cancelled() and (error := fetched.exception()) is not None:
+                self.error(f"the answer of site {site} cannot be kept: {error}")
+        return {site: f.result() for site, f in fetches.items() if _succeeded(f)}
+
+    def _answers(
+        self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: Wire, stop: Signal
+    ) -> Iterator[FLModel]:
+        """What the sites say: no, before any of them works, or what came of the work."""
+        willing, unwilling = 0, set()
+        for answer in self._announced(job, _task(job, spec, {}, only_asks=True), job.sites, stop):
+            if is_failure(answer.meta):
+                unwilling.add(_site_of(answer))
+                yield answer
+            else:
+                willing += 1
+            if willing == job.least_sites:
+                break
+        else:
+            return
+        # Who answers only the next task would have NVFlare forget the first one twice, and then no other.
+        self.cancel_all_tasks(fl_ctx=self.fl_ctx)
+        task = _task(job, spec, _offered(job, spec, inputs, work, wire))
+        yield from self._announced(job, task, set(job.sites) - unwilling, stop)
+
+    def _announced(
+        self, job: JobFile, task: FLModel, sites: Collection[str], stop: Signal
+    ) -> Iterator[FLModel]:
+        """Answers as sites announce them, until all have, time is up, or nobody is left who could."""
+        there = {client.name for client in self.engine.get_clients()}
+        targets = [site for site in sorted(sites) if site in there]
+        announced: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
+        self.send_model(_NVFLARE_TASK[job.kind], task, targets, callback=announced.put)
+        came = 0
+        while came < len(targets) and not stop.triggered:
+            # Looked at before the queue: what came just before the end still counts.
+            nobody_left = not self.get_num_standing_tasks()
+            try:
+                answer = announced.get(timeout=_LOOK_SECONDS)
+            except queue.Empty:
+                if nobody_left:
+                    return
+            else:
+                came += 1
+                self._hear(answer)
+                yield answer
+
+    def _hear(self, answer: FLModel) -> None:
+        site = _site_of(answer)
+        earlier = self._news.get(site)
+        news = news_in(site, answer.meta).after(earlier)
+        # In a rehearsal, a yes to voting does not take back a no to training.
+        self._news[site] = news.model_copy(update={"ailment": news.ailment or (earlier and earlier.ailment)})
+
+
+def _offered(job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: Wire) -> dict[str, OfferedFile]:
+    """The job's adapters, for the sites to fetch, each as the canonical file of the task's manifest."""
+    return {
+        name: offer_adapter(wire, spec.manifest, _adapter_in(files, spec, inputs, work), work)
+        for name, files in sorted(job.adapters.items())
+    }
+
+
+def _adapter_in(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
+    """One of the job's adapters, whose artifact came in these pieces; mapped, not read."""
+    return adapter_of(spec, mapped(((inputs / file).read_bytes() for file in files), work))
+
+
+def _site_of(answer: FLModel) -> str:
+    return str(answer.meta["client_name"])
+
+
+def _task(
+    job: JobFile, spec: TaskSpec, adapters: Mapping[str, OfferedFile], *, only_asks: bool = False
+) -> FLModel:
+    """What all sites are sent."""
+    assignment = Assignment(
+        kind=job.kind,
+        spec=spec.canonical_bytes().decode(),
+        parent_digest=job.parent_digest,
+        round_number=job.round_number,
+        adapters=dict(adapters),
+        approved_policy_digests=job.approved_policy_digests,
+        only_asks=only_asks,
+        rehearses=job.rehearses,
+    )
+    # NVFlare wants parameters or metrics in every message.
+    return FLModel(metrics={}, meta=assignment_meta(assignment))
+
+
+@dataclass(frozen=True)
+class _Usable:
+    """The answers that count, by site, and why the other sites have none."""
+
+    answers: Mapping[str, SiteAnswer]
+    left_out: Mapping[str, LeftOut]
+
+
+def _usable(job: JobFile, by_site: Mapping[str, SiteAnswer]) -> _Usable:
+    """Part the answers.
+
+    Raises:
+        InnerRoundError: fewer sites than are needed answered; the first site that failed says why.
+            RefusedBySite, where its policy refuses.
+    """
+    failures = {site: failure_in(answer.meta) for site, answer in by_site.items()}
+    answers = {site: answer for site, answer in by_site.items() if failures[site] is None}
+    left_out: dict[str, LeftOut] = {
+        site: "failed" if site in by_site else "no answer" for site in sorted(set(job.sites) - answers.keys())
+    }
+    if len(answers) < job.least_sites:
+        for site in left_out:
+            if (failure := failures.get(site)) is not None:
+                exit_code, message = failure
+                if (rule := refused_rule_in(by_site[site].meta)) is not None:
+                    raise RefusedBySite(site, rule)
+                error = BadInput if exit_code is ExitCode.BAD_INPUT else JobFailed
+                raise error(f"site {site}: {message}")
+        is_time_up = job.answer_by_unix_s is not None and time.time() >= job.answer_by_unix_s
+        why = "" if is_time_up else f": {KILLED}"
+        silent = ", ".join(left_out)
+        raise JobFailed(
+            f"{len(answers)} sites answered, {job.least_sites} must; no answer from {silent}{why}"
+        )
+    return _Usable(answers, left_out)
+
+
+@contextlib.contextmanager
+def _triggering(stop: Signal, at_unix_s: float | None) -> Iterator[None]:
+    """Trigger ``stop`` at this time, if there is one and the block has not been left before."""
+    if at_unix_s is None:
+        yield
+        return
+    timer = threading.Timer(max(0.0, at_unix_s - time.time()), stop.trigger, [True])
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+def _succeeded(fetched: "Future[SiteAnswer]") -> bool:
+    return fetched.done() and not fetched.cancelled() and fetched.exception() is None
+
+
+def _fold_training(
+    result_file: Path, spec: TaskSpec, answers: Sequence[SiteAnswer], parent: Tensors
+) -> Outcome:
+    adapters = [answer.adapter for answer in answers if answer.adapter is not None]
+    with result_file.open("wb") as file:
+        write_mean(adapters, spec, parent, file)
+    replies = [answer.reply for answer in answers]
+    return Outcome(
+        records=sum(reply.records for reply in replies),
+        records_too_long=sum(reply.records_too_long for reply in replies),
+        learnt_tokens=sum(reply.learnt_tokens for reply in replies),
+        sites_on_gpu=sum(reply.on_gpu for reply in replies),
+        losses_nats={
+            "first": _mean_loss_nats([reply.first_loss_nats for reply in replies]),
+            "last": _mean_loss_nats([reply.last_loss_nats for reply in replies]),
+        },
+    )
+
+
+def _mean_loss_nats(of_sites: Sequence[float | None]) -> float | None:
+    """None where a site withheld its loss, or has none that is finite."""
+    losses = [loss for loss in of_sites if loss is not None]
+    return finite(float(np.mean(losses))) if len(losses) == len(of_sites) else None
+
+
+def _fold_losses(spec: TaskSpec, answers: Sequence[SiteAnswer]) -> Outcome:
+    names = sorted(answers[0].sums)
+    totals = {name: StratumSums.total([answer.sums[name] for answer in answers]) for name in names}
+    least = spec.data.least_stratum_records
+    return Outcome(
+        records=totals[PARENT].records,
+        strata=totals[PARENT].strata_with(least),
+        losses_nats={name: finite(total.loss_nats(least)) for name, total in totals.items()},
+    )

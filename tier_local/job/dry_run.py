@@ -1,0 +1,108 @@
+"""A hospital's part of a round, in small, for its own doctor: ``python -m tier_local.job.dry_run FOLDER``.
+
+The folder has ``site.json`` and ``task.json``, and gets ``checks.jsonl``. The records are read as in a round;
+one step is trained and a few records are measured. Nothing of it is kept, and nothing leaves.
+"""
+
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from collegium.system.checks import Check, failed, note, ok
+from contracts.task import TaskSpec
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.errors import InnerRoundError, ModelMissing, Refused
+from tier_local.job.exchange import WORK_OF, Assignment, JobKind, SiteFile
+from tier_local.job.trainer import check_records, errand_of
+from tier_local.policy.enforcer import PolicyGuard
+from tier_local.policy.resources import limit_to_free_memory, refusal_of
+from tier_local.training import model_cache
+
+if TYPE_CHECKING:
+    from tier_local.training.encoding import Example
+
+
+def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
+    assert site.policy_file is not None
+    assert site.state_folder is not None
+    examples: dict[JobKind, Sequence[Example]] = {}
+    for kind, work in WORK_OF.items():
+        assignment = Assignment(
+            kind=kind,
+            spec=spec.canonical_bytes().decode(),
+            parent_digest=spec.genesis_digest,
+            round_number=1,
+            adapters={},
+        )
+        # The hospital's own people ask, and so the hours do not count.
+        guard = PolicyGuard(errand_of(site, assignment), site.policy_file, site.state_folder, any_hour=True)
+        try:
+            encoded = check_records(site, assignment, guard)
+        except ModelMissing:
+            at = " --at FOLDER" if spec.base_model.source.kind == "folder" else ""
+            words = f"{spec.base_model.source} is not in {site.model_cache}"
+            yield failed("base model", f"{words}: run `collegium hospital fetch-model{at}`")
+            return
+        except Refused as error:
+            yield failed(work, f"{error.detail} (rule {error.rule.value} of {site.policy_file})")
+        except InnerRoundError as error:
+            yield failed(work, str(error))
+        else:
+            examples[kind] = encoded.examples
+            yield ok(work, f"{len(encoded.examples)} records fit the task, {encoded.too_long} are too long")
+    if len(examples) < len(WORK_OF):
+        return
+    least = spec.data.least_stratum_records
+    if max(Counter(each.stratum for each in examples["evaluate"]).values()) < least:
+        yield note(
+            "voting",
+            f"no stratum has {least} held-out records here; the network can vote only if its hospitals "
+            "together have so many in one",
+        )
+    if len(examples["evaluate"]) < (min_records := guard.min_group_records()):
+        yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
+    guard.limit_gpu()
+    try:
+        yield ok("small round", _compute(site, spec, examples["train"], examples["evaluate"]))
+    except (MemoryError, RuntimeError) as error:
+        if (refusal := refusal_of(error)) is None:
+            raise
+        yield failed("small round", f"{refusal.detail}: {refusal}")
+
+
+def _compute(
+    site: SiteFile, spec: TaskSpec, to_learn: "Sequence[Example]", to_measure: "Sequence[Example]"
+) -> str:
+    from tier_local.training.encoding import Encoder, load_tokenizer
+    from tier_local.training.learner import Learner
+
+    training = spec.training
+    at_once = min(training.micro_batch_records or training.batch_records, training.batch_records)
+    one_step = training.model_copy(update={"steps": 1, "batch_records": at_once})
+    folder = model_cache.find(spec.base_model, site.model_cache)
+    encoder = Encoder(load_tokenizer(folder), spec.data)
+    limit_to_free_memory()
+    learner = Learner(folder, spec.model_copy(update={"training": one_step}), encoder, site.threads)
+    # The hospital does not have the task's first adapter; its numbers change neither time nor memory.
+    parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
+    learner.measure({"parent": parent}, to_measure[:at_once], lambda _done, _total: None)
+    if training.trainer != BUILTIN_TRAINER:
+        return f"the base model measures; the trainer {training.trainer} is installed, and was not tried"
+    learner.train(parent, to_learn[:at_once], "doctor", 1, lambda _done, _total: None)
+    return "the base model trains a step and measures"
+
+
+def _main(folder: Path) -> None:
+    site, spec = SiteFile.read(folder / "site.json"), TaskSpec.parse((folder / "task.json").read_bytes())
+    # Line by line: what was found stays when the machine kills this process.
+    with (folder / "checks.jsonl").open("wb", buffering=0) as file:
+        for check in _checks(site, spec):
+            file.write(check.model_dump_json().encode() + b"\n")
+
+
+if __name__ == "__main__":
+    _main(Path(sys.argv[1]))

@@ -1,0 +1,386 @@
+"""What runs at a hospital: trains or measures on the hospital's records.
+
+It is installed at the hospital; a job only says what to do (``executor`` is NVFlare's side of it, ``Wire``
+the way of adapters). The records never leave this process; what does is an adapter, or sums of losses.
+Errors, refusals and dry runs must not depend on what one record says (ADR 0069): all that can fail without
+records is done before they are read, and records that do not fit the task are skipped and logged locally.
+"""
+
+import logging
+import shutil
+import time
+import traceback
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal
+
+from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.api.status import SiteNews
+from contracts.errors import ContractViolation
+from contracts.task import TaskSpec
+from contracts.task.data import strata_of
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused
+from tier_local.job.exchange import (
+    PARENT,
+    Assignment,
+    Meta,
+    Reply,
+    SiteFile,
+    Sums,
+    assignment_in,
+    failure_meta,
+    is_failure,
+    news_meta,
+    reply_meta,
+)
+from tier_local.job.transfers import Wire, fetch_adapter, offer_adapter
+from tier_local.policy.approval import record_offer
+from tier_local.policy.enforcer import Answer, Errand, Guard, guard_of
+from tier_local.policy.resources import limit_to_free_memory, refusal_of, uses_gpu
+from tier_local.report import Progress, Stage
+from tier_local.rules import Rule
+from tier_local.training import model_cache
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, count_lines, read_records
+from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
+from tier_local.training.trainers import TrainingContext, failure_of, require_installed, train_with
+
+if TYPE_CHECKING:
+    from tier_local.training.encoding import Encoded, Encoder
+    from tier_local.training.learner import Learner, TrainedAdapter
+
+_SECONDS_BETWEEN_PROGRESS = 0.5
+_MAX_LOGGED_REASONS = 3
+_RECORD_DEPENDENT_RULES = (Rule.LEAST_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
+_log = logging.getLogger(__name__)
+
+
+class _ProgressFile:
+    """Rewrites a site's progress file, but not more often than someone could look; lets the guard look."""
+
+    def __init__(self, path: Path, stage: Stage, unit: Literal["steps", "records"], guard: Guard) -> None:
+        self._path, self._stage, self._unit, self._guard = path, stage, unit, guard
+        self._next_unix_s = 0.0
+
+    def __call__(self, done: int, total: int) -> None:
+        self._guard.keep_going()
+        if done < total and time.monotonic() < self._next_unix_s:
+            return
+        self._next_unix_s = time.monotonic() + _SECONDS_BETWEEN_PROGRESS
+        Progress(stage=self._stage, done=done, total=total, unit=self._unit).write(self._path)
+
+
+class _Hospital:
+    """One site at one assignment: its records as examples, and the model.
+
+    ``guard`` has the hospital's policy applied before the records are opened and before anything leaves.
+    """
+
+    def __init__(self, site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) -> None:
+        self._site, self._assignment, self._guard, self._wire = site, assignment, guard, wire
+        self._spec = _admitted_spec(assignment, guard)
+        self._work_folder = site.progress_file.parent
+        self._trainers_folder = self._work_folder / f"trainer-{site.site}"
+        # What a trainer left that was killed: it may hold records.
+        shutil.rmtree(self._trainers_folder, ignore_errors=True)
+        digests = {PARENT: _digest_of_parent(assignment, self._spec)}
+        self._adapters = {
+            name: fetch_adapter(wire, self._spec.manifest, offered, self._work_folder, digests.get(name))
+            for name, offered in assignment.adapters.items()
+        }
+        self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
+        self._encoder = _load_encoder(self._spec, self._model_folder)
+        guard.limit_gpu()
+        limit_to_free_memory()
+        is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
+        self._learner = self._load_learner(self._encoder) if is_builtin else None
+
+    def answer(self) -> Reply:
+        """The answer to the server's task."""
+        parent = self._adapters[PARENT]
+        if self._assignment.kind == "train" and self._guard.withholds_figures():
+            answer, records = self._train_or_keep_parent(parent)
+        else:
+            encoded = self._encode_records()
+            records = encoded.records
+            self._guard.begin(len(records))
+            if self._assignment.kind == "train":
+                answer = self._train(parent, encoded)
+            else:
+                selected = self._guard.select_for_vote(records)
+                answer, records = self._measure(encoded, selected), [records[index] for index in selected]
+        self._guard.note_use(records, self._assignment.round_number)
+        return self._reply(self._guard.let_out(parent, answer))
+
+    def _encode_records(self) -> "Encoded":
+        # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
+        strict = self._site.policy_file is None
+        return _encode(self._site, self._assignment, self._spec, self._encoder, self._guard, strict=strict)
+
+    def _train_or_keep_parent(self, parent: Tensors) -> tuple[Answer, list[Record]]:
+        """Train, and count every outcome that a record could cause as a zero update; also the records used.
+
+        An error or a refusal carries no noise, so it would answer the server's question outside of ε.
+        """
+        # By lines, so that the steps are counted whatever the records say.
+        self._guard.begin(count_lines(_records_file(self._site, self._assignment)))
+        try:
+            encoded = self._encode_records()
+            self._guard.count(len(encoded.records))
+            answer = self._train(parent, encoded)
+            assert answer.adapter is not None
+            self._spec.manifest.check(answer.adapter)
+        except Refused as error:
+            if error.rule not in _RECORD_DEPENDENT_RULES:
+                raise
+            cause = error.detail
+        except (InnerRoundError, ContractViolation) as error:
+            cause = str(error)
+        except Exception as error:  # Libraries raise what they like, and their words may quote a record.
+            cause = str(refusal_of(error) or failure_of("the work", error))
+        else:
+            return answer, encoded.records
+        self._guard.note(f"nothing was learnt, and the update is noise alone: {cause}")
+        return Answer(adapter=parent), []
+
+    def _train(self, parent: Mapping[str, FloatArray], encoded: "Encoded") -> Answer:
+        from tier_local.training.learner import batch_seed
+
+        trainer = self._spec.training.trainer
+        seed = batch_seed(self._spec.training.seed, self._site.site, self._assignment.parent_digest)
+        progress = _ProgressFile(self._site.progress_file, Stage.TRAINING, "steps", self._guard)
+        examples, trained = encoded.examples, None
+        if self._learner is None:
+            adapter = self._trained_by_others(trainer, parent, encoded, seed, progress)
+        else:
+            trained = self._learner.train(parent, examples, seed, self._assignment.round_number, progress)
+            adapter = trained.tensors
+            if trained.dropped_examples:
+                self._guard.note(f"{trained.dropped_examples} examples diverged and were left out of steps")
+        batch_size = self._spec.training.batch_records
+        figures = _training_metrics(encoded, trained, batch_size, self._guard.min_group_records())
+        figures["on_gpu"] = int(uses_gpu())
+        words = ", ".join(f"{name} {figure:g}" for name, figure in figures.items())
+        self._guard.note(f"trained by {trainer}, base model in {self._spec.base_model.precision}: {words}")
+        return Answer(adapter=adapter, figures=figures)
+
+    def _trained_by_others(
+        self,
+        trainer: str,
+        parent: Tensors,
+        encoded: "Encoded",
+        seed: str,
+        progress: Callable[[int, int], None],
+    ) -> Tensors:
+        context = TrainingContext(
+            spec=self._spec,
+            model_folder=self._model_folder,
+            parent=parent,
+            examples=encoded.examples,
+            records=encoded.records,
+            seed=seed,
+            round_number=self._assignment.round_number,
+            threads=self._site.threads,
+            folder=self._trainers_folder,
+            progress=progress,
+        )
+        self._trainers_folder.mkdir(mode=0o700)
+        try:
+            return train_with(trainer, context)
+        except (InnerRoundError, ContractViolation):
+            raise
+        except Exception as error:  # Others' code raises what it likes.
+            raise refusal_of(error) or failure_of(f"the trainer {trainer}", error) from None
+        finally:
+            shutil.rmtree(self._trainers_folder, ignore_errors=True)
+
+    def _load_learner(self, encoder: "Encoder") -> "Learner":
+        from tier_local.training.learner import Learner
+
+        learner = Learner(self._model_folder, self._spec, encoder, self._site.threads)
+        # Raises if the manifest does not fit the model, while the reason may still be told.
+        learner.with_adapter(self._adapters[PARENT])
+        # Now the model's file is in memory too.
+        limit_to_free_memory()
+        return learner
+
+    def _measure(self, encoded: "Encoded", selected: Mapping[int, bool]) -> Answer:
+        assert self._learner is not None
+        if not selected:
+            # No refusal, so that the network can still vote with its other hospitals.
+            empty = StratumSums.none(len(strata_of(self._spec.data)))
+            return Answer(sums=dict.fromkeys(self._adapters, empty))
+        progress = _ProgressFile(self._site.progress_file, Stage.MEASURING, "records", self._guard)
+        examples = [encoded.examples[index] for index in selected]
+        sums = self._learner.measure(self._adapters, examples, progress, list(selected.values()))
+        return Answer(sums={name: each.rounded() for name, each in sums.items()})
+
+    def _reply(self, answer: Answer) -> Reply:
+        """What may leave, on its way."""
+        if answer.adapter is None:
+            return Reply(sums={name: Sums.of(sums) for name, sums in answer.sums.items()})
+        return Reply(
+            adapter=offer_adapter(self._wire, self._spec.manifest, answer.adapter, self._work_folder),
+            records=int(answer.figures.get("records", 0)),
+            records_too_long=int(answer.figures.get("records_too_long", 0)),
+            learnt_tokens=int(answer.figures.get("learnt_tokens", 0)),
+            on_gpu=bool(answer.figures.get("on_gpu", False)),
+            first_loss_nats=answer.figures.get("first"),
+            last_loss_nats=answer.figures.get("last"),
+        )
+
+
+def _admitted_spec(assignment: Assignment, guard: Guard) -> TaskSpec:
+    """The task, once the hospital's policy permits it and what it trains with is here."""
+    spec = TaskSpec.parse(assignment.spec.encode())
+    guard.admit(spec)
+    if assignment.kind == "train":
+        require_installed(spec.training.trainer)
+    return spec
+
+
+def _digest_of_parent(assignment: Assignment, spec: TaskSpec) -> str | None:
+    """What the parent's file must have, so that the egress log names what the hospital worked with.
+
+    None where the digest covers an outer optimiser's momentum too, which the hospital does not get.
+    """
+    is_alone = assignment.parent_digest == spec.genesis_digest or spec.parent_manifest == spec.manifest
+    return assignment.parent_digest if is_alone else None
+
+
+def _training_metrics(
+    encoded: "Encoded", trained: "TrainedAdapter | None", batch_size: int, min_records: int
+) -> dict[str, float]:
+    """Build the metrics of a training run, none of which describes fewer than ``min_records`` records."""
+    counts = {"records": len(encoded.examples), "records_too_long": encoded.too_long}
+    metrics: dict[str, float] = {name: count - count % min_records for name, count in counts.items()}
+    if trained is not None and trained.records_per_loss >= min_records:
+        # Where a batch holds all records, the tokens would give away their exact number.
+        exact, rounded = min(batch_size, counts["records"]), min(batch_size, int(metrics["records"]))
+        tokens = trained.learnt_tokens * rounded // exact
+        metrics |= {
+            # Two significant digits: the exact total changes with the length of a single answer.
+            "learnt_tokens": round(tokens, 2 - len(str(tokens))),
+            "first": round(trained.first_loss_nats, LOSS_DECIMALS),
+            "last": round(trained.last_loss_nats, LOSS_DECIMALS),
+        }
+    return metrics
+
+
+def _records_file(site: SiteFile, assignment: Assignment) -> Path:
+    return site.data_folder / (TRAINING_FILE if assignment.kind == "train" else HELDOUT_FILE)
+
+
+def _load_encoder(spec: TaskSpec, model_folder: Path) -> "Encoder":
+    # Late, so that a refusal comes without the seconds that these imports take.
+    # First, because a thread may be at it (job_process): whoever comes into transformers by another
+    # door meanwhile, finds it half made.
+    import tier_local.training.learner  # noqa: F401
+    from tier_local.training.encoding import Encoder, load_tokenizer
+
+    return Encoder(load_tokenizer(model_folder), spec.data)
+
+
+def _encode(
+    site: SiteFile, assignment: Assignment, spec: TaskSpec, encoder: "Encoder", guard: Guard, *, strict: bool
+) -> "Encoded":
+    """Read and tokenize the records that the policy permits; unusable ones raise only if ``strict``.
+
+    Otherwise a task that leaves out one label would ask whether any patient has it.
+    """
+    reasons: list[str] = []
+    on_unusable = None if strict else reasons.append
+    records = guard.consented(read_records(_records_file(site, assignment), spec.data, on_unusable))
+    if strict and not records:
+        # The encoder would report that as "too long".
+        raise Refused(Rule.LEAST_RECORDS, "there are 0 records to use: all were withdrawn")
+    encoded = encoder.encode(records, guard.keep_going, on_unusable)
+    if reasons:
+        first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
+        guard.note(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
+    if assignment.kind == "train":
+        encoded = encoded.only(guard.learnable(encoded.answer_tokens))
+    return encoded
+
+
+def check_records(site: SiteFile, assignment: Assignment, guard: Guard) -> "Encoded":
+    """Encode the records for the hospital's own doctor. The outcome must not be sent to anyone.
+
+    Raises:
+        InnerRoundError: Something would keep the site from the work, or a record does not fit the task.
+    """
+    spec = _admitted_spec(assignment, guard)
+    encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
+    encoded = _encode(site, assignment, spec, encoder, guard, strict=True)
+    guard.count(len(encoded.examples))
+    return encoded
+
+
+def _dry_run(site: SiteFile, assignment: Assignment, guard: Guard) -> None:
+    """Raise what would keep the site from the work. Counts the lines of the records, and parses none."""
+    spec = _admitted_spec(assignment, guard)
+    if assignment.rehearses:
+        _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
+    guard.count(count_lines(_records_file(site, assignment)))
+    guard.log_dry_run()
+
+
+def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
+    """The site's answer to the server's task, both as a message's metadata; a failure is an answer too.
+
+    All that it says, of failures too, goes by the hospital's policy.
+    """
+    try:
+        assignment = assignment_in(task)
+    except BadInput as error:
+        # Nothing of the hospital's was touched, and this says nothing but that.
+        return failure_meta(error)
+    guard = guard_of(
+        errand_of(site, assignment), site.policy_file, site.state_folder, is_embedded=site.is_embedded
+    )
+    said = _answer(site, assignment, guard, wire)
+    news = SiteNews(name=site.site, certificate_ends_unix_s=site.certificate_ends_unix_s)
+    # The summary does not count dry runs, so a mere yes brings no new one.
+    if is_failure(said) or not (assignment.only_asks or assignment.rehearses):
+        # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
+        with suppress(Refused, ValueError):
+            news = news.model_copy(update={"summary": guard.summary(), "keeps_summary": False})
+    return said | news_meta(news)
+
+
+def _answer(site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) -> Meta:
+    try:
+        if site.state_folder is not None:
+            record_offer(site.state_folder, TaskSpec.parse(assignment.spec.encode()))
+        if assignment.rehearses or assignment.only_asks:
+            _dry_run(site, assignment, guard)
+            return reply_meta(Reply())
+        unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
+        Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
+        return reply_meta(_Hospital(site, assignment, guard, wire).answer())
+    except ContractViolation as error:
+        return failure_meta(guard.words_for(BadInput(str(error))))
+    except InnerRoundError as error:
+        return failure_meta(guard.words_for(error))
+    except OSError as error:
+        # Without the file's name, which is the hospital's.
+        reason = error.strerror or type(error).__name__
+        return failure_meta(guard.words_for(JobFailed(f"a file cannot be read or written: {reason}")))
+    except Exception as error:  # Libraries raise what they like, and their words may quote a record.
+        places = "".join(traceback.format_tb(error.__traceback__))
+        _log.error("the work failed with %s:\n%s", type(error).__name__, places)
+        return failure_meta(guard.words_for(refusal_of(error) or failure_of("the work", error)))
+
+
+def errand_of(site: SiteFile, assignment: Assignment) -> Errand:
+    """What the site's guard must know of an assignment."""
+    return Errand(
+        site=site.site,
+        use=assignment.kind,
+        parent_digest=assignment.parent_digest,
+        data_folder=site.data_folder,
+        recipient=site.recipient,
+        approved_policy_digest=assignment.approved_policy_digests.get(site.site),
+        round_number=assignment.round_number,
+    )

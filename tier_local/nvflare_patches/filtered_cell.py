@@ -1,0 +1,297 @@
+"""NVFlare's ends of connections, its cells, behind the gate (``gate``) in every process of a federation."""
+
+import contextlib
+import functools
+import logging
+import os
+import time
+from collections.abc import Callable
+from typing import Any
+
+from nvflare.fuel.f3.cellnet import cell as cell_module
+from nvflare.fuel.f3.cellnet.cell import Cell
+from nvflare.fuel.f3.cellnet.core_cell import CoreCell
+from nvflare.fuel.f3.cellnet.defs import MessageHeaderKey, MessageType, ReturnCode, ReturnReason
+from nvflare.fuel.f3.cellnet.utils import make_reply
+from nvflare.fuel.f3.comm_error import CommError
+from nvflare.fuel.f3.drivers import socket_conn, tcp_driver
+from nvflare.fuel.f3.drivers.driver_params import DriverParams
+from nvflare.fuel.f3.message import Message
+from nvflare.fuel.f3.sfm.conn_manager import ConnManager, NullConnection
+from nvflare.fuel.f3.streaming.byte_streamer import TxTask
+from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
+from nvflare.fuel.sec.audit import Auditor
+from nvflare.fuel.utils.fobs import FOBSContextKey
+from nvflare.private.admin_defs import Message as AdminMessage
+from nvflare.private.admin_defs import MsgHeader, error_reply
+from nvflare.private.admin_defs import ReturnCode as OrderReturnCode
+from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
+
+from contracts.sanitize import printable, shortened, shown
+from tier_local.nvflare_patches.admin_commands import judge_order
+from tier_local.nvflare_patches.inbound_limiter import (
+    MOST_FRAME_BYTES,
+    Intake,
+    Unread,
+    keep_no_figures,
+    keep_one_name,
+    process_frame_in_turn,
+)
+from tier_local.nvflare_patches.listener import FairServer, UnreadConnection
+from tier_local.nvflare_patches.log_escaping import keep_entries_apart
+from tier_local.nvflare_patches.message_filter import Names, Refused, judge, may_order, site_of_job
+from tier_local.nvflare_patches.messages import ANSWERS, ORDERS, STREAM_DATA, STREAM_ERROR, Party, is_judged
+from tier_local.nvflare_patches.payload_checks import (
+    take_known_types,
+    take_no_arrays,
+    take_no_files,
+    take_values_apart_once,
+)
+from tier_local.provisioning.kit import Kit, Role
+
+_MOST_KINDS_LOGGED = 1000
+_MOST_REASON_CHARACTERS = 1000
+"""Why a site does not do what it is ordered."""
+_OTHERS = {Role.SERVER: (Party.SITE, Party.SITE_JOB), Role.SITE: (Party.SERVER, Party.SERVER_JOB)}
+"""Whose messages a process does not trust to end."""
+
+_log = logging.getLogger(__name__)
+
+
+def close_gate(kit: Kit) -> None:
+    """Judge from now on all that comes to the cells of this process, which works for the kit's holder."""
+    names = Names(own=kit.name, server=kit.server_name)
+    intake, unread = Intake(_OTHERS[kit.role]), Unread(_OTHERS[kit.role])
+
+    class GatedCell(CoreCell):  # type: ignore[misc] # NVFlare ships no types
+        """NVFlare's cell behind the gate."""
+
+        def __init__(self, *args: Any, **kwargs: Any) -> None:
+            super().__init__(*args, **kwargs)
+            self.unable: set[str] = set()
+            """Cells of sites that said that they cannot take a job or start it."""
+            self.add_incoming_reply_filter(ORDERS, "*", self.spare_the_job)
+
+        def process_message(self, endpoint: Any, connection: Any, app_id: int, message: Message) -> None:
+            if connection is None or isinstance(connection, NullConnection):
+                super().process_message(endpoint, connection, app_id, message)
+                return
+            holder = connection.get_conn_properties().get(DriverParams.PEER_CN.value)
+            try:
+                judge(names, self.get_fqcn(), endpoint.name, holder, message)
+                _judge_answer(self, message)
+                if message.get_header(MessageHeaderKey.DESTINATION) == self.get_fqcn():
+                    unread.admit(message)
+                intake.admit(message)
+            # The others: what a header holds is of no type that it should be.
+            except (Refused, AttributeError, TypeError, ValueError) as refusal:
+                _log_once(holder, message, refusal)
+                with contextlib.suppress(CommError):
+                    _say_no(self, endpoint, message)
+                return
+            super().process_message(endpoint, connection, app_id, message)
+            intake.settle(message)
+
+        def _try_find_ep(self, target: str, message: Message) -> Any:
+            """NVFlare's next cell on the way, but none between a job and its own site.
+
+            A job that starts may reach the server first. What it says to its site would go round by there,
+            to be read on the way, and refused at its end.
+            """
+            way = super()._try_find_ep(target, message)
+            is_to_parent = target == self.get_fqcn().rpartition(".")[0]
+            return None if is_to_parent and way is not None and way.name != target else way
+
+        def register_request_cb(
+            self, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
+        ) -> None:
+            if not is_judged(channel, topic):
+                _log.warning("not judged: NVFlare answers %s:%s, which will be refused", channel, topic)
+            answer = _for_judged_orders(cb) if channel == ORDERS else cb
+            super().register_request_cb(channel, topic, answer, *args, **kwargs)
+
+        def spare_the_job(self, answer: Message) -> None:
+            """Make nonsense silence, and remember who cannot: NVFlare would give up the job for all."""
+            said, answer.payload = answer.payload, None
+            # Whoever writes a message can leave out what all have.
+            if not isinstance(said, AdminMessage) or not isinstance(vars(said).get("headers"), dict):
+                return
+            body = vars(said).get("body")
+            if str(body).startswith(ERROR_MSG_PREFIX):
+                # The mark of a job that cannot start; the scheduler looks at it in NVFlare's stead.
+                self.unable.add(answer.get_header(MessageHeaderKey.ORIGIN))
+            if said.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
+                # It is kept with the job, which NVFlare reads each second.
+                body = str(body)[:_MOST_REASON_CHARACTERS]
+            said.body, answer.payload = body, said
+
+    keep_entries_apart()
+    cell_module.CoreCell = GatedCell
+    tcp_driver.TcpStreamServer = FairServer
+    take_no_files()
+    take_known_types()
+    take_values_apart_once()
+    keep_no_figures()
+    keep_one_name()
+    take_no_arrays()
+    Auditor.add_event, Auditor.add_job_event = map(
+        _with_short_words, (Auditor.add_event, Auditor.add_job_event)
+    )
+    socket_conn.MAX_FRAME_SIZE = MOST_FRAME_BYTES
+    ConnManager.process_frame = process_frame_in_turn
+    TxTask.remove_task = lambda sent: unread.forget_stream(sent)
+    cell_module.Adapter.call = lambda adapter, *coming, **more: unread.read(adapter, *coming, **more)
+    if kit.role is Role.SERVER:
+        from nvflare.private.fed.server.client_manager import ClientManager
+
+        ClientManager._set_client_props = staticmethod(_describe_by_name)
+        Cell._register_request_cb = _register_judged
+        UnreadConnection.server = names.server
+        socket_conn.SocketConnection = UnreadConnection
+    # Only the network's own authority vouches for anybody, not all those that the machine trusts.
+    os.environ["SSL_CERT_FILE"] = str(kit.root_certificate_file)
+    os.environ["SSL_CERT_DIR"] = str(kit.root_certificate_file.parent)
+    # NVFlare ends the server's process of a job, and so the job, when one site's answer makes no sense.
+    cell_module._is_server_job_cell = lambda _info: False
+
+
+def _describe_by_name(client: Any, fqcn: str, _context: Any) -> None:
+    """Note nothing of a site but who it is.
+
+    NVFlare would take from it a place among the sites, and tell that to all processes of each job. They end
+    when it is another site's place, or makes no sense.
+    """
+    client.set_fqcn(fqcn)
+    client.last_connect_time = time.time()
+
+
+def _judge_answer(cell: Any, message: Message) -> None:
+    """An answer in pieces is for whoever knows the question's number; it must be from who was asked, too."""
+    header = message.get_header
+    questions = cell.fobs_ctx[FOBSContextKey.CELL].requests_dict
+    question = questions.get(header(StreamHeaderKey.STREAM_REQ_ID))
+    said_of = header(MessageHeaderKey.ORIGIN)
+    if header(MessageHeaderKey.TOPIC) == STREAM_ERROR:
+        # Whoever is on the way says that the question did not arrive; the gate has judged that.
+        said_of = header(StreamHeaderKey.FAILED_DESTINATION, said_of)
+    if question is not None and question.target != said_of:
+        raise Refused(f"{question.target} was asked")
+    is_answer = (header(MessageHeaderKey.TOPIC), header(StreamHeaderKey.CHANNEL)) == (STREAM_DATA, ANSWERS)
+    if not is_answer or header(MessageHeaderKey.DESTINATION) != cell.get_fqcn():
+        return
+    # Of each answer NVFlare keeps a thread for an hour, if its sender says so.
+    stream = header(StreamHeaderKey.STREAM_ID)
+    if question is None or vars(question).setdefault("stream", stream) != stream:
+        raise Refused("nobody waits for this answer")
+
+
+def _with_short_words(note: Callable[..., str]) -> Callable[..., str]:
+    """NVFlare's entry in its audit log: one line, whatever the words that others chose."""
+
+    @functools.wraps(note)
+    def noted(auditor: Any, *words: Any, **named: Any) -> str:
+        short = {name: shown(str(word or "")) for name, word in named.items()}
+        return note(auditor, *(shown(str(word or "")) for word in words), **short)
+
+    return noted
+
+
+def _for_judged_orders(take: Callable[..., Any]) -> Callable[..., Any]:
+    """The site's answer to orders, if the table has them."""
+
+    @functools.wraps(take)
+    def judged(request: Message, *args: Any, **kwargs: Any) -> Any:
+        order = getattr(request.payload, "topic", None)
+        if not may_order(request.get_header(MessageHeaderKey.ORIGIN), str(order)):
+            _log.warning("refused: the order %.80r", order)
+            return make_reply(ReturnCode.UNAUTHENTICATED, error="this order is not taken here")
+        try:
+            judge_order(request.payload)
+        except Refused as refusal:
+            _log.warning("refused: %s of %.80r", refusal, order)
+            return new_cell_message({}, error_reply(str(refusal)))
+        return _without_words(take(request, *args, **kwargs))
+
+    return judged
+
+
+def _without_words(answer: Any) -> Any:
+    """NVFlare's answer to an order, without what it says of an error: that names the hospital's folders."""
+    said = getattr(answer, "payload", None)
+    if isinstance(said, AdminMessage):
+        mark = f"{ERROR_MSG_PREFIX}: " if str(said.body).startswith(ERROR_MSG_PREFIX) else ""
+        if mark or said.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
+            _log.warning("an order failed: %s", shortened(printable(str(said.body))))
+            said.body = f"{mark}the site's own log says why"
+    return answer
+
+
+_register = Cell._register_request_cb
+
+
+def _register_judged(
+    cell: Any, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
+) -> None:
+    """NVFlare's own, for the server: what it answers sites' processes of jobs is judged first."""
+    is_for_jobs = channel in (CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION)
+    _register(cell, channel, topic, _for_judged_requests(cb) if is_for_jobs else cb, *args, **kwargs)
+
+
+def _for_judged_requests(take: Callable[..., Any]) -> Callable[..., Any]:
+    """The server's answer to a site's process of a job, if it speaks for itself and makes sense."""
+    from tier_local.nvflare_patches.requests import judge_request
+
+    @functools.wraps(take)
+    def judged(request: Message, *args: Any, **kwargs: Any) -> Any:
+        site = site_of_job(request.get_header(MessageHeaderKey.ORIGIN))
+        try:
+            if site is not None:
+                judge_request(site, request.get_header(MessageHeaderKey.CHANNEL), request.payload)
+        except (Refused, AttributeError, TypeError, ValueError) as refusal:
+            _log_once(site, request, refusal)
+            return make_reply(ReturnCode.UNAUTHENTICATED, error="refused")
+        return take(request, *args, **kwargs)
+
+    return judged
+
+
+def _say_no(cell: Any, endpoint: Any, message: Message) -> None:
+    """Tell who waits for an answer that there will be none, as NVFlare tells of what it cannot deliver."""
+    header = message.get_header
+    if header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ or not header(MessageHeaderKey.REPLY_EXPECTED):
+        return
+    answer = make_reply(ReturnCode.UNAUTHENTICATED, error="refused")
+    answer.add_headers(
+        {
+            MessageHeaderKey.ORIGINAL_HEADERS: message.headers,
+            MessageHeaderKey.FROM_CELL: cell.get_fqcn(),
+            MessageHeaderKey.TO_CELL: endpoint.name,
+            MessageHeaderKey.ORIGIN: cell.get_fqcn(),
+            # Whoever it says to be, the answer goes to whom the connection belongs.
+            MessageHeaderKey.DESTINATION: endpoint.name,
+            MessageHeaderKey.REQ_ID: [header(MessageHeaderKey.REQ_ID, "")],
+            MessageHeaderKey.MSG_TYPE: MessageType.RETURN,
+            MessageHeaderKey.ROUTE: [(cell.get_fqcn(), time.time())],
+            MessageHeaderKey.RETURN_REASON: ReturnReason.INTERCEPT,
+        }
+    )
+    cell.communicator.send(endpoint, CoreCell.APP_ID, answer)
+
+
+_logged: set[tuple[str, ...]] = set()
+
+
+def _log_once(holder: str | None, message: Message, refusal: Exception) -> None:
+    """Say it the first time; whoever is refused could fill the disk otherwise."""
+    header = message.get_header
+    kind = tuple(
+        str(value)[:80]
+        for value in (
+            holder,
+            *map(header, (MessageHeaderKey.CHANNEL, MessageHeaderKey.TOPIC, MessageHeaderKey.MSG_TYPE)),
+            *map(header, (StreamHeaderKey.CHANNEL, StreamHeaderKey.TOPIC, MessageHeaderKey.DESTINATION)),
+        )
+    )
+    if kind not in _logged and len(_logged) < _MOST_KINDS_LOGGED:
+        _logged.add(kind)
+        _log.warning("refused from %s: %.200s", str(holder)[:80], refusal)

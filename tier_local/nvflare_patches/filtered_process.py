@@ -1,0 +1,39 @@
+"""A server or a site of a federation, as NVFlare runs it, behind the gate (``gate``).
+
+``python -m tier_local.nvflare_patches.filtered_process`` takes the arguments of NVFlare's own modules.
+"""
+
+import argparse
+import sys
+from pathlib import Path
+
+from nvflare.fuel.f3.mpm import MainProcessMonitor
+
+from tier_local.nvflare_patches.filtered_cell import close_gate
+from tier_local.provisioning.kit import Kit, Role
+
+
+def kit_in_arguments() -> Kit:
+    """The kit whose folder NVFlare's arguments name."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("-m", required=True, type=Path)
+    folder: Path = parser.parse_known_args()[0].m
+    return Kit.at(folder)
+
+
+def main() -> int:
+    """Run the process to its end; NVFlare's exit code."""
+    kit = kit_in_arguments()
+    close_gate(kit)
+    if kit.role is Role.SERVER:
+        from nvflare.private.fed.app.server import server_train as process
+    else:
+        from nvflare.private.fed.app.client import client_train as process
+    arguments = process.parse_arguments()
+    return int(
+        MainProcessMonitor.run(main_func=process.main, run_dir=arguments.workspace, args=arguments) or 0
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,252 @@
+"""How much a site may have on its way to the server at a time, and the server on its way to a site.
+
+NVFlare keeps the pieces of a message until the last one is there, some of them for ever, and gives it one of
+its threads meanwhile. Who begins messages and ends none would have the other's memory and all its threads.
+Here it has a few messages, of a bounded size, and what is beyond is refused.
+"""
+
+import contextlib
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from nvflare.fuel.f3.cellnet.cell import CHANNELS_TO_EXCLUDE, Adapter
+from nvflare.fuel.f3.cellnet.defs import MessageHeaderKey
+from nvflare.fuel.f3.cellnet.fqcn import FQCN
+from nvflare.fuel.f3.comm_error import CommError
+from nvflare.fuel.f3.message import Message
+from nvflare.fuel.f3.sfm.conn_manager import ConnManager
+from nvflare.fuel.f3.sfm.constants import HandshakeKeys
+from nvflare.fuel.f3.stats_pool import CounterPool, HistPool
+from nvflare.fuel.f3.streaming.byte_receiver import RxTask
+from nvflare.fuel.f3.streaming.byte_streamer import TxTask
+from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
+
+from tier_local.nvflare_patches.message_filter import Refused, is_from, sender_of_piece
+from tier_local.nvflare_patches.messages import ANSWERS, Party
+
+MOST_MESSAGES = 16
+"""Of a site, or of the server at one; NVFlare has 128 threads for all. Honest ones have two or three."""
+MOST_MESSAGE_BYTES = 2 << 20
+"""A task's spec has half of it; adapters come in pieces that are messages of their own. What is read of a
+message can take seventy times as much."""
+MOST_WHOLE_BYTES = 256 << 10
+"""Of a message that does not come in pieces: a few words, or a site's part of a job."""
+MOST_FRAME_BYTES = 4 << 20
+"""What may come at once on a connection; it is in memory before anybody can judge it."""
+MOST_FRAMES = 32
+"""Of a site, that wait for one of NVFlare's 100 threads or have one."""
+FRAME_PATIENCE_SECONDS = 5.0
+MOST_UNREAD = 16
+"""Messages of one process that are not read, or whose answers it does not have; honest ones have a few."""
+UNREAD_SECONDS = 90.0
+"""After which a message counts no more that got no answer; NVFlare gives up an answer after 65 seconds."""
+MOST_GREETING_BYTES = 4 << 10
+"""With which a connection says its name, before anybody judges what it says."""
+MOST_NAME_CHARACTERS = 200
+"""Of a cell; an honest one has a site's name and a job's number."""
+
+_Key = tuple[str, object]
+
+
+class Intake:
+    """The messages of others that have not come whole to this process."""
+
+    def __init__(self, others: Collection[Party]) -> None:
+        self._others = others
+        self._lock = threading.Lock()
+        self._sizes_bytes: defaultdict[str, dict[_Key, int]] = defaultdict(dict)
+
+    def admit(self, piece: Message) -> None:
+        """Look at a piece of a message before NVFlare keeps it.
+
+        Raises:
+            Refused: it is of too large a message, or of one too many.
+        """
+        site = sender_of_piece(piece, self._others)
+        if site is None:
+            if len(piece.payload or b"") > MOST_WHOLE_BYTES and is_from(piece, self._others):
+                raise Refused("it is too large to come at once")
+            return
+        channel = piece.get_header(StreamHeaderKey.CHANNEL)
+        if channel != ANSWERS and (
+            # NVFlare would say of each that nobody listens, or keep a thread for its sender's second tries.
+            channel in CHANNELS_TO_EXCLUDE or piece.get_header(StreamHeaderKey.RELIABLE)
+        ):
+            raise Refused(f"{channel} does not come in such pieces")
+        key = _key(piece)
+        with self._lock:
+            sizes_bytes = self._sizes_bytes[site]
+            if key not in sizes_bytes and len(sizes_bytes) >= MOST_MESSAGES:
+                for known in [known for known in sizes_bytes if not _is_on_its_way(known)]:
+                    del sizes_bytes[known]
+                if len(sizes_bytes) >= MOST_MESSAGES:
+                    raise Refused(f"{site} has begun {MOST_MESSAGES} messages and ended none")
+            size_bytes = sizes_bytes.get(key, 0) + len(piece.payload or b"")
+            # NVFlare takes as much memory as the first piece says that the message will have.
+            if max(size_bytes, piece.get_header(StreamHeaderKey.SIZE) or 0) > MOST_MESSAGE_BYTES:
+                raise Refused(f"a message of {site} has more than {MOST_MESSAGE_BYTES} bytes")
+            sizes_bytes[key] = size_bytes
+
+    def settle(self, piece: Message) -> None:
+        """Note what NVFlare made of a piece that was admitted."""
+        site = sender_of_piece(piece, self._others)
+        if site is None:
+            return
+        key = _key(piece)
+        with self._lock:
+            if _is_on_its_way(key):
+                self._sizes_bytes[site].setdefault(key, len(piece.payload or b""))
+            else:
+                self._sizes_bytes[site].pop(key, None)
+
+
+class Unread:
+    """What others have sent this process, until it is read, and they say that they have the answer.
+
+    NVFlare reads 64 messages at a time, has the rest wait, and keeps each answer for a minute, in case that
+    it has to be sent again. Who sends on, or asks for pieces of an adapter and never says that one came,
+    would have all of that in this process's memory.
+    """
+
+    def __init__(self, others: Collection[Party]) -> None:
+        self._others = others
+        self._lock = threading.Lock()
+        self._questions: defaultdict[str, list[tuple[str, float]]] = defaultdict(list)
+        """By their sender: what they wait for, and until when; "" waits for no answer."""
+        self._read, self._forget_stream = Adapter.call, TxTask.remove_task
+
+    def admit(self, piece: Message) -> None:
+        """Look at a piece of a message to this process.
+
+        Raises:
+            Refused: it is of one too many.
+        """
+        is_answer = piece.get_header(StreamHeaderKey.CHANNEL) == ANSWERS
+        # With this piece NVFlare begins to read, each time that it comes.
+        if is_answer or piece.get_header(StreamHeaderKey.SEQUENCE) != 0:
+            return
+        if sender_of_piece(piece, self._others) is None:
+            return
+        sender, now_s = piece.get_header(MessageHeaderKey.ORIGIN), time.monotonic()
+        with self._lock:
+            questions = self._questions[sender]
+            questions[:] = [question for question in questions if question[1] > now_s]
+            if len(questions) >= MOST_UNREAD:
+                raise Refused(f"{sender} sends on, and does not say that answers came")
+            questions.append((_question(piece.headers), now_s + UNREAD_SECONDS))
+
+    def read(self, adapter: Any, coming: Any, *more: Any, **named: Any) -> None:
+        """NVFlare's ``Adapter.call``, which waits for the rest of a message, reads it and has it answered."""
+        try:
+            self._read(adapter, coming, *more, **named)
+        finally:
+            if not _question(coming.headers):
+                self._end(coming.headers.get(MessageHeaderKey.ORIGIN), "")
+
+    def forget_stream(self, sent: Any) -> None:
+        """NVFlare's ``TxTask.remove_task``: what was sent has come, or is given up."""
+        self._forget_stream(sent)
+        if question := _question(sent.headers or {}):
+            self._end(sent.target, question)
+
+    def _end(self, sender: str, question: str) -> None:
+        with self._lock:
+            questions = self._questions.get(sender, [])
+            for known in questions:
+                if known[0] == question:
+                    questions.remove(known)
+                    return
+
+
+def _question(headers: Mapping[str, Any]) -> str:
+    return str(headers.get(StreamHeaderKey.STREAM_REQ_ID) or "")
+
+
+def _key(piece: Message) -> _Key:
+    return piece.get_header(MessageHeaderKey.ORIGIN), piece.get_header(StreamHeaderKey.STREAM_ID)
+
+
+def _is_on_its_way(key: _Key) -> bool:
+    """Whether NVFlare waits for more of a message."""
+    task = RxTask.rx_task_map.get(key)
+    return task is not None and not task.completed and not task.failed
+
+
+def process_frame_in_turn(manager: Any, connection: Any, frame: bytes) -> None:
+    """NVFlare's ``ConnManager.process_frame``, for which a connection waits.
+
+    NVFlare reads on without end, and whoever sends fastest has all others wait behind what lies there.
+    """
+    if manager.stopped:
+        return
+    places = _places_of(manager, connection)
+    # Not for ever: what a frame's work waits for may come behind it.
+    has_place = places.acquire(timeout=FRAME_PATIENCE_SECONDS)
+
+    def process() -> None:
+        try:
+            manager.process_frame_task(connection, frame)
+        finally:
+            if has_place:
+                places.release()
+
+    # It is raised when the process is about to end.
+    with contextlib.suppress(RuntimeError):
+        manager.frame_mgr_executor.submit(process)
+
+
+def _places_of(manager: Any, connection: Any) -> threading.BoundedSemaphore:
+    """Those of a site's connections together; each of the server's own processes has its own."""
+    known = connection.sfm_endpoint
+    site = FQCN.split(known.endpoint.name)[0] if known else FQCN.ROOT_SERVER
+    holder = vars(connection if site == FQCN.ROOT_SERVER else manager)
+    places: threading.BoundedSemaphore = holder.setdefault(
+        f"places of {site}", threading.BoundedSemaphore(MOST_FRAMES)
+    )
+    return places
+
+
+def keep_no_figures() -> None:
+    """Have NVFlare count nothing: it counts by words of each message, without end, and nobody may ask."""
+    HistPool.record_value = CounterPool.increment = lambda *_args, **_more: None
+
+
+_update_endpoint, _close_connection = ConnManager.update_endpoint, ConnManager.close_connection
+_get_dict_payload = ConnManager.get_dict_payload
+
+
+def keep_one_name() -> None:
+    """Let a connection say once, and shortly, who it is, and forget that when it ends.
+
+    NVFlare keeps each name for ever, and whatever else was said with it.
+    """
+    names = threading.RLock()
+
+    def get_dict_payload(prefix: Any, frame: bytes) -> Any:
+        if prefix.length > MOST_GREETING_BYTES:
+            raise CommError(CommError.BAD_DATA, "a connection says more than its name")
+        return _get_dict_payload(prefix, frame)
+
+    def update_endpoint(manager: Any, connection: Any, said: dict[str, Any]) -> None:
+        name = said.get(HandshakeKeys.ENDPOINT_NAME)
+        if not isinstance(name, str) or len(name) > MOST_NAME_CHARACTERS:
+            raise CommError(CommError.BAD_DATA, "a connection says no name")
+        with names:
+            if connection.sfm_endpoint is not None:
+                raise CommError(CommError.BAD_DATA, "a connection says its name again")
+            _update_endpoint(manager, connection, {HandshakeKeys.ENDPOINT_NAME: name})
+
+    def close_connection(manager: Any, connection: Any) -> None:
+        with names:
+            known = manager.sfm_conns.get(connection.name)
+            _close_connection(manager, connection)
+            endpoint = known and known.sfm_endpoint
+            # Another connection may have taken the name since.
+            if endpoint and not endpoint.connections and endpoint in manager.sfm_endpoints.values():
+                del manager.sfm_endpoints[endpoint.endpoint.name]
+
+    ConnManager.get_dict_payload = staticmethod(get_dict_payload)
+    ConnManager.update_endpoint, ConnManager.close_connection = update_endpoint, close_connection

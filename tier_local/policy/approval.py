@@ -1,0 +1,118 @@
+"""Task approval at a hospital: the specs that its network offered, and the digests that it approved.
+
+Approvals live in the policy file, which the site's sandbox cannot write. Offered specs live in the state
+folder, so that approving one needs no file transfer. They are untrusted and permit nothing.
+"""
+
+import json
+import os
+import stat
+from collections.abc import Sequence
+from pathlib import Path
+
+from collegium.system.files import write_whole, written_whole
+from contracts.digests import is_digest
+from contracts.errors import InvalidTaskSpec
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from tier_local.errors import BadInput
+from tier_local.files import keep_newest, locked_folder, newest_first, read_edited, sync_folder
+from tier_local.policy.schema import MOST_POLICY_BYTES, Policy, read_policy
+
+OFFERS_FOLDER = "offered-tasks"
+MAX_OFFERS = 16
+
+
+def record_offer(state_folder: Path, spec: TaskSpec) -> None:
+    """Store a spec that the network sent, as the newest offer. Only the newest `MAX_OFFERS` are kept.
+
+    Raises:
+        InvalidTaskSpec: The spec's canonical form is too large.
+        OSError: The state folder cannot be written.
+    """
+    folder = state_folder / OFFERS_FOLDER
+    file = folder / f"{spec.digest}.json"
+    state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    folder.mkdir(mode=0o700, exist_ok=True)
+    with locked_folder(folder):
+        if file.exists():
+            file.touch()
+        else:
+            # Parsed again: the canonical form can be longer than what was sent, and must stay readable.
+            write_whole(file, TaskSpec.parse(spec.canonical_bytes()).canonical_bytes(), is_private=True)
+        keep_newest(file, MAX_OFFERS)
+
+
+def list_offers(state_folder: Path) -> list[TaskSpec]:
+    """Return the specs that the network offered, newest first.
+
+    Callers identify a spec by its own `digest`, never by the name of its file.
+
+    Raises:
+        BadInput: A stored spec is damaged.
+        OSError: The state folder cannot be read.
+    """
+    folder = state_folder / OFFERS_FOLDER
+    if not folder.exists():
+        return []
+    with locked_folder(folder):
+        return [_read_offer(file) for file in newest_first(folder)]
+
+
+def approve_task(policy_file: Path, digest: str) -> None:
+    """Add a spec digest to the policy's `tasks`. Does nothing if the policy permits the task already.
+
+    Raises:
+        Refused: The policy is missing, unsafe or invalid.
+        BadInput: The digest is malformed, or the policy cannot be written or is full.
+    """
+    if not is_digest(digest):
+        raise BadInput(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
+    with locked_folder(policy_file.parent):
+        policy = read_policy(policy_file)
+        if not policy.approves(digest):
+            _write_tasks(policy_file, policy, [*policy.tasks, digest])
+
+
+def revoke_task(policy_file: Path, digest: str) -> None:
+    """Remove a spec digest from the policy's `tasks`. Running work on the task stops at its next check.
+
+    Raises:
+        Refused: The policy is missing, unsafe or invalid.
+        BadInput: The task is not listed, or the policy cannot be written.
+    """
+    with locked_folder(policy_file.parent):
+        policy = read_policy(policy_file)
+        if policy.tasks == "any":
+            raise BadInput(
+                f'{policy_file} says "tasks": "any", so no single task can be revoked; '
+                'write "tasks": [] there, then approve the tasks that you want'
+            )
+        if digest not in policy.tasks:
+            raise BadInput(f"{digest} is not approved; `collegium hospital tasks` lists the approved tasks")
+        _write_tasks(policy_file, policy, [each for each in policy.tasks if each != digest])
+
+
+def _read_offer(file: Path) -> TaskSpec:
+    try:
+        return TaskSpec.parse(read_edited(file, "the offered task", MAX_SPEC_BYTES).encode())
+    except InvalidTaskSpec as error:
+        raise BadInput(f"the offered task {file} is damaged ({error}); delete that file") from error
+
+
+def _write_tasks(policy_file: Path, policy: Policy, tasks: Sequence[str]) -> None:
+    fields = policy.model_dump(mode="json", by_alias=True) | {"tasks": list(tasks)}
+    data = (json.dumps(fields, indent=2, ensure_ascii=False) + "\n").encode()
+    if len(data) > MOST_POLICY_BYTES:
+        raise BadInput(f"{policy_file} is full; revoke finished tasks with `collegium hospital revoke`")
+    remedy = "edit its list `tasks` as the user who owns it"
+    status = policy_file.stat()
+    # Replacing the file would hand a policy that root protects over to the site's user.
+    if status.st_uid != os.geteuid():
+        raise BadInput(f"{policy_file} belongs to another user; {remedy}")
+    try:
+        with written_whole(policy_file, is_private=True) as file:
+            os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
+            file.write(data)
+        sync_folder(policy_file.parent)
+    except OSError as error:
+        raise BadInput(f"cannot write {policy_file}: {error.strerror}; {remedy}") from error

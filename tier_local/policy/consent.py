@@ -1,0 +1,175 @@
+"""A hospital's own book of which records it worked with in which round, and of those that were withdrawn.
+
+It never leaves the hospital, and holds keyed hashes, not texts. A round has all records that its work could
+draw from, also where its steps drew only some. Preserved:
+
+* a use is on the disk before its answer leaves;
+* a use and a withdrawal are one transaction each: the withdrawal tells of the use, or the use is refused;
+* without the book's own key nothing is permitted, because no withdrawn record would be recognised.
+"""
+
+import hashlib
+import hmac
+import json
+import os
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import astuple, dataclass, replace
+from pathlib import Path
+
+from collegium.system.files import write_whole
+from tier_local.errors import Refused
+from tier_local.policy.schema import Use
+from tier_local.rules import Rule
+from tier_local.training.records import Message, Record
+
+BOOK_FILE = "records.sqlite"
+KEY_FILE = "records.key"
+_KEY_BYTES = 32
+_HASH_BYTES = 16
+_PATIENCE_S = 60.0
+_TABLES = """
+CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
+-- Most rounds have the same records, which are kept once.
+CREATE TABLE IF NOT EXISTS sets (digest BLOB PRIMARY KEY, hashes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS uses (
+    task_name TEXT, task_digest TEXT, round INTEGER, parent_digest TEXT, use TEXT, records BLOB,
+    time_unix_s INTEGER, UNIQUE (task_digest, round, parent_digest, use, records)
+);
+CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLOB NOT NULL);
+"""
+
+
+@dataclass(frozen=True)
+class Occasion:
+    """A round as a hospital knows it: ``round`` leaves aborted ones out, so the chain's may be higher."""
+
+    task_name: str
+    task_digest: str
+    round: int
+    parent_digest: str
+    use: Use
+
+
+@dataclass(frozen=True)
+class Finding:
+    """Those of the records that were asked about which went into a round."""
+
+    occasion: Occasion
+    hashes: frozenset[bytes]
+    time_unix_s: int
+
+
+class Book:
+    """The book within one transaction; see ``opened``."""
+
+    def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
+        self._database, self._key = database, key
+
+    def hashes(self, records: Iterable[Sequence[Message]]) -> set[bytes]:
+        """What the book knows records by."""
+        return set(map(self._hash, records))
+
+    def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
+        """The others, in their order."""
+        gone = self.withdrawn()
+        return [record for record in records if self._hash(record.messages) not in gone] if gone else records
+
+    def note(self, occasion: Occasion, records: Sequence[Record], now_unix_s: int) -> None:
+        """Write that these records went into a round. Raises Refused where one was withdrawn."""
+        hashes = self.hashes(record.messages for record in records)
+        if hashes & self.withdrawn():
+            raise Refused(Rule.CONSENT, "records were withdrawn while they were worked with")
+        joined = b"".join(sorted(hashes))
+        digest = hashlib.sha256(joined).digest()
+        self._database.execute("INSERT OR IGNORE INTO sets VALUES (?, ?)", (digest, joined))
+        row = (*astuple(occasion), digest, now_unix_s)
+        self._database.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+
+    def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
+        """Have these records left out from now on, for ever."""
+        rows = [(each, now_unix_s) for each in hashes]
+        self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
+
+    def findings(self, hashes: set[bytes]) -> list[Finding]:
+        """The rounds that any of these records went into, oldest first."""
+        among = {
+            digest: frozenset(hashes.intersection(_pieces(joined)))
+            for digest, joined in self._database.execute("SELECT digest, hashes FROM sets")
+        }
+        return [
+            Finding(Occasion(*occasion), among[digest], time_unix_s)
+            for *occasion, digest, time_unix_s in self._database.execute("SELECT * FROM uses ORDER BY rowid")
+            if among[digest]
+        ]
+
+    def withdrawn(self) -> set[bytes]:
+        """The hashes of all records that were withdrawn."""
+        return {each for (each,) in self._database.execute("SELECT hash FROM withdrawn")}
+
+    def vote_groups(self, min_records: int) -> list[list[bytes]]:
+        """Return the groups that were formed with this minimum size; see ``tier_local.policy.vote_groups``."""
+        rows = self._database.execute("SELECT hashes FROM vote_groups WHERE min_records = ?", (min_records,))
+        return [list(_pieces(joined)) for (joined,) in rows]
+
+    def add_vote_groups(self, min_records: int, groups: Iterable[Sequence[bytes]]) -> None:
+        """Store new groups of keyed hashes permanently."""
+        rows = [(min_records, b"".join(group)) for group in groups]
+        self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
+
+    def keyed_hash(self, content: bytes) -> bytes:
+        """Hash ``content`` with the book's secret key."""
+        return hmac.digest(self._key, content, "sha256")[:_HASH_BYTES]
+
+    def _hash(self, messages: Sequence[Message]) -> bytes:
+        # Without label and spacing: a record stays the same one when those are corrected.
+        words = json.dumps([(message.role, message.content.split()) for message in messages])
+        return self.keyed_hash(words.encode())
+
+
+def first_trainings(found: Iterable[Finding]) -> list[Finding]:
+    """For each task the first round that trained on any of the records, with all that the task trained on."""
+    first: dict[str, Finding] = {}
+    for each in found:
+        if each.occasion.use == "train":
+            known = first.get(each.occasion.task_digest, each)
+            first[each.occasion.task_digest] = replace(known, hashes=known.hashes | each.hashes)
+    return list(first.values())
+
+
+@contextmanager
+def opened(folder: Path) -> Iterator[Book]:
+    """The book in a state folder, made if it is not there; what the block wrote is on the disk at its end.
+
+    Raises:
+        Refused: it cannot be read or written, or its key is not there.
+    """
+    file = folder / BOOK_FILE
+    try:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.touch(mode=0o600)
+        with closing(sqlite3.connect(file, timeout=_PATIENCE_S, isolation_level=None)) as database:
+            database.executescript(f"PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {_TABLES}")
+            yield Book(database, _key(database, folder / KEY_FILE))
+            database.execute("COMMIT")
+    except (OSError, sqlite3.Error) as error:
+        raise Refused(Rule.CONSENT, f"{file}: {error}") from error
+
+
+def _pieces(joined: bytes) -> Iterator[bytes]:
+    return (joined[at : at + _HASH_BYTES] for at in range(0, len(joined), _HASH_BYTES))
+
+
+def _key(database: sqlite3.Connection, file: Path) -> bytes:
+    known = database.execute("SELECT fingerprint FROM key").fetchone()
+    if known is None and not file.exists():
+        write_whole(file, os.urandom(_KEY_BYTES), is_private=True)
+    key = file.read_bytes()
+    fingerprint = hashlib.sha256(key).digest()
+    if known is None:
+        database.execute("INSERT INTO key VALUES (?)", (fingerprint,))
+    elif known != (fingerprint,):
+        raise Refused(Rule.CONSENT, f"{file} is not the key of {BOOK_FILE}: take both from one backup")
+    return key

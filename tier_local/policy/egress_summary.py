@@ -1,0 +1,83 @@
+"""A hospital's egress log in short, for the hub. Pure.
+
+It tells of the log's rows, and nothing of records: no digest of what left, no recipient, no rule.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+
+from contracts.api.status import (
+    MOST_SUMMARY_TASKS,
+    DepartureKind,
+    Departures,
+    EgressSummary,
+    Privacy,
+    PrivacyBudget,
+    TaskEgress,
+)
+from contracts.digests import ZERO_DIGEST
+from tier_local.policy import budgets
+from tier_local.policy.egress import Departure, EgressRow
+from tier_local.policy.privacy import epsilon_of
+from tier_local.policy.schema import PrivacyFloor
+
+_KINDS: Mapping[str, DepartureKind] = {
+    "adapter": "update",
+    "figures": "figures",
+    "sums": "scores",
+    "refusal": "refusal",
+    "failure": "failure",
+}
+"""By a part's name in the log. Dry runs, and summaries themselves, are not counted."""
+
+
+def summary_of(rows: Sequence[EgressRow], floor: PrivacyFloor | None, now_unix_s: int) -> EgressSummary:
+    """The summary of a log, under a policy with this privacy floor."""
+    of_tasks: dict[str, list[Departure]] = {}
+    for row in reversed(rows):
+        if (
+            isinstance(row.entry, Departure)
+            and row.entry.task_digest != ZERO_DIGEST
+            and any(part.what in _KINDS for part in row.entry.parts)
+        ):
+            of_tasks.setdefault(row.entry.task_digest, []).append(row.entry)
+    # Those with updates stay longest: a server could else push them out with tasks that are refused.
+    kept = set(sorted(of_tasks, key=lambda task: not _updates(of_tasks[task]))[:MOST_SUMMARY_TASKS])
+    tasks = tuple(_task(digest, entries) for digest, entries in of_tasks.items() if digest in kept)
+    if floor is None:
+        return EgressSummary(tasks=tasks, budget=None)
+    spent = epsilon_of(budgets.mu_squared_of_year(rows, now_unix_s), floor.delta)
+    budget = PrivacyBudget(epsilon=spent, delta=floor.delta, most_epsilon=floor.most_epsilon_per_year)
+    return EgressSummary(tasks=tasks, budget=budget)
+
+
+def _task(digest: str, newest_first: Sequence[Departure]) -> TaskEgress:
+    departures = []
+    for what, kind in _KINDS.items():
+        left = [(entry, part) for entry in newest_first for part in entry.parts if part.what == what]
+        if left:
+            departures.append(
+                Departures(
+                    kind=kind,
+                    count=len(left),
+                    size_bytes=sum(part.size_bytes for _, part in left),
+                    last_unix_s=left[0][0].time_unix_s,
+                    with_noise=sum(kind == "update" and entry.release is not None for entry, _ in left),
+                )
+            )
+    return TaskEgress(spec_digest=digest, departures=tuple(departures), privacy=_privacy(newest_first))
+
+
+def _updates(entries: Sequence[Departure]) -> list[Departure]:
+    return [entry for entry in entries if any(part.what == "adapter" for part in entry.parts)]
+
+
+def _privacy(newest_first: Sequence[Departure]) -> Privacy | None:
+    """None where one update left without noise: no ε holds for them together then."""
+    updates = _updates(newest_first)
+    releases = [entry.release for entry in updates if entry.release is not None]
+    if not releases or len(releases) < len(updates):
+        return None
+    delta = releases[0].delta
+    epsilon = epsilon_of(math.fsum(release.mu_squared for release in releases), delta)
+    return Privacy(epsilon=epsilon, delta=delta) if math.isfinite(epsilon) else None

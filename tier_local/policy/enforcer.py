@@ -1,0 +1,559 @@
+"""Stands between a hospital's process and everybody else: asks the hospital's policy, and writes what leaves.
+
+The site's process calls it before records are opened, before training begins, while it goes on, and before
+anything leaves. It is installed code at the hospital; a job brings data, never this. Whatever it reads
+(policy, kill switch, log, clock) it reads at that moment.
+
+A site without a policy refuses everything, but for the simulator, where a whole network is one machine.
+"""
+
+import hashlib
+import os
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Protocol
+
+import rfc8785
+
+from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.api.status import EgressSummary
+from contracts.digests import ZERO_DIGEST, digest_text, sha256_digest
+from contracts.task import TaskSpec
+from tier_local.errors import BadInput, InnerRoundError, JobFailed, ModelMissing, Refused
+from tier_local.network import SiteName
+from tier_local.policy import budgets, consent, privacy, resources, stored_updates, vote_groups
+from tier_local.policy.egress import Departure, EgressLog, Part, Release, Work, locked
+from tier_local.policy.egress_summary import summary_of
+from tier_local.policy.schema import (
+    Policy,
+    PrivacyFloor,
+    Use,
+    Wish,
+    read_policy,
+    refusals,
+    require_not_stopped,
+)
+from tier_local.rules import Rule
+from tier_local.training.records import Record
+from tier_local.training.scoring import StratumSums
+
+CLOCK_TOLERANCE_S = 300
+"""So far the clock may go back: time servers correct it by seconds."""
+_SECONDS_BETWEEN_CHECKS = 1.0
+_LOG_FILE = "site.log"
+_WORK_FAILED = "the work failed at the hospital; its own log says how"
+
+
+@dataclass(frozen=True)
+class Errand:
+    """What a site's process was sent for, and where its hospital's own things lie."""
+
+    site: SiteName
+    use: Use
+    parent_digest: str
+    data_folder: Path
+    recipient: str
+    """To whom the answer goes."""
+    approved_policy_digest: str | None
+    """The policy that the network approved the task with, as far as the network says one."""
+    round_number: int = 1
+
+
+@dataclass(frozen=True)
+class Answer:
+    """What a hospital answers: an adapter and figures about its training, or sums of losses."""
+
+    adapter: Mapping[str, FloatArray] | None = None
+    figures: Mapping[str, float] = field(default_factory=dict)
+    sums: Mapping[str, StratumSums] = field(default_factory=dict)
+
+
+class Guard(Protocol):
+    """Every method but ``words_for`` raises Refused where the policy forbids to go on."""
+
+    def admit(self, spec: TaskSpec) -> None:
+        """Before anything of the hospital's is opened."""
+
+    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+        """The records that were not withdrawn."""
+
+    def count(self, records: int) -> None:
+        """With the records counted, when nothing is to be done with them yet."""
+
+    def log_dry_run(self) -> None:
+        """Write the egress row of a yes to a dry run."""
+
+    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        """Return the indices of the records to evaluate, and for each whether it is reported in the pool."""
+
+    def min_group_records(self) -> int:
+        """Return the minimum number of records that a count or a sum may describe."""
+
+    def withholds_figures(self) -> bool:
+        """Return whether the policy lets nothing about the records leave without noise."""
+
+    def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
+        """Which records may be trained on, by how many tokens the model would learn to say of each."""
+
+    def begin(self, records: int) -> None:
+        """With the records counted, before the work on them begins."""
+
+    def limit_gpu(self) -> None:
+        """Once torch is there, before it takes a GPU."""
+
+    def keep_going(self) -> None:
+        """Between steps."""
+
+    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+        """With the records that an answer was made of, before it is let out."""
+
+    def summary(self) -> EgressSummary | None:
+        """The egress log in short, if the policy shares it; it is in that log when this returns."""
+
+    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+        """What may leave in place of the answer; it is in the egress log when this returns."""
+
+    def words_for(self, error: InnerRoundError) -> InnerRoundError:
+        """What may be said of an error."""
+
+    def note(self, words: str) -> None:
+        """A line for the hospital's own log."""
+
+
+class OpenGuard:
+    """Permits everything and writes nothing."""
+
+    def admit(self, spec: TaskSpec) -> None:
+        pass
+
+    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+        return records
+
+    def count(self, records: int) -> None:
+        pass
+
+    def log_dry_run(self) -> None:
+        pass
+
+    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        return dict.fromkeys(range(len(records)), False)
+
+    def min_group_records(self) -> int:
+        return 1
+
+    def withholds_figures(self) -> bool:
+        return False
+
+    def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
+        return [True] * len(answer_tokens)
+
+    def begin(self, records: int) -> None:
+        pass
+
+    def limit_gpu(self) -> None:
+        pass
+
+    def keep_going(self) -> None:
+        pass
+
+    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+        pass
+
+    def summary(self) -> EgressSummary | None:
+        return None
+
+    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+        return answer
+
+    def words_for(self, error: InnerRoundError) -> InnerRoundError:
+        return error
+
+    def note(self, words: str) -> None:
+        pass
+
+
+class ClosedGuard(OpenGuard):
+    """Permits nothing: a deployed site without a policy."""
+
+    def admit(self, spec: TaskSpec) -> None:
+        raise Refused(Rule.POLICY_FILE, "this site was given no policy")
+
+    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+        raise Refused(Rule.POLICY_FILE, "this site was given no policy")
+
+    def words_for(self, error: InnerRoundError) -> InnerRoundError:
+        return error if isinstance(error, Refused) else without_words(error)
+
+
+class PolicyGuard:
+    """Enforces the policy in a file."""
+
+    def __init__(
+        self,
+        errand: Errand,
+        policy_file: Path,
+        state_folder: Path,
+        now_unix_s: Callable[[], float] = time.time,
+        *,
+        any_hour: bool = False,
+    ) -> None:
+        self._errand, self._policy_file, self._state_folder = errand, policy_file, state_folder
+        self._now_unix_s, self._any_hour = now_unix_s, any_hour
+        self._spec: TaskSpec | None = None
+        self._records = 0
+        self._withdrawn: set[bytes] = set()
+        self._has_read_records = False
+        self._next_check_s = 0.0
+
+    def admit(self, spec: TaskSpec) -> None:
+        self._spec = spec
+        policy = self._permitting_policy(spec)
+        with locked(self._state_folder) as log:
+            now_unix_s = self._time_after(log)
+            _require_reply_quota(policy, log, now_unix_s)
+            if self._errand.use == "train":
+                _require_steps(policy, spec, log, now_unix_s)
+                # A retry may resend bytes that are paid for; that shows when the parent is here.
+                if not budgets.may_repeat(log.rows, spec.digest, self._errand.parent_digest):
+                    self._release(policy.privacy, log, now_unix_s, is_paid=False)
+        resources.limit_memory(policy.resources)
+
+    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+        self._has_read_records = True
+        with consent.opened(self._state_folder) as book:
+            self._withdrawn = book.withdrawn()
+            return book.without_withdrawn(records)
+
+    def count(self, records: int) -> None:
+        self._has_read_records = True
+        spec = self._admitted()
+        _require_records(self._permitting_policy(spec), spec, self._errand.use == "train", records)
+
+    def log_dry_run(self) -> None:
+        policy = self._permitting_policy(self._admitted())
+        with locked(self._state_folder) as log:
+            now_unix_s = self._time_after(log)
+            _require_reply_quota(policy, log, now_unix_s)
+            log.append(self._departure(policy.digest, now_unix_s, (_json_part("dry_run", {}),), None))
+
+    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        min_records = self.min_group_records()
+        with consent.opened(self._state_folder) as book:
+            selected = vote_groups.select_records(book, records, self._admitted().data, min_records)
+        self.note(f"voting on {len(selected)} of {len(records)} records; the rest are in no complete group")
+        return selected
+
+    def min_group_records(self) -> int:
+        return self._permitting_policy(self._admitted()).min_group_records
+
+    def withholds_figures(self) -> bool:
+        return self._permitting_policy(self._admitted()).withholds_figures
+
+    def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
+        most = self._permitting_policy(self._admitted()).most_answer_tokens
+        return [most is None or tokens <= most for tokens in answer_tokens]
+
+    def begin(self, records: int) -> None:
+        spec = self._admitted()
+        policy = self._permitting_policy(spec)
+        self._records, self._has_read_records = records, True
+        _require_records(policy, spec, self._errand.use == "train", records)
+        if self._errand.use != "train":
+            return
+        with locked(self._state_folder) as log:
+            now_unix_s = self._time_after(log)
+            _require_steps(policy, spec, log, now_unix_s)
+            log.append(
+                Work(
+                    time_unix_s=now_unix_s,
+                    task_digest=spec.digest,
+                    parent_digest=self._errand.parent_digest,
+                    policy_digest=policy.digest,
+                    steps=spec.training.steps,
+                )
+            )
+
+    def limit_gpu(self) -> None:
+        resources.limit_gpu(read_policy(self._policy_file).resources)
+
+    def keep_going(self) -> None:
+        if time.monotonic() < self._next_check_s:
+            return
+        self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
+        self._permitting_policy(self._admitted())
+
+    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+        spec, errand = self._admitted(), self._errand
+        occasion = consent.Occasion(spec.name, spec.digest, round_number, errand.parent_digest, errand.use)
+        with consent.opened(self._state_folder) as book:
+            book.note(occasion, records, int(self._now_unix_s()))
+
+    def summary(self) -> EgressSummary | None:
+        policy = read_policy(self._policy_file)
+        if not policy.summary_may_leave:
+            return None
+        self._require_in_force(policy)
+        if not policy.approves(ZERO_DIGEST if self._spec is None else self._spec.digest):
+            raise Refused(Rule.TASKS, "a summary goes only with a reply about an approved task")
+        with locked(self._state_folder) as log:
+            now_unix_s = self._time_after(log)
+            summary = summary_of(log.rows, policy.privacy, now_unix_s)
+            part = _json_part("summary", summary.model_dump(mode="json"))
+            log.append(self._departure(policy.digest, now_unix_s, (part,), None))
+        return summary
+
+    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+        spec = self._admitted()
+        policy = self._permitting_policy(spec)
+        _require_records(policy, spec, self._errand.use == "train", self._records)
+        if any(sums.has_group_below(policy.min_group_records) for sums in answer.sums.values()):
+            raise Refused(Rule.LEAST_RECORDS, "min_group_records was raised during the vote")
+        if policy.withholds_figures:
+            answer = replace(answer, figures={})
+        with locked(self._state_folder) as log:
+            now_unix_s = self._time_after(log)
+            _require_reply_quota(policy, log, now_unix_s)
+            release = None
+            if policy.privacy is not None and answer.adapter is not None:
+                noised, release = self._noised(policy.privacy, parent, answer.adapter, log, now_unix_s)
+                answer = replace(answer, adapter=noised)
+            log.append(self._departure(policy.digest, now_unix_s, tuple(_parts(spec, answer)), release))
+        return answer
+
+    def words_for(self, error: InnerRoundError) -> InnerRoundError:
+        _note(self._state_folder, error.detail if isinstance(error, Refused) else str(error))
+        try:
+            policy = read_policy(self._policy_file)
+        except Refused:
+            policy = None
+        if isinstance(error, Refused):
+            said: InnerRoundError = error
+        elif self._has_read_records:
+            # One error for all causes: its class or its place in the code could depend on a record.
+            said = JobFailed(_WORK_FAILED)
+        else:
+            said = error if policy is not None and policy.logs_may_leave else without_words(error)
+        if isinstance(error, Refused) and error.rule is Rule.EGRESS_LOG:
+            # There is no log that could take a row; the sentence says just that.
+            return said
+        try:
+            with locked(self._state_folder) as log:
+                time_unix_s = max(int(self._now_unix_s()), log.newest_unix_s)
+                if self._has_read_records and policy is not None and _is_over_quota(policy, log, time_unix_s):
+                    # Jobs that ran at the same time used it up, so this job's outcome must not leave.
+                    said = Refused(Rule.REPLIES_PER_DAY, "the limit was reached during the work")
+                    self._has_read_records = False
+                body = {"exit_code": int(said.exit_code), "message": str(said)}
+                part = _json_part("refusal" if isinstance(said, Refused) else "failure", body)
+                policy_digest = ZERO_DIGEST if policy is None else policy.digest
+                log.append(self._departure(policy_digest, time_unix_s, (part,), None))
+        except Refused as refused:
+            _note(self._state_folder, refused.detail)
+            return refused
+        return said
+
+    def note(self, words: str) -> None:
+        _note(self._state_folder, words)
+
+    def _admitted(self) -> TaskSpec:
+        if self._spec is None:
+            raise Refused(Rule.TASKS, "no task was admitted")
+        return self._spec
+
+    def _permitting_policy(self, spec: TaskSpec) -> Policy:
+        """The policy as it is now, once nothing in its text forbids the work."""
+        policy = read_policy(self._policy_file)
+        self._require_in_force(policy)
+        approved = self._errand.approved_policy_digest
+        if approved is not None and approved != policy.digest:
+            raise Refused(Rule.APPROVED, f"the policy is {policy.digest}, the network approved {approved}")
+        wish = Wish.of(spec, self._errand.use, self._errand.data_folder)
+        for refusal in refusals(policy, wish, self._now_unix_s()):
+            if not (self._any_hour and refusal.rule is Rule.HOURS):
+                raise Refused(refusal.rule, refusal.detail)
+        return policy
+
+    def _require_in_force(self, policy: Policy) -> None:
+        require_not_stopped(self._policy_file, policy)
+        if policy.site != self._errand.site:
+            raise Refused(Rule.SITE, f"the policy is for {policy.site}, this is {self._errand.site}")
+
+    def _time_after(self, log: EgressLog) -> int:
+        now_unix_s = int(self._now_unix_s())
+        if now_unix_s < log.newest_unix_s - CLOCK_TOLERANCE_S:
+            raise Refused(
+                Rule.CLOCK, f"it is {now_unix_s}, and the egress log has a row of {log.newest_unix_s}"
+            )
+        return max(now_unix_s, log.newest_unix_s)
+
+    def _noised(
+        self, floor: PrivacyFloor, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
+    ) -> tuple[Tensors, Release | None]:
+        """Return this assignment's stored update, or else store one with fresh noise; and its cost."""
+        spec = self._admitted()
+        path = stored_updates.build_update_path(
+            self._state_folder,
+            spec=spec,
+            parent=parent,
+            parent_digest=self._errand.parent_digest,
+            round_number=self._errand.round_number,
+            floor=floor,
+            withdrawn=self._withdrawn,
+        )
+        if (stored := stored_updates.load_update(path, spec.manifest)) is not None:
+            # A process that was killed between storing and logging has not paid yet.
+            is_paid = budgets.has_left(log.rows, _parts(spec, Answer(adapter=stored))[0])
+            return stored, self._release(floor, log, now_unix_s, is_paid=is_paid)
+        release = self._release(floor, log, now_unix_s, is_paid=False)
+        noised = privacy.clipped_and_noised(parent, trained, floor)
+        stored_updates.store_update(path, spec.manifest, noised)
+        return noised, release
+
+    def _release(
+        self, floor: PrivacyFloor | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
+    ) -> Release | None:
+        """What the departure of an adapter costs; nothing for stored bytes that were charged before."""
+        if floor is None:
+            return None
+        cost = 0.0 if is_paid else privacy.mu_squared(floor)
+        total = budgets.mu_squared_of_year(log.rows, now_unix_s) + cost
+        epsilon = privacy.epsilon_of(total, floor.delta)
+        if epsilon > floor.most_epsilon_per_year and not is_paid:
+            raise Refused(
+                Rule.PRIVACY_BUDGET,
+                f"the year's ε would be {epsilon:.3f}, the policy permits {floor.most_epsilon_per_year}",
+            )
+        return Release(
+            clip_norm=floor.clip_norm,
+            noise_multiplier=floor.noise_multiplier,
+            mu_squared=cost,
+            delta=floor.delta,
+            epsilon_of_year=epsilon,
+        )
+
+    def _departure(
+        self, policy_digest: str, time_unix_s: int, parts: tuple[Part, ...], release: Release | None
+    ) -> Departure:
+        return Departure(
+            time_unix_s=time_unix_s,
+            task_digest=ZERO_DIGEST if self._spec is None else self._spec.digest,
+            parent_digest=self._errand.parent_digest,
+            policy_digest=policy_digest,
+            recipient=self._errand.recipient,
+            parts=parts,
+            release=release,
+            depends_on_records=self._has_read_records and parts[0].what != "summary",
+        )
+
+
+def guard_of(
+    errand: Errand, policy_file: Path | None, state_folder: Path | None, *, is_embedded: bool
+) -> Guard:
+    """The guard of a site's process; ``is_embedded``: the site is one of the simulator's."""
+    if policy_file is not None and state_folder is not None:
+        return PolicyGuard(errand, policy_file, state_folder)
+    return OpenGuard() if is_embedded else ClosedGuard()
+
+
+def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: int) -> None:
+    if not training and policy.least_records < policy.min_group_records:
+        # Without a complete group a vote reports no records. A refusal would stop the whole network's vote.
+        return
+    # One threshold and one rule for "none" and "a few": a task chooses which records are usable.
+    min_records = max(policy.least_records, policy.min_group_records)
+    if records < min_records:
+        raise Refused(
+            Rule.LEAST_RECORDS, f"there are {records} records to use, the policy wants {min_records}"
+        )
+    # Rounded like the count that is reported, so that probing the limit does not give the exact one.
+    records -= records % policy.min_group_records
+    most_epochs = policy.work.most_epochs_per_round
+    epochs = spec.training.steps * min(spec.training.batch_records, records) / records
+    if training and most_epochs is not None and epochs > most_epochs:
+        raise Refused(
+            Rule.EPOCHS_PER_ROUND, f"the task means {epochs:.2f} epochs, the policy permits {most_epochs}"
+        )
+
+
+def _is_over_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> bool:
+    limit = policy.max_replies_per_day
+    return limit is not None and budgets.count_replies_in_day(log.rows, now_unix_s) >= limit
+
+
+def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> None:
+    if _is_over_quota(policy, log, now_unix_s):
+        raise Refused(
+            Rule.REPLIES_PER_DAY,
+            f"{policy.max_replies_per_day} replies were sent in 24 hours; wait, or raise max_replies_per_day",
+        )
+
+
+def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: int) -> None:
+    steps, work = spec.training.steps, policy.work
+    of_day = budgets.steps_of_day(log.rows, now_unix_s) + steps
+    if work.most_steps_per_day is not None and of_day > work.most_steps_per_day:
+        raise Refused(
+            Rule.STEPS_PER_DAY,
+            f"24 hours would see {of_day} steps, the policy permits {work.most_steps_per_day}",
+        )
+    of_task = budgets.steps_of_task(log.rows, spec.digest) + steps
+    if work.most_steps_per_task is not None and of_task > work.most_steps_per_task:
+        raise Refused(
+            Rule.STEPS_PER_TASK,
+            f"the task would have {of_task} steps, the policy permits {work.most_steps_per_task}",
+        )
+
+
+def _parts(spec: TaskSpec, answer: Answer) -> list[Part]:
+    parts = []
+    if answer.adapter is not None:
+        # Piece by piece: with full fine-tuning this is as large as the model.
+        hashed = hashlib.sha256()
+        for piece in spec.manifest.pieces(answer.adapter):
+            hashed.update(piece)
+        size_bytes, digest = spec.manifest.file_bytes, digest_text(hashed.digest())
+        parts.append(Part(what="adapter", size_bytes=size_bytes, digest=digest))
+    if answer.figures:
+        parts.append(_json_part("figures", {name: repr(value) for name, value in answer.figures.items()}))
+    if answer.sums:
+        parts.append(_json_part("sums", {name: _plain(sums) for name, sums in answer.sums.items()}))
+    return parts
+
+
+def _plain(sums: StratumSums) -> dict[str, list[str]]:
+    # As text: canonical JSON knows no NaN, and no integer above 2^53.
+    return {
+        "loss_sums": [repr(float(value)) for value in sums.loss_sums],
+        "record_counts": [str(int(value)) for value in sums.record_counts],
+        "pooled": [repr(sums.pooled_loss_sum), str(sums.pooled_records)],
+    }
+
+
+def _json_part(what: Any, body: dict[str, Any]) -> Part:
+    data = rfc8785.dumps(body)
+    return Part(what=what, size_bytes=len(data), digest=sha256_digest(data))
+
+
+def without_words(error: InnerRoundError) -> InnerRoundError:
+    """What of an error may be said where nothing permits its words."""
+    if isinstance(error, ModelMissing):
+        return ModelMissing("the base model is missing; at the hospital run `collegium hospital fetch-model`")
+    if isinstance(error, BadInput):
+        return BadInput("the hospital's input is wrong; its own log says how")
+    return JobFailed(_WORK_FAILED)
+
+
+def _note(state_folder: Path, words: str) -> None:
+    """A line in the hospital's own log; that it cannot be written must not hide what it would say."""
+    try:
+        state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(
+            state_folder / _LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600
+        )
+    except OSError:
+        return
+    stamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    with os.fdopen(descriptor, "a") as file:
+        file.write(f"{stamp} {words}\n".replace("\n", " ").rstrip() + "\n")

@@ -1,0 +1,82 @@
+"""Noised updates that a site keeps, so that a retried assignment gets the same bytes and is charged once.
+
+An update is found by what was asked, never by what the records or the training gave. So whether two replies
+are equal tells the server only what it knows already, and whether the hospital withdrew records in between.
+Callers hold the egress log's lock.
+"""
+
+import hashlib
+import json
+from collections.abc import Collection
+from pathlib import Path
+
+from collegium.system.files import written_whole
+from contracts.adapter.manifest import FloatArray, Manifest, Tensors
+from contracts.errors import ContractViolation
+from contracts.task import TaskSpec
+from tier_local.errors import JobFailed
+from tier_local.files import keep_newest, mapped_copy, sync_folder
+from tier_local.policy.schema import PrivacyFloor
+
+UPDATES_FOLDER = "noised-updates"
+MAX_STORED_UPDATES = 4
+"""With full fine-tuning each is as large as the model. A retry of an older one is a new, charged release."""
+
+
+def build_update_path(
+    state_folder: Path,
+    *,
+    spec: TaskSpec,
+    parent: Tensors,
+    parent_digest: str,
+    round_number: int,
+    floor: PrivacyFloor,
+    withdrawn: Collection[bytes],
+) -> Path:
+    """Return where the noised update of an assignment is stored.
+
+    Args:
+        state_folder: The site's state folder.
+        spec: The task.
+        parent: The parent's values. With an outer optimizer, `parent_digest` is not their digest.
+        parent_digest: The digest that the server named, which seeds the batches.
+        round_number: The round, which sets the learning rate.
+        floor: The clipping and noise in force.
+        withdrawn: Hashes of all withdrawn records. An update from before a withdrawal is never sent again.
+    """
+    hashes = sorted(each.hex() for each in withdrawn)
+    fields = [spec.digest, parent_digest, round_number, floor.clip_norm, floor.noise_multiplier, hashes]
+    key = hashlib.sha256(json.dumps(fields).encode())
+    for piece in spec.manifest.pieces(parent):
+        key.update(piece)
+    return state_folder / UPDATES_FOLDER / f"{key.hexdigest()}.safetensors"
+
+
+def load_update(path: Path, manifest: Manifest) -> dict[str, FloatArray] | None:
+    """Return the stored update, memory-mapped, or None if there is none.
+
+    Raises:
+        JobFailed: The file is damaged.
+        OSError: The file cannot be read.
+    """
+    if not path.exists():
+        return None
+    try:
+        return manifest.decode(mapped_copy(path))
+    except ContractViolation as error:
+        raise JobFailed(f"the stored update {path} is damaged ({error}); delete that file") from error
+
+
+def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:
+    """Write an update durably, and delete all but the newest `MAX_STORED_UPDATES`.
+
+    Raises:
+        OSError: There is no room for it.
+    """
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    # Before the write, so that the bound holds wherever this process is killed.
+    keep_newest(path, MAX_STORED_UPDATES)
+    with written_whole(path, is_private=True) as file:
+        file.writelines(manifest.pieces(update))
+    sync_folder(path.parent)
+    sync_folder(path.parent.parent)

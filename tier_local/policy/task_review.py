@@ -1,0 +1,226 @@
+"""A task spec in plain language, with warnings about settings that expose single records.
+
+The thresholds are heuristics around known attacks, which recover text from an update that is close to one
+gradient (DAGER, arXiv:2405.15586). A task without warnings is not private: only noise gives a guarantee.
+"""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from contracts.sanitize import printable
+from contracts.task import TaskSpec
+from contracts.task.adapter import FullFineTuning, Ia3, Lora
+from contracts.task.data import ChatData, ChoicesData, strata_of
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.policy.schema import Policy
+
+MIN_STEPS = 10
+MIN_BATCH_SIZE = 8
+MIN_EXAMPLES_PER_UPDATE = 100
+MIN_MAX_TOKENS = 32
+MAX_RANK = 64
+MAX_VIRTUAL_TOKENS = 128
+CLIP_NORM_RANGE = (0.01, 100.0)
+LEARNING_RATE_RANGE = (1e-6, 0.05)
+LORA_SCALE_RANGE = (0.1, 32.0)
+_MAX_QUOTED_CHARS = 300
+_MAX_LISTED_NAMES = 30
+
+
+@dataclass(frozen=True)
+class Risk:
+    """A warning for the person who approves a task, with a stable code for scripts."""
+
+    code: str
+    message: str
+
+
+def describe_task(spec: TaskSpec) -> list[str]:
+    """Return lines that say what a task does with a hospital's records, safe to print on a terminal."""
+    data, training, model = spec.data, spec.training, spec.base_model
+    values = sum(math.prod(tensor.shape) for tensor in spec.manifest.tensors)
+    rows = [("Task", spec.name), ("Digest", spec.digest)]
+    if spec.purpose is not None:
+        rows.append(("Purpose", f"{_quote(spec.purpose)} (the author's claim)"))
+    rows += [
+        ("Base model", f"{model.source} in {model.precision}, digest {model.digest}"),
+        ("Trains", _describe_adapter(spec)),
+    ]
+    if isinstance(data, ChoicesData):
+        rows.append(("Learns", f"to choose one of {len(data.labels)} labels: {_quote_all(data.labels)}"))
+        rows.append(("Prompt", _quote(data.prompt)))
+        if data.shown:
+            rows.append(("Label words", _quote_all(data.answers)))
+    else:
+        rows.append(("Learns", "to write the responses in your records"))
+    if data.system is not None:
+        rows.append(("System text", _quote(data.system)))
+    too_long = "left out" if data.too_long == "skip" else "truncated"
+    schedule = training.schedule
+    rows += [
+        ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}"),
+        ("Each round", f"{training.steps} steps of {training.batch_records} records, by {training.trainer}"),
+        (
+            "Optimizer",
+            f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
+            f"steps), weight decay {training.weight_decay:g}, gradients clipped to "
+            f"{training.gradient_clip_norm:g}",
+        ),
+        (
+            "Sends",
+            f"to your network's server: an update of {values:,} numbers after training, and for each vote "
+            f"your held-out losses, summed in up to {len(strata_of(data))} strata and a pool",
+        ),
+    ]
+    return [printable(f"{label + ':':<13}{text}") for label, text in rows]
+
+
+def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
+    """Return the settings of a task, and of the policy it would run under, that expose single records."""
+    return [*_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), *_policy_risks(policy)]
+
+
+def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
+    training = spec.training
+    steps, batch_size, rate = training.steps, training.batch_records, training.learning_rate
+    if steps < MIN_STEPS:
+        yield Risk(
+            "few_steps",
+            f"An update has only {steps} step(s). Records can be read word for word from so few gradients.",
+        )
+    if batch_size < MIN_BATCH_SIZE or steps * batch_size < MIN_EXAMPLES_PER_UPDATE:
+        yield Risk(
+            "few_examples",
+            f"A step mixes only {batch_size} record(s), and an update at most {steps * batch_size}. "
+            "Each of them stands out.",
+        )
+    if not CLIP_NORM_RANGE[0] <= training.gradient_clip_norm <= CLIP_NORM_RANGE[1]:
+        yield Risk(
+            "extreme_clipping",
+            f"Gradients are clipped to {training.gradient_clip_norm:g}; 1 is usual. A tiny value lets the "
+            "server turn an update back into gradients, and a huge one lets one record dominate.",
+        )
+    # The server picks the round number, so it can stay in the first round, where warm-up keeps the rate low.
+    first_round_rate = rate * min(1.0, steps / max(1, training.schedule.warmup_steps))
+    if first_round_rate < LEARNING_RATE_RANGE[0] or rate > LEARNING_RATE_RANGE[1]:
+        yield Risk(
+            "extreme_learning_rate",
+            f"The learning rate is {rate:g}, and reaches {first_round_rate:g} in the first round. A tiny "
+            "rate makes an update a sum of gradients at one point, and a huge one lets one step dominate.",
+        )
+    if rate * training.weight_decay * steps >= 1:
+        yield Risk(
+            "extreme_weight_decay",
+            "Weight decay erases the earlier steps of a round, so an update shows mostly its last records.",
+        )
+    if training.trainer != BUILTIN_TRAINER:
+        yield Risk(
+            "custom_trainer",
+            f"The trainer {training.trainer} is not Collegium's. It sees your records and may ignore "
+            "the settings above.",
+        )
+
+
+def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
+    adapter = spec.adapter
+    if isinstance(adapter, FullFineTuning):
+        yield Risk(
+            "full_fine_tuning", "All weights are trained. An update shows which words are in your records."
+        )
+        return
+    if isinstance(adapter, Lora):
+        narrowest = min(max(tensor.shape) for tensor in spec.manifest.tensors)
+        if adapter.rank > MAX_RANK or 2 * adapter.rank > narrowest:
+            yield Risk(
+                "extreme_rank",
+                f"The rank is {adapter.rank}; 8 to 32 is usual. So wide an update can hold each token of "
+                "a batch separately.",
+            )
+        scale = adapter.alpha / (math.sqrt(adapter.rank) if adapter.method == "rslora" else adapter.rank)
+        if not LORA_SCALE_RANGE[0] <= scale <= LORA_SCALE_RANGE[1]:
+            yield Risk(
+                "extreme_alpha",
+                f"Alpha scales the adapter by {scale:g}; 1 to 4 is usual. That acts like an extreme "
+                "learning rate or extreme clipping.",
+            )
+        names = [tensor.name for tensor in spec.manifest.tensors]
+        if any(part in name for name in names for part in ("embed", "lm_head")):
+            yield Risk(
+                "vocabulary_layers",
+                "A layer with one row for each token is trained. An update shows which words are in "
+                "your records.",
+            )
+    elif not isinstance(adapter, Ia3):
+        if adapter.virtual_tokens > MAX_VIRTUAL_TOKENS:
+            yield Risk(
+                "many_virtual_tokens",
+                f"{adapter.virtual_tokens} virtual tokens give an update room for single records.",
+            )
+        return
+    if adapter.blocks != "all" and set(adapter.blocks) <= {0, 1}:
+        yield Risk(
+            "input_blocks_only",
+            "Only the first blocks are trained. Their inputs are almost the words of your records.",
+        )
+
+
+def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
+    data = spec.data
+    if data.max_tokens < MIN_MAX_TOKENS:
+        yield Risk(
+            "short_records",
+            f"Only {data.max_tokens} tokens of a record fit. That can single out a few short records.",
+        )
+    if isinstance(data, ChatData):
+        yield Risk(
+            "free_text",
+            "The model learns free text. Whoever gets the model may make it repeat responses from your "
+            "records; `most_answer_tokens` in the policy limits their length.",
+        )
+
+
+def _policy_risks(policy: Policy) -> Iterator[Risk]:
+    if policy.privacy is not None:
+        return
+    yield Risk(
+        "no_noise",
+        "Your policy adds no noise. Your network's server chooses the adapter that each round starts from, "
+        "and a dishonest one can learn about single records under any task. Set `privacy` to prevent that.",
+    )
+    if policy.work.most_steps_per_task is None:
+        yield Risk(
+            "unlimited_steps",
+            "Your policy does not limit the total steps of a task, so the server can repeat rounds and "
+            "compare the updates. Set `work.most_steps_per_task`.",
+        )
+
+
+def _describe_adapter(spec: TaskSpec) -> str:
+    adapter = spec.adapter
+    if isinstance(adapter, FullFineTuning):
+        return "all weights of the model"
+    if not isinstance(adapter, Lora | Ia3):
+        return f"{adapter.method} with {adapter.virtual_tokens} virtual tokens"
+    blocks = "all blocks" if adapter.blocks == "all" else f"blocks {_join(list(map(str, adapter.blocks)))}"
+    if isinstance(adapter, Ia3):
+        return f"an ia3 adapter in {blocks}"
+    modules = "all linear layers" if adapter.modules == "all_linear" else _join(list(adapter.modules))
+    size = f"rank {adapter.rank}, alpha {adapter.alpha:g}"
+    return f"a {adapter.method} adapter of {size}, on {modules} in {blocks}"
+
+
+def _quote(text: str, max_chars: int = _MAX_QUOTED_CHARS) -> str:
+    """Quote the author's text, so that it cannot pass for ours or push the rest off the screen."""
+    hidden = len(text) - max_chars
+    quoted = '"' + " ".join(printable(text[:max_chars]).replace('"', "'").split()) + '"'
+    return quoted if hidden <= 0 else f"{quoted} and {hidden} more characters"
+
+
+def _quote_all(texts: tuple[str, ...]) -> str:
+    return _join([_quote(text, max_chars=40) for text in texts])
+
+
+def _join(names: list[str]) -> str:
+    hidden = len(names) - _MAX_LISTED_NAMES
+    return ", ".join(names[:_MAX_LISTED_NAMES]) + (f" and {hidden} more" if hidden > 0 else "")

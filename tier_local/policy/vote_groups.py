@@ -1,0 +1,77 @@
+"""Secret, permanent groups of held-out records: the smallest unit that a vote describes (ADR 0069).
+
+A minimum size for each reported sum is not enough: two votes on sets that differ by one record reveal that
+record's losses. So each record joins one group once, and a vote uses complete groups only. Every sum, and
+every difference of sums from any two votes on the same adapter, is then made of whole groups.
+
+* A record that is withdrawn, deleted, edited or unusable for the task takes its group out of the vote.
+* The other members are never regrouped: old group minus new group would be the missing record.
+* New records wait until there are enough of them for a group.
+
+The groups are stored in the hospital's record book (``consent``), as keyed hashes.
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.policy.consent import Book
+from tier_local.training.records import Record
+
+
+def select_records(
+    book: Book, records: Sequence[Record], data: ChatData | ChoicesData, min_records: int
+) -> dict[int, bool]:
+    """Choose the records of a vote, and store the groups that new records form.
+
+    Args:
+        book: The hospital's record book, within a transaction.
+        records: The held-out records that fit the task and were not withdrawn.
+        data: The task's description of its records.
+        min_records: Minimum group size. With 1 there is nothing to hide, and all records are used.
+
+    Returns:
+        For each record to evaluate, by its index in ``records``: whether it is reported in the pool instead
+        of its stratum. Of identical records only the first is used.
+    """
+    if min_records == 1:
+        return dict.fromkeys(range(len(records)), False)
+    indices: dict[bytes, int] = {}
+    for index, record in enumerate(records):
+        indices.setdefault(book.keyed_hash(_content(record, data)), index)
+    strata = {member: records[index].stratum for member, index in indices.items()}
+    groups = book.vote_groups(min_records)
+    grouped = {member for group in groups for member in group}
+    new_groups = _form_groups({each: strata[each] for each in strata.keys() - grouped}, min_records)
+    book.add_vote_groups(min_records, new_groups)
+    selected: dict[int, bool] = {}
+    for group in (*groups, *new_groups):
+        if all(member in indices for member in group):
+            is_mixed = len({strata[member] for member in group}) > 1
+            selected |= {indices[member]: is_mixed for member in group}
+    return dict(sorted(selected.items()))
+
+
+def _content(record: Record, data: ChatData | ChoicesData) -> bytes:
+    """Serialize all that the record's loss depends on, so that any correction makes it another record."""
+    label = data.labels[record.stratum] if isinstance(data, ChoicesData) else None
+    return json.dumps([label, [(message.role, message.content) for message in record.messages]]).encode()
+
+
+def _form_groups(strata: Mapping[bytes, int], min_records: int) -> list[list[bytes]]:
+    """Group records within their strata, and pool the strata that are too small."""
+    by_stratum: defaultdict[int, list[bytes]] = defaultdict(list)
+    # The order of keyed hashes is secret, unlike the order of the file.
+    for member in sorted(strata):
+        by_stratum[strata[member]].append(member)
+    groups = [group for members in by_stratum.values() for group in _split(members, min_records)]
+    pool = sorted(each for members in by_stratum.values() if len(members) < min_records for each in members)
+    # A pool that is too small waits. Filling it from a large stratum would reveal a rare label.
+    return groups + _split(pool, min_records)
+
+
+def _split(members: list[bytes], min_records: int) -> list[list[bytes]]:
+    """Split into as many groups of at least ``min_records`` as possible; none if there are too few."""
+    count = len(members) // min_records
+    return [members[start::count] for start in range(count)]

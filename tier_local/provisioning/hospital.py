@@ -1,0 +1,212 @@
+"""A hospital's machine: its settings, its key and first policy, and the kit from its network's answer."""
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Self
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
+
+from collegium.system.files import write_whole
+from collegium.system.settings_file import InvalidSettings, commented, read_settings
+from contracts.sanitize import first_fault
+from contracts.task.base_model import BaseModelSpec
+from tier_local.errors import BadInput
+from tier_local.files import make_output_folder
+from tier_local.job.exchange import SiteFile
+from tier_local.network import SiteName
+from tier_local.provisioning import provision
+from tier_local.provisioning.kit import Kit, Role
+from tier_local.training import model_cache
+
+SETTINGS_FILE = "hospital.toml"
+_HEAD = """\
+# The settings of this hospital's site; `collegium hospital doctor` tries them.
+# Paths start at this file's folder. Start the site again after a change.
+
+"""
+
+
+class Hospital(BaseModel):
+    """``hospital.toml``."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
+
+    name: SiteName
+    """The hospital's name in its network. It stands in its certificate, so it cannot be changed later."""
+    network: Annotated[str, Field(min_length=1, max_length=100)]
+    """The network's name."""
+    authority: Annotated[str, Field(pattern=r"^(?i:SHA256:)?([0-9A-Fa-f]{2}:?){32}$")]
+    """The fingerprint of the network's authority, as the network told it by telephone. An answer of any other
+    authority is refused."""
+    data_folder: Path
+    """The records: train.jsonl to learn from, heldout.jsonl to vote with. The policy must name it."""
+    model_cache: Path = Path("models")
+    """The folder of base models. The site only reads it."""
+    policy_file: Path = Path("policy/policy.json")
+    """What this hospital permits. Keep it in a folder of its own."""
+    state_folder: Path = Path("state")
+    """Where the log of all that left the hospital is kept."""
+    kit: Path = Path("kit")
+    """The folder with the hospital's key and certificate."""
+    threads: Annotated[int, Field(ge=1, le=256)] = 1
+    """Threads to compute with."""
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """The settings in a file, with absolute paths. Raises BadInput."""
+        try:
+            return read_settings(cls, path)
+        except InvalidSettings as error:
+            raise BadInput(str(error)) from error
+
+    @property
+    def request_file(self) -> Path:
+        """What goes to the network; it holds no secret."""
+        return self.kit / provision.REQUEST_FOLDER / f"{self.name}.request.zip"
+
+    @property
+    def has_kit(self) -> bool:
+        """Whether the network's answer has been taken."""
+        return (self.kit / "startup").exists()
+
+    def answer_file(self, settings_file: Path) -> Path:
+        """Where the network's answer is looked for."""
+        return settings_file.with_name(self.name + provision.ANSWER_SUFFIX)
+
+    def site_file(self) -> SiteFile:
+        """What the site's processes work with."""
+        workspace = Kit(self.kit.resolve(), Role.SITE, self.name).workspace
+        return SiteFile(
+            site=self.name,
+            data_folder=self.data_folder.resolve(),
+            model_cache=self.model_cache.resolve(),
+            threads=self.threads,
+            progress_file=workspace / "progress.json",
+            process_file=workspace / "process",
+            recipient=f"the server of {self.network}",
+            # Not resolved: a link in the policy's place is to be seen, and refused, by who reads it.
+            policy_file=self.policy_file.absolute(),
+            state_folder=self.state_folder.absolute(),
+        )
+
+
+def first_policy(site: str, data_folder: Path) -> dict[str, object]:
+    """Return the default policy: no task is approved, and no error's words leave. ``docs/policy.md``."""
+    return {
+        "schema": "collegium.policy/1",
+        "site": site,
+        "tasks": [],
+        "base_models": "any",
+        "precisions": "any",
+        "trainers": ["builtin"],
+        "most_answer_tokens": None,
+        "data_sets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate"]}],
+        "work": {
+            "most_steps_per_round": 10_000,
+            "most_epochs_per_round": None,
+            "most_steps_per_day": None,
+            "most_steps_per_task": None,
+        },
+        "resources": {"most_memory_bytes": None, "gpu_memory_share": 1.0},
+        "hours": None,
+        "least_records": 1,
+        "min_group_records": 5,
+        "max_replies_per_day": 500,
+        "privacy": None,
+        "logs_may_leave": False,
+        "summary_may_leave": False,
+        "kill_switch_file": "STOP",
+    }
+
+
+def write_policy(file: Path, policy: dict[str, object]) -> None:
+    """Where others can write a policy, or beside it, it counts as none; whatever the user's umask is."""
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_whole(file, (json.dumps(policy, indent=2, ensure_ascii=False) + "\n").encode(), is_private=True)
+
+
+def settings_text(values: Mapping[str, object]) -> str:
+    """A ``hospital.toml`` with these values; None is left out. Raises BadInput where one is wrong."""
+    provision.check_site_name(str(values["name"]))
+    try:
+        Hospital.model_validate({name: value for name, value in values.items() if value is not None})
+    except ValidationError as error:
+        raise BadInput(first_fault(error)) from None
+    return _HEAD + commented(Hospital, values)
+
+
+def make_hospital(settings_file: Path, text: str | None) -> Hospital:
+    """Make what is missing of settings, folders, policy, key and request. Raises BadInput, OSError."""
+    if text is not None:
+        write_whole(settings_file, text.encode(), is_private=True)
+    hospital = Hospital.read(settings_file)
+    hospital.kit.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_output_folder(hospital.model_cache)
+    hospital.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not hospital.policy_file.exists():
+        write_policy(hospital.policy_file, first_policy(hospital.name, hospital.data_folder))
+    if not hospital.has_kit and not hospital.request_file.exists():
+        new_request(hospital)
+    return hospital
+
+
+def new_request(hospital: Hospital) -> None:
+    """A new key and its request; a kit keeps its old key until it is answered. Raises BadInput."""
+    provision.request(hospital.request_file.parent, hospital.network, hospital.name, Role.SITE)
+
+
+def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
+    """The kit, made or renewed by an answer that has come, and as the settings are now.
+
+    Raises:
+        BadInput: there is neither kit nor answer, the answer is not this hospital's, or a folder is missing.
+    """
+    answer = hospital.answer_file(settings_file)
+    if answer.exists():
+        try:
+            provision.install(hospital.request_file.parent, answer, hospital.authority, hospital.kit)
+        except BadInput as error:
+            raise BadInput(
+                f"{answer} is not the answer of the authority in {settings_file} to {hospital.request_file}; "
+                f"remove it, and ask the network for another ({error})"
+            ) from error
+        answer.unlink()
+    if not hospital.has_kit:
+        raise BadInput(without_answer(hospital, settings_file))
+    kit = Kit.at(hospital.kit)
+    if kit.name != hospital.name:
+        raise BadInput(f"{settings_file} names {hospital.name}, and {kit.folder} is the kit of {kit.name}")
+    for folder in (hospital.data_folder, hospital.model_cache):
+        # The site can never read a folder that is not there when it starts.
+        if not os.access(folder, os.R_OK | os.X_OK):
+            raise BadInput(
+                f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
+                "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
+            )
+    ends_unix_s = int(kit.certificate().valid_until.timestamp())
+    kit.set_up_site(hospital.site_file().model_copy(update={"certificate_ends_unix_s": ends_unix_s}))
+    return kit
+
+
+def fetch_base_model(hospital: Hospital, wanted: BaseModelSpec, at: Path | None) -> Path:
+    """Take a task's base model into the cache, unless it is there; its folder. Raises BadInput."""
+    if not model_cache.folder_of(wanted.digest, hospital.model_cache).is_dir():
+        if (wanted.source.kind == "folder") != (at is not None):
+            how = "get that folder from the task's author, and name it with" if at is None else "leave out"
+            raise BadInput(f"the task's base model is {wanted.source}: {how} --at")
+        if (found := model_cache.add(wanted.source, hospital.model_cache, at)) != wanted.digest:
+            raise BadInput(
+                f"that is another model ({found}) than the task's ({wanted.digest}): remove "
+                f"{model_cache.folder_of(found, hospital.model_cache)}, and ask the task's author"
+            )
+    return model_cache.find(wanted, hospital.model_cache)
+
+
+def without_answer(hospital: Hospital, settings_file: Path) -> str:
+    """What to do while the network has not answered."""
+    return (
+        f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "
+        f"and put its answer at {hospital.answer_file(settings_file)}"
+    )

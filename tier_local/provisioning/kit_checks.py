@@ -1,0 +1,78 @@
+"""Whether a kit can take part in its federation: its certificates, and the way to the server."""
+
+import socket
+import ssl
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from collegium.system.checks import Check, failed, note, ok, validity_check
+from tier_local.errors import BadInput
+from tier_local.provisioning.kit import RENEWAL, Certificate, Kit, Role
+
+_CONNECT_SECONDS = 10.0
+
+
+def certificate_check(kit: Kit, now: datetime) -> Check:
+    """Whether the kit's certificate fits its key and is valid, and its authority's too."""
+    name, renewal = "certificate", RENEWAL[kit.role]
+    try:
+        own, authority = kit.certificate(), Certificate.read(kit.root_certificate_file)
+        if not own.matches(kit.key_file):
+            return failed(name, f"it is not that of the key {kit.key_file}: {renewal}")
+    except BadInput as error:
+        return failed(name, str(error))
+    of_authority = validity_check(
+        "certificate of the network's authority",
+        *(authority.valid_from, authority.valid_until, now),
+        "the network needs a new authority, and every hospital a new certificate",
+    )
+    found = validity_check(name, own.valid_from, own.valid_until, now, renewal)
+    return of_authority if found.state == "ok" and of_authority.state != "ok" else found
+
+
+def server_validity(kit: Kit) -> tuple[datetime, datetime]:
+    """From when until when the certificate is valid that the server shows. Raises OSError.
+
+    Connects as NVFlare does: TLS with both certificates, each signed by the network's authority.
+    """
+    host, port = kit.server_address()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(kit.root_certificate_file)
+    context.load_cert_chain(kit.certificate_file, kit.key_file)
+    with (
+        socket.create_connection((host, port), _CONNECT_SECONDS) as plain,
+        context.wrap_socket(plain, server_hostname=host) as connection,
+    ):
+        shown = connection.getpeercert() or {}
+    begins, ends = (
+        datetime.fromtimestamp(ssl.cert_time_to_seconds(str(shown[end])), UTC)
+        for end in ("notBefore", "notAfter")
+    )
+    return begins, ends
+
+
+def server_checks(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
+    """Whether the server answers, and with a certificate of the network's that is valid."""
+    host, port = kit.server_address()
+    try:
+        begins, ends = server_validity(kit)
+    except socket.gaierror as error:
+        yield failed(
+            "server", f"the name {host} is not known here ({error.strerror}): add it to DNS or /etc/hosts"
+        )
+    except ssl.SSLError as error:
+        yield failed(
+            "server",
+            f"TLS with {host}:{port} fails ({getattr(error, 'verify_message', None) or error.reason}): "
+            "see that no other program has the port, that both clocks are right, and that "
+            "`collegium node renew` was run in time",
+        )
+    except OSError as error:
+        yield (failed if must_run else note)(
+            "server",
+            f"nothing answers at {host}:{port} ({error.strerror or error}): start the network's node, "
+            "and let this port through the firewalls",
+        )
+    else:
+        yield ok("server", f"it answers at {host}:{port}, and its certificate is the network's")
+        yield validity_check("certificate of the server", begins, ends, now, RENEWAL[Role.SERVER])

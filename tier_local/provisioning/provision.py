@@ -1,0 +1,325 @@
+"""Provisioning of a network's federation, distributed: every participant makes its own key.
+
+The network's coordinator holds the authority (``create_authority``). A participant makes a key and a request
+(``request``), which the coordinator approves (``approve``); with the answer the participant makes its kit
+(``install``). Only requests and answers travel. At both borders a fingerprint is compared that came by
+another way, over the telephone say: the requester's key at the coordinator, the authority's certificate at
+the participant.
+
+All of it is NVFlare's own (``nvflare cert`` and ``nvflare package``), run as commands.
+"""
+
+import json
+import re
+import shutil
+import zipfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from tier_local.errors import BadInput
+from tier_local.files import make_output_folder
+from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
+from tier_local.provisioning import nvflare_commands
+from tier_local.provisioning.kit import MARK_OF_A_NODE, Kit, Role
+
+CERTIFICATE_DAYS = 360
+REQUEST_FOLDER = "request"
+"""Where in a kit lies what its certificate was asked for with."""
+ANSWER_SUFFIX = ".signed.zip"
+ANSWER_FILE = "answer" + ANSWER_SUFFIX
+AUTHORITY_DAYS = 3650
+
+_PROFILE_FILE = "project_profile.yaml"
+_AUTHORITY_FILE = "ca.json"
+_REQUEST_FILE = "request.json"
+_KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
+_ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
+_MOST_REQUEST_BYTES = 1 << 20
+
+
+@dataclass(frozen=True)
+class Authority:
+    """Who vouches for the participants of one network: a folder that only the coordinator has."""
+
+    folder: Path
+    fingerprint: str
+    """SHA-256 of its certificate; participants compare it when they install their kits."""
+
+
+class Request(BaseModel):
+    """What a request says about who made it."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    project: str
+    name: str
+    kind: str
+    public_key_sha256: str
+
+    @property
+    def role(self) -> Role:
+        """What the requester wants to be."""
+        return _ROLE[self.kind]
+
+
+def create_authority(folder: Path, network: str, server_host: str, server_port: int) -> Authority:
+    """Make the authority of a network whose server will listen at this address.
+
+    Raises:
+        BadInput: there is one already, or NVFlare does not take a name or the address.
+    """
+    if folder.exists():
+        raise BadInput(f"{folder} holds an authority already")
+    profile = {
+        "name": _plain(network),
+        "scheme": "tcp",
+        "connection_security": "mtls",
+        "server": {"host": server_host, "fed_learn_port": server_port, "admin_port": server_port},
+    }
+    with _beside(folder) as made:
+        (made / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
+        _nvflare(
+            made,
+            *("cert", "init", "--profile", str(made / _PROFILE_FILE), "-o", str(made)),
+            *("--valid-days", str(AUTHORITY_DAYS)),
+        )
+        made.rename(folder)
+    return Authority(folder, authority_fingerprint(folder))
+
+
+def server_of(authority: Path) -> tuple[str, int]:
+    """Host and port of the server of this authority's network. Raises BadInput where there is none."""
+    try:
+        server = json.loads((authority / _PROFILE_FILE).read_bytes())["server"]
+        return server["host"], server["fed_learn_port"]
+    except (OSError, ValueError, KeyError) as error:
+        raise _no_authority(authority) from error
+
+
+def authority_fingerprint(authority: Path) -> str:
+    """The fingerprint of the authority in this folder.
+
+    Raises:
+        BadInput: there is none.
+    """
+    try:
+        return str(json.loads((authority / _AUTHORITY_FILE).read_bytes())["rootCA_fingerprint"])
+    except (OSError, ValueError, KeyError) as error:
+        raise _no_authority(authority) from error
+
+
+def request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
+    """Make a key and a request in ``folder``; the key stays there. Returns the request's file.
+
+    The server's name is the host name under which the sites reach it. A request that lies there already
+    is made anew, with a new key: this is how a certificate is renewed.
+
+    Raises:
+        BadInput: one of the names is not taken.
+    """
+    if role is Role.SITE:
+        check_site_name(name)
+    network = _plain(network)
+    participant: dict[str, Any] = {"name": name, "org": network, "type": _KIND[role]}
+    if role is Role.ADMIN:
+        participant["role"] = "lead"
+    if role is Role.SERVER:
+        participant |= {"fed_learn_port": server_port, "admin_port": server_port}
+    with _beside(folder) as made:
+        described = made / "participant.yaml"
+        described.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
+        said = _nvflare(
+            made, "cert", "request", "--participant", str(described), "--out", str(made), "--force"
+        )
+        shutil.rmtree(folder, ignore_errors=True)
+        made.rename(folder)
+    return folder / Path(said["request_zip"]).name
+
+
+def read_request(request_file: Path) -> Request:
+    """What a request says.
+
+    Raises:
+        BadInput: it is none.
+    """
+    try:
+        with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
+            return Request.model_validate_json(file.read(_MOST_REQUEST_BYTES))
+    except (OSError, KeyError, zipfile.BadZipFile, ValidationError) as error:
+        raise BadInput(f"{request_file} is no file that `collegium hospital init` made") from error
+
+
+def approve(
+    authority: Path,
+    request_file: Path,
+    name: str,
+    key_fingerprint: str,
+    answer_file: Path,
+    days: int = CERTIFICATE_DAYS,
+) -> Path:
+    """Sign the request of the participant with this name, whose key has the fingerprint that it told.
+
+    Returns the answer's file.
+
+    Raises:
+        BadInput: the request is for another name, or to be what only another may be; the key is another one;
+            or NVFlare refuses the request.
+    """
+    if not answer_file.name.endswith(ANSWER_SUFFIX):
+        raise BadInput(f"{answer_file}: NVFlare wants the answer's name to end with {ANSWER_SUFFIX}")
+    asked = read_request(request_file)
+    if asked.name != name or asked.role is not _role_of(name, authority):
+        raise BadInput(f"{request_file} asks to be the {asked.role} {asked.name}, not {name}")
+    if _normal(key_fingerprint) != _normal(asked.public_key_sha256):
+        raise BadInput(
+            f"the key in {request_file} has the fingerprint {asked.public_key_sha256}, "
+            f"not {key_fingerprint}; ask the requester again"
+        )
+    _nvflare(
+        authority,
+        *("cert", "approve", str(request_file), "--ca-dir", str(authority), "--out", str(answer_file)),
+        *("--profile", str(authority / _PROFILE_FILE), "--valid-days", str(days), "--force"),
+    )
+    return answer_file
+
+
+def _role_of(name: str, authority: Path) -> Role:
+    """What a participant with this name is: the server is called like its host, a node like an address.
+
+    Raises:
+        BadInput: nobody may have this name, or there is no authority in the folder.
+    """
+    if name == server_of(authority)[0]:
+        return Role.SERVER
+    if MARK_OF_A_NODE in name:
+        return Role.ADMIN
+    check_site_name(name)
+    return Role.SITE
+
+
+def check_site_name(name: str) -> None:
+    """Raise BadInput where no hospital may have this name."""
+    if re.fullmatch(SITE_NAME_PATTERN, name) is None or name in RESERVED_SITE_NAMES:
+        raise BadInput(f"a site cannot be named {name!r}: small letters, digits and '-', at most 40")
+
+
+def install(request_folder: Path, answer_file: Path, authority_fingerprint: str, kit_folder: Path) -> Kit:
+    """Make the kit from the answer and the key that lies in ``request_folder``, or renew it.
+
+    A kit that is there keeps all but its certificate and key.
+
+    Raises:
+        BadInput: the answer is by another authority, or not to this request.
+    """
+    with _beside(kit_folder / "startup") as scratch:
+        made = _nvflare(
+            request_folder,
+            *("package", str(answer_file), "--request-dir", str(request_folder)),
+            *("--workspace", str(scratch), "--fingerprint", _spelt(authority_fingerprint)),
+        )
+        packaged = Kit.at(Path(made["output_dir"]))
+        packaged.key_file.chmod(0o600)
+        if (kit_folder / "startup").exists():
+            _replace_credentials(packaged.folder, kit_folder)
+        else:
+            packaged.set_up()
+            # The folder that makes it a kit comes last: none is ever there with NVFlare's own permissions.
+            for part in sorted(packaged.folder.iterdir(), key=lambda part: part.name == "startup"):
+                shutil.rmtree(kit_folder / part.name, ignore_errors=True)
+                part.replace(kit_folder / part.name)
+    kit = Kit.at(kit_folder)
+    kit.settle()
+    return kit
+
+
+def issue(authority: Path, network: str, name: str, kit_folder: Path) -> Kit:
+    """Make or renew the kit of a participant on the authority's own machine. Raises BadInput."""
+    requested = kit_folder / REQUEST_FOLDER
+    asked = request(requested, network, name, _role_of(name, authority), server_of(authority)[1])
+    answer = approve(authority, asked, name, read_request(asked).public_key_sha256, requested / ANSWER_FILE)
+    return install(requested, answer, authority_fingerprint(authority), kit_folder)
+
+
+@dataclass(frozen=True)
+class MadeHere:
+    """All of a federation on one machine: its authority, and the kits by their holders' names."""
+
+    authority: Authority
+    kits: dict[str, Kit]
+
+
+def make_all(folder: Path, network: str, host: str, port: int, sites: Sequence[str]) -> MadeHere:
+    """Make the kits of a server, of sites and of a node, each as its holder would.
+
+    Raises:
+        BadInput: there is an authority already, or NVFlare does not take a name or the address.
+    """
+    authority = create_authority(folder / "authority", network, host, port)
+    places = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
+    kits = {name: issue(authority.folder, network, name, folder / place) for name, place in places.items()}
+    return MadeHere(authority, kits)
+
+
+def admin_name(network: str) -> str:
+    """The node's name in its network's federation."""
+    return f"node{MARK_OF_A_NODE}{_plain(network).replace('_', '-')}.local"
+
+
+@contextmanager
+def _beside(folder: Path) -> Iterator[Path]:
+    """A private folder that can take the place of ``folder`` in one step; else it is removed."""
+    make_output_folder(folder.parent)
+    made = folder.with_name(f".{folder.name}.new").absolute()
+    # What a killed process left.
+    shutil.rmtree(made, ignore_errors=True)
+    made.mkdir(mode=0o700)
+    try:
+        yield made
+    finally:
+        shutil.rmtree(made, ignore_errors=True)
+
+
+def _plain(network: str) -> str:
+    """A network's name as NVFlare takes it."""
+    return re.sub(r"[^a-z0-9]+", "_", network.lower()).strip("_")[:40]
+
+
+def _no_authority(folder: Path) -> BadInput:
+    return BadInput(f"the network's authority is not in {folder}: bring it back, or set authority_folder")
+
+
+def _spelt(fingerprint: str) -> str:
+    return "SHA256:" + ":".join(re.findall("..", _normal(fingerprint).upper()))
+
+
+def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
+    new, old = Kit.at(packaged), Kit.at(kit_folder)
+    if new.role is not old.role:
+        raise BadInput(f"{kit_folder} is the kit of a {old.role}, the answer is for a {new.role}")
+    # The key first: a process that starts in between finds a pair that does not match, and says so.
+    for source, target in ((new.key_file, old.key_file), (new.certificate_file, old.certificate_file)):
+        beside = target.with_name(f".{target.name}.new")
+        shutil.copy2(source, beside)
+        beside.replace(target)
+
+
+def _nvflare(home: Path, *arguments: str) -> dict[str, Any]:
+    """Run an ``nvflare`` command; what it says it made. Its record of what was signed goes to ``home``."""
+    done = nvflare_commands.run(home, ["--format", "json", *arguments])
+    try:
+        said = json.loads(done.output.strip().splitlines()[-1])
+    except (ValueError, IndexError) as error:
+        raise BadInput(f"nvflare {arguments[0]} failed: {done.errors.strip()[-300:]}") from error
+    if done.exit_code != 0 or said.get("status") != "ok":
+        raise BadInput(f"nvflare {arguments[0]}: {said.get('message', 'refused')}")
+    data: dict[str, Any] = said["data"]
+    return data
+
+
+def _normal(fingerprint: str) -> str:
+    return fingerprint.lower().removeprefix("sha256:").replace(":", "")

@@ -1,0 +1,291 @@
+"""What the commands do, free of argument parsing: files in, files out, errors as exceptions."""
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from importlib.machinery import PathFinder
+from pathlib import Path
+
+from collegium.system.files import write_whole
+from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.api.status import NEWS, NEWS_FILE
+from contracts.digests import sha256_digest
+from contracts.errors import ContractViolation
+from contracts.protocol.network_policy import NetworkPolicy
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.parent import adapter_of
+from tier_local.data.task_files import read_draft
+from tier_local.errors import BadInput, ExitCode, JobFailed, RefusedBySite
+from tier_local.files import make_output_folder, mapped, mapped_copy, read_edited
+from tier_local.job.exchange import PARENT, JobKind, Outcome
+from tier_local.job.request import LOG_FILE, JobRequest
+from tier_local.job.tracking import track
+from tier_local.network import Network
+from tier_local.policy.network_policy import approved, policy_of
+from tier_local.policy.resources import limit_to_free_memory
+from tier_local.report import (
+    ADAPTER_FILE,
+    NETWORK_POLICY_FILE,
+    SPEC_FILE,
+    EvaluateReport,
+    TrainReport,
+)
+from tier_local.rules import Rule
+from tier_local.runners.federation import run_deployed
+from tier_local.runners.poc import run_poc
+from tier_local.runners.simulator import run_simulated
+from tier_local.training import model_cache as models
+
+
+@dataclass(frozen=True)
+class JobOptions:
+    """Where an inner job finds its things and when it must be done."""
+
+    spec_file: Path
+    network_file: Path
+    parent_file: Path
+    out_folder: Path
+    round_number: int
+    asked_unix_s: float
+    deadline_unix_s: float
+    exit_with_parent: int | None
+    purpose: str
+    policy_digest: str | None = None
+    """The network's policy as it approved the task; None where nobody says."""
+
+
+@dataclass(frozen=True)
+class JobResult:
+    """The network's figures and, from a train job, the network's adapter (canonical file)."""
+
+    outcome: Outcome
+    adapter: Buffer | None
+    seconds: float
+
+
+def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
+    """Complete a draft: base model's digest, manifest, first adapter; writes both into ``out_folder``.
+
+    Raises:
+        BadInput: the draft is not a task spec without these three, or does not fit the base model.
+    """
+    draft = read_draft(draft_file)
+    make_output_folder(out_folder)
+    digest = models.digest_from(draft.base_model.source, model_cache)
+    # Late: torch is needed to ask PEFT for the adapter's tensors, and bad drafts are refused before.
+    import torch
+
+    from tier_local.data.sizes import require_room
+    from tier_local.training import adapters
+    from tier_local.training.encoding import Encoder, load_tokenizer
+    from tier_local.training.language_model import load
+
+    limit_to_free_memory()
+    folder = models.folder_of(digest, model_cache)
+    require_room(draft, folder)
+    Encoder(load_tokenizer(folder), draft.data)
+    base = load(folder, draft.base_model.precision, torch.device("cpu"))
+    tensors = adapters.genesis(draft.adapter, base, draft.training.seed)
+    manifest = Manifest.of(tensors)
+    adapter = mapped(manifest.pieces(tensors), out_folder)
+    completed = draft.model_copy(
+        update={
+            "base_model": draft.base_model.model_copy(update={"digest": digest}),
+            "manifest": manifest,
+            "genesis_digest": sha256_digest(adapter),
+        }
+    )
+    try:
+        # Read as everybody will: only now it is known how many tensors there are, and how large.
+        spec = TaskSpec.parse(completed.canonical_bytes())
+    except ContractViolation as error:
+        raise BadInput(f"draft {draft_file}: {error}") from error
+    write_whole(out_folder / ADAPTER_FILE, adapter)
+    write_whole(out_folder / SPEC_FILE, spec.canonical_bytes())
+    return spec
+
+
+def train(options: JobOptions) -> TrainReport:
+    """Train the network's next adapter from the parent; writes it and the report.
+
+    Raises:
+        InnerRoundError.
+    """
+    spec, network, parent = _read_job(options)
+    result = _run(options, "train", spec, network, {PARENT: parent})
+    if result.adapter is None:
+        raise JobFailed("the job ended without an adapter")
+    training = spec.training
+    report = TrainReport(
+        task_digest=spec.digest,
+        network=network.name,
+        parent_digest=sha256_digest(parent),
+        adapter_digest=sha256_digest(result.adapter),
+        adapter_bytes=len(result.adapter),
+        sites=len(result.outcome.sites),
+        sites_left_out=result.outcome.sites_left_out,
+        records=result.outcome.records,
+        records_too_long=result.outcome.records_too_long,
+        trainer=training.trainer,
+        precision=spec.base_model.precision,
+        sites_on_gpu=result.outcome.sites_on_gpu,
+        steps_per_site=training.steps,
+        batch_records=training.batch_records,
+        micro_batch_records=min(
+            training.micro_batch_records or training.batch_records, training.batch_records
+        ),
+        checkpointing=training.checkpointing,
+        learning_rate=training.learning_rate,
+        schedule=training.schedule,
+        learnt_tokens=result.outcome.learnt_tokens,
+        first_loss_nats=result.outcome.losses_nats["first"],
+        last_loss_nats=result.outcome.losses_nats["last"],
+        seconds=round(result.seconds, 3),
+    )
+    write_whole(options.out_folder / ADAPTER_FILE, result.adapter)
+    report.write(options.out_folder)
+    track(network, spec, options.round_number, report)
+    return report
+
+
+def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> EvaluateReport:
+    """Measure the parent and the candidates on the hospitals' held-out records; writes the report.
+
+    Raises:
+        InnerRoundError.
+    """
+    spec, network, parent = _read_job(options)
+    candidates = {name: read_adapter(spec, file, name) for name, file in candidate_files.items()}
+    result = _run(options, "evaluate", spec, network, {PARENT: parent, **candidates})
+    report = EvaluateReport(
+        task_digest=spec.digest,
+        network=network.name,
+        parent_digest=sha256_digest(parent),
+        candidates={name: sha256_digest(data) for name, data in candidates.items()},
+        losses_nats=result.outcome.losses_nats,
+        sites=len(result.outcome.sites),
+        sites_left_out=result.outcome.sites_left_out,
+        records=result.outcome.records,
+        strata=result.outcome.strata,
+        seconds=round(result.seconds, 3),
+    )
+    report.write(options.out_folder)
+    track(network, spec, options.round_number, report)
+    return report
+
+
+def network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
+    """Write what the network approves in its hospitals' names.
+
+    Raises:
+        InnerRoundError.
+    """
+    policy = policy_of(Network.read(network_file))
+    make_output_folder(out_folder)
+    write_whole(out_folder / NETWORK_POLICY_FILE, policy.canonical_bytes())
+    return policy
+
+
+def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, Buffer]:
+    spec = read_spec(options.spec_file)
+    network = approved(Network.read(options.network_file), options.policy_digest)
+    parent = read_adapter(spec, options.parent_file, PARENT)
+    if network.model_cache is not None:
+        # Before the sites ask for it at the same time, and with the error on one line.
+        models.find(spec.base_model, network.model_cache)
+    make_output_folder(options.out_folder)
+    return spec, network, parent
+
+
+def _run(
+    options: JobOptions, kind: JobKind, spec: TaskSpec, network: Network, adapters: Mapping[str, Buffer]
+) -> JobResult:
+    return run_job(
+        JobRequest(
+            kind=kind,
+            spec=spec.canonical_bytes(),
+            parent_digest=sha256_digest(adapters[PARENT]),
+            adapters=adapters,
+            network=network,
+            out_folder=options.out_folder,
+            round_number=options.round_number,
+            asked_unix_s=options.asked_unix_s,
+            deadline_unix_s=options.deadline_unix_s,
+            exit_with_parent=options.exit_with_parent,
+            purpose=options.purpose,
+        )
+    )
+
+
+def run_job(request: JobRequest) -> JobResult:
+    """Run the job to its end: simulated here, by POC here, or in the deployed federation.
+
+    Raises:
+        BadInput: a hospital found its input wrong; the message names site and reason. Or the hospitals are
+            to work here, and torch is missing.
+        DeadlinePassed: the deadline came first.
+        JobFailed: the federation ended without an outcome.
+        RefusedBySite: a hospital's policy forbids it; the message names site and rule.
+    """
+    # On the disk: this process itself may have said that it does without torch.
+    if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
+        raise BadInput(
+            f"in the environment {request.network.environment} the hospitals work on this machine: "
+            "install collegium[hospital] here"
+        )
+    started = time.monotonic()
+    request.check_deadline()
+    for name in (LOG_FILE, NEWS_FILE):
+        request.out_folder.joinpath(name).unlink(missing_ok=True)
+    run_by = {"simulator": run_simulated, "poc": run_poc, "production": run_deployed}
+    outcome, adapter = run_by[request.network.environment](request)
+    names = {site.name for site in request.network.sites}
+    if news := tuple(each for each in outcome.news if each.name in names):
+        # For the node's status only: no job fails of it.
+        with suppress(OSError):
+            write_whole(request.out_folder / NEWS_FILE, NEWS.dump_json(news))
+    if outcome.exit_code is ExitCode.BAD_INPUT:
+        raise BadInput(str(outcome.failure))
+    if outcome.refused_by is not None and outcome.rule is not None:
+        raise RefusedBySite(outcome.refused_by, Rule(outcome.rule))
+    if outcome.failure is not None:
+        raise JobFailed(outcome.failure)
+    return JobResult(outcome=outcome, adapter=adapter, seconds=time.monotonic() - started)
+
+
+def read_spec(path: Path) -> TaskSpec:
+    """The task spec in a file.
+
+    Raises:
+        BadInput.
+    """
+    try:
+        return TaskSpec.parse(read_edited(path, "the task spec", MAX_SPEC_BYTES).encode())
+    except ContractViolation as error:
+        raise BadInput(f"task spec {path}: {error}") from error
+
+
+def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
+    """An artifact with an adapter in it; a parent's may hold an outer optimiser's momentum beside.
+
+    Raises:
+        BadInput.
+    """
+    try:
+        data = mapped_copy(path)
+        adapter_of(spec, data)
+    except OSError as error:
+        raise BadInput(f"cannot read the adapter {name} {path}: {error.strerror}") from error
+    except ContractViolation as error:
+        raise BadInput(f"adapter {name} ({path}): {error}") from error
+    return data
+
+
+def tensors_in(spec: TaskSpec, path: Path, name: str) -> Tensors:
+    """The adapter's tensors in an artifact; without an outer optimiser's momentum.
+
+    Raises:
+        BadInput.
+    """
+    return adapter_of(spec, read_adapter(spec, path, name))

@@ -1,0 +1,146 @@
+"""``collegium hospital doctor``: all that a round will need of a hospital."""
+
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+from collegium.system.checks import Check, all_pass, confinement_check, disk_check, failed, note, ok
+from contracts.task import TaskSpec
+from tier_local.errors import KILLED, InnerRoundError, Refused
+from tier_local.policy import consent
+from tier_local.policy.description import ANY_TASK_WARNING
+from tier_local.policy.egress import locked
+from tier_local.policy.enforcer import CLOCK_TOLERANCE_S
+from tier_local.policy.schema import read_policy, require_not_stopped
+from tier_local.provisioning.hospital import Hospital, without_answer
+from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.kit_checks import certificate_check, server_checks
+from tier_local.runners.environment import OF_A_SITE, federation_environment
+from tier_local.runners.participant import running_process
+from tier_local.runners.sandbox_profiles import has_own_folder, reach_of_site
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
+
+
+def hospital_checks(
+    hospital: Hospital, settings_file: Path, spec: TaskSpec | None, now: datetime | None = None
+) -> list[Check]:
+    """Of the machine, of its way to the network, and with ``spec`` of that task."""
+    now = now or datetime.now(UTC)
+    policy = _guarded("policy", lambda: _policy(hospital))
+    own = [
+        confinement_check(),
+        policy,
+        _guarded("egress log", lambda: _egress_log(hospital, now)),
+        _guarded("withdrawals", lambda: _withdrawals(hospital)),
+        _guarded("records for training", lambda: _records(hospital, TRAINING_FILE)),
+        _guarded("records for voting", lambda: _records(hospital, HELDOUT_FILE)),
+    ]
+    approvals = [_approvals(hospital)] if all_pass([policy]) else []
+    found = [*own, *approvals, disk_check(settings_file.parent), *_link(hospital, settings_file, now)]
+    if spec is None:
+        found.append(note("task", "the network has asked about none yet; --task FILE checks one"))
+    elif all_pass(own):
+        found += _small_round(hospital, spec)
+    return found
+
+
+def _guarded(name: str, look: Callable[[], str]) -> Check:
+    try:
+        return ok(name, look())
+    except Refused as error:
+        return failed(name, error.detail)
+    except (InnerRoundError, OSError) as error:
+        return failed(name, str(error))
+
+
+def _policy(hospital: Hospital) -> str:
+    file = hospital.policy_file
+    policy = read_policy(file)
+    require_not_stopped(file, policy)
+    if policy.site != hospital.name:
+        raise InnerRoundError(f"{file} is the policy of {policy.site}: set its `site` to {hospital.name}")
+    folder = hospital.data_folder.resolve()
+    uses = {use for each in policy.data_sets if Path(each.folder).resolve() == folder for use in each.uses}
+    if uses != {"train", "evaluate"}:
+        raise InnerRoundError(f"in {file}, `data_sets` must permit `train` and `evaluate` on {folder}")
+    found = f"{file} has the digest {policy.digest}"
+    if not has_own_folder(hospital.site_file(), file):
+        found += "; it lies among other files: start the site again when another file takes its place"
+    return found
+
+
+def _approvals(hospital: Hospital) -> Check:
+    tasks = read_policy(hospital.policy_file).tasks
+    if tasks == "any":
+        return note("approved tasks", f'{ANY_TASK_WARNING}. Write "tasks": [] to approve each one yourself')
+    if not tasks:
+        return note("approved tasks", "none, so the site refuses all work: see `collegium hospital approve`")
+    return ok("approved tasks", f"{len(tasks)}; `collegium hospital tasks` lists them")
+
+
+def _egress_log(hospital: Hospital, now: datetime) -> str:
+    with locked(hospital.state_folder) as log:
+        if (behind_s := log.newest_unix_s - now.timestamp()) > CLOCK_TOLERANCE_S:
+            raise InnerRoundError(f"this machine's clock is {behind_s:.0f} s behind its newest row: set it")
+        return f"{len(log.rows)} rows, as they were written"
+
+
+def _withdrawals(hospital: Hospital) -> str:
+    with consent.opened(hospital.state_folder) as book:
+        return f"{len(book.withdrawn())} records are left out"
+
+
+def _records(hospital: Hospital, name: str) -> str:
+    try:
+        return f"{count_records(hospital.data_folder / name)} in {hospital.data_folder / name}"
+    except InnerRoundError as error:
+        raise InnerRoundError(
+            f"{error}; `collegium local data check` writes such files, and "
+            "`collegium hospital init --data-folder FOLDER` lets the site's user read them"
+        ) from error
+
+
+def _link(hospital: Hospital, settings_file: Path, now: datetime) -> Iterator[Check]:
+    if not hospital.has_kit:
+        yield note("certificate", without_answer(hospital, settings_file))
+        return
+    try:
+        kit = Kit.at(hospital.kit)
+        yield certificate_check(kit, now)
+        yield from server_checks(kit, now, must_run=True)
+    except InnerRoundError as error:
+        yield failed("certificate", str(error))
+        return
+    if (process := running_process(kit)) is None:
+        yield note("site", "it does not run: start it with `collegium hospital start`, or its unit")
+    else:
+        yield ok("site", f"it runs as process {process}")
+
+
+def _small_round(hospital: Hospital, spec: TaskSpec) -> list[Check]:
+    """In a process that is confined as the site is: what it cannot read, the site cannot."""
+    site = hospital.site_file()
+    with tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name:
+        scratch = Path(name)
+        site.write(scratch / "site.json")
+        (scratch / "task.json").write_bytes(spec.canonical_bytes())
+        reach = reach_of_site(site)
+        done = subprocess.run(
+            replace(reach, write=(*reach.write, scratch)).command(
+                [sys.executable, "-P", "-m", "tier_local.job.dry_run", name]
+            ),
+            env=federation_environment(site.threads, scratch) | OF_A_SITE | {"TMPDIR": name, "HOME": name},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            check=False,
+        )
+        said = scratch / "checks.jsonl"
+        found = list(map(Check.model_validate_json, said.read_bytes().splitlines() if said.exists() else ()))
+    if done.returncode != 0:
+        last_words = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        found.append(failed("small round", KILLED if done.returncode < 0 else last_words))
+    return [ok("task", f"{spec.name}, {spec.digest}"), *found]

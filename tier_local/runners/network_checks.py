@@ -1,0 +1,96 @@
+"""The inner tier's part of ``collegium node doctor``: the federation, and what hospitals say to a task."""
+
+import secrets
+import time
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+
+from collegium.system.checks import Check, all_pass, failed, note, ok
+from contracts.task import TaskSpec
+from tier_local.errors import InnerRoundError
+from tier_local.job.exchange import WORK_OF, Objection
+from tier_local.job.request import JobRequest
+from tier_local.network import Network
+from tier_local.provisioning.admin_session import connected_sites
+from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.kit_checks import certificate_check, server_checks
+from tier_local.rules import Rule
+from tier_local.runners.commands import run_job
+
+REHEARSAL_SECONDS = 900.0
+"""A hospital reads all its records, and hashes a base model that is new."""
+_OF_THE_MOMENT = (Rule.HOURS, Rule.STEPS_PER_DAY)
+
+
+def network_checks(
+    network: Network, spec: TaskSpec | None, out_folder: Path, exit_with_parent: int | None, *, must_run: bool
+) -> list[Check]:
+    """What there is to say; nothing is raised for what is found."""
+    found: list[Check] = []
+    there = names = [site.name for site in network.sites]
+    try:
+        if network.environment == "production" and network.admin_kit is not None:
+            kit, now = Kit.at(network.admin_kit), datetime.now(UTC)
+            server = list(server_checks(kit, now, must_run=must_run))
+            found += [certificate_check(kit, now), *server]
+            if not all_pass(found) or server[0].state != "ok":
+                return found
+            there = sorted(set(connected_sites(kit)).intersection(names))
+            found.append(_connected(network, there, is_needed=spec is not None))
+        if spec is not None and all_pass(found):
+            found += _rehearsal(network, there, spec, out_folder, exit_with_parent)
+    except InnerRoundError as error:
+        found.append(failed("hospitals", str(error)))
+    return found
+
+
+def _connected(network: Network, there: Sequence[str], *, is_needed: bool) -> Check:
+    away = [site.name for site in network.sites if site.name not in there]
+    if not away:
+        return ok("hospitals", f"all are connected: {', '.join(there)}")
+    least = network.sites_that_must_answer
+    return (failed if is_needed and len(there) < least else note)(
+        "hospitals",
+        f"{len(there)} are connected, and a round needs {least}; "
+        f"at {', '.join(away)} run `collegium hospital doctor`",
+    )
+
+
+def _rehearsal(
+    network: Network, there: Sequence[str], spec: TaskSpec, out_folder: Path, exit_with_parent: int | None
+) -> Iterator[Check]:
+    asked = tuple(site for site in network.sites if site.name in there)
+    now_unix_s = time.time()
+    objections = run_job(
+        JobRequest(
+            kind="train",
+            spec=spec.canonical_bytes(),
+            parent_digest=spec.genesis_digest,
+            round_number=1,
+            adapters={},
+            network=network.model_copy(update={"sites": asked, "least_sites": None, "answer_seconds": None}),
+            out_folder=out_folder,
+            asked_unix_s=now_unix_s,
+            deadline_unix_s=now_unix_s + REHEARSAL_SECONDS,
+            exit_with_parent=exit_with_parent,
+            purpose=f"rehearsal-{secrets.token_hex(8)}",
+            rehearses=True,
+        )
+    ).outcome.objections
+    unable = {each.site for each in objections if each.rule not in _OF_THE_MOMENT}
+    are_enough = len(there) - len(unable) >= network.sites_that_must_answer
+    for site in there:
+        own = [each for each in objections if each.site == site]
+        if not own:
+            yield ok(site, "it would train and vote: policy, base model and number of records fit the task")
+        else:
+            yield (failed if site in unable and not are_enough else note)(site, _words(own))
+
+
+def _words(objections: Sequence[Objection]) -> str:
+    works: dict[str, list[str]] = {}
+    for each in objections:
+        works.setdefault(each.message, []).append(WORK_OF[each.kind])
+    said = "; ".join(f"{' and '.join(work)}: {message}" for message, work in works.items())
+    return f"{said}; `collegium hospital doctor` at {objections[0].site} says more"

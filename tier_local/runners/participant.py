@@ -1,0 +1,215 @@
+"""A server or a site of a deployed federation: a process that lives across rounds and leaves nothing behind.
+
+``serve`` runs NVFlare in a process tree of its own until it is asked to stop, anew if it ends. Meanwhile it
+holds a lock in the kit's folder: the operating system lets go of it however the process dies, so
+``running_process`` never lies. NVFlare's processes are confined (``reach``), this one is not.
+"""
+
+import contextlib
+import fcntl
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from dataclasses import replace
+from datetime import UTC, datetime
+from queue import Empty, SimpleQueue
+from typing import BinaryIO
+
+from collegium.system.processes import ProcessTree
+from collegium.system.sandbox import ConfinementError, require_possible
+from tier_local.errors import BadInput, JobFailed
+from tier_local.job.exchange import SiteFile
+from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.kit_checks import certificate_check
+from tier_local.runners.environment import OF_A_SERVER, OF_A_SITE, federation_environment
+from tier_local.runners.sandbox_profiles import make_workspace, reach_of, scratch_folder
+
+LOG_FILE = "collegium.log"
+MOST_LOG_BYTES = 64 << 20
+
+_LOCK_FILE = "running"
+_MODULE = "tier_local.nvflare_patches.filtered_process"
+_GRACE_SECONDS = 5.0
+_LOOK_SECONDS = 0.5
+_SETTLED_SECONDS = 20.0
+"""NVFlare that ends sooner after its first start has a fault that stays, such as a port that is taken."""
+_RESTART_SECONDS = 5.0
+_DAY_SECONDS = 86_400.0
+
+
+class AlreadyRunning(BadInput):
+    """Another process runs the same kit."""
+
+
+def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
+    """Run the kit's server or site here until SIGTERM, SIGINT or SIGHUP; then nothing of it lives.
+
+    NVFlare is started again when it ended: a site's ends when a busy server does not answer its registration.
+
+    Raises:
+        BadInput: it is an admin's kit, the site's own file is missing, the kit runs already, its certificate
+            is not valid, or its processes cannot be confined.
+        JobFailed: NVFlare ended by itself as soon as it was started, so that somebody has to look.
+    """
+    _require_servable(kit)
+    # Not an Event: its lock may be held by the very wait that a handler interrupts.
+    asked_to_stop: SimpleQueue[int] = SimpleQueue()
+    for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(signal_number, lambda number, _frame: asked_to_stop.put(number))
+    with (kit.folder / _LOCK_FILE).open("a+b") as lock:
+        _take(lock, kit)
+        kit.settle()
+        watch = _CertificateWatch(kit)
+        has_settled = False
+        while True:
+            started_s = time.monotonic()
+            with ProcessTree.guard(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
+                exit_code = _run(kit, tree, watch, asked_to_stop)
+            if exit_code is None:
+                return
+            words = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
+            has_settled |= exit_code < 0 or time.monotonic() - started_s > _SETTLED_SECONDS
+            if not has_settled:
+                raise JobFailed(words)
+            sys.stderr.write(f"{words}; it is started again\n")
+            if _has_come(asked_to_stop, _RESTART_SECONDS):
+                return
+
+
+def _run(
+    kit: Kit,
+    tree: ProcessTree,
+    watch: "_CertificateWatch",
+    asked_to_stop: "SimpleQueue[int]",
+) -> int | None:
+    """NVFlare's exit code when it ended by itself, None when this process was asked to stop."""
+    command, environment = confined_command(kit)
+    with (kit.folder / LOG_FILE).open("ab") as log:
+        process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    while not _has_come(asked_to_stop, _LOOK_SECONDS):
+        watch.look(time.monotonic(), datetime.now(UTC))
+        begin_log_anew(kit)
+        if (exit_code := process.poll()) is not None:
+            return exit_code
+        if not tree.guarded:
+            raise JobFailed("the guardian of the kit's processes was killed")
+    return None
+
+
+def begin_log_anew(kit: Kit) -> None:
+    """Keep the kit's log beside, in place of the last one, and empty it, once it is long.
+
+    Other hospitals can make NVFlare write lines without end. Who writes goes on in the same file.
+    """
+    log = kit.folder / LOG_FILE
+    # The disk may be full, or the file removed: that ends no hospital's work.
+    with contextlib.suppress(OSError):
+        if log.stat().st_size > MOST_LOG_BYTES:
+            try:
+                shutil.copyfile(log, log.with_name(f"{LOG_FILE}.1"))
+            finally:
+                os.truncate(log, 0)
+
+
+class _CertificateWatch:
+    """Says every day on stderr that a certificate ends soon."""
+
+    def __init__(self, kit: Kit) -> None:
+        self._kit = kit
+        self._next_look_s = 0.0
+
+    def look(self, monotonic_s: float, now: datetime) -> None:
+        """Say it, if it is true and has not been said today."""
+        if monotonic_s < self._next_look_s:
+            return
+        self._next_look_s = monotonic_s + _DAY_SECONDS
+        if (found := certificate_check(self._kit, now)).state != "ok":
+            sys.stderr.write(f"{self._kit.name}, {found.name}: {found.detail}\n")
+
+
+def running_process(kit: Kit) -> int | None:
+    """The id of the process that serves the kit, None when nobody does."""
+    try:
+        with (kit.folder / _LOCK_FILE).open("rb") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return int(lock.read() or b"0") or None
+    except FileNotFoundError:
+        pass
+    return None
+
+
+def _has_come(signals: "SimpleQueue[int]", timeout_seconds: float) -> bool:
+    """Whether a signal comes within that time."""
+    try:
+        signals.get(timeout=timeout_seconds)
+    except Empty:
+        return False
+    return True
+
+
+def _take(lock: BinaryIO, kit: Kit) -> None:
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise AlreadyRunning(
+            f"the kit {kit.folder} runs already, as process {running_process(kit)}"
+        ) from None
+    lock.truncate(0)
+    lock.write(str(os.getpid()).encode())
+    lock.flush()
+
+
+def _require_servable(kit: Kit) -> None:
+    command_of(kit)
+    reach_of(kit)
+    if (found := certificate_check(kit, datetime.now(UTC))).state == "failed":
+        raise BadInput(f"{kit.name}, {found.name}: {found.detail}")
+    try:
+        require_possible()
+    except ConfinementError as error:
+        raise BadInput(str(error)) from error
+
+
+def confined_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
+    """The command that serves the kit confined, and its environment; makes what it writes in.
+
+    Raises:
+        BadInput: as ``command_of`` and ``environment_of``.
+    """
+    reach = reach_of(kit)
+    make_workspace(kit, reach)
+    scratch = str(scratch_folder(kit))
+    environment = environment_of(kit) | {"TMPDIR": scratch, "HOME": scratch}
+    return reach.command(command_of(replace(kit, folder=kit.workspace))), environment
+
+
+def command_of(kit: Kit) -> list[str]:
+    """NVFlare's command that serves the kit.
+
+    Raises:
+        BadInput: it is an admin's kit.
+    """
+    if kit.role is Role.ADMIN:
+        raise BadInput(f"{kit.folder} is the kit of a {kit.role}; only a server and a site are started")
+    own = [f"uid={kit.name}"] if kit.role is Role.SITE else []
+    return [
+        *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.folder), "-s", kit.startup_file_name),
+        *("--set", "secure_train=true", *own, f"org={kit.certificate().organization}", "config_folder="),
+    ]
+
+
+def environment_of(kit: Kit) -> dict[str, str]:
+    """The environment in which the kit is served.
+
+    Raises:
+        BadInput: a site's own file is missing.
+    """
+    is_site = kit.role is Role.SITE
+    threads = SiteFile.at(kit.site_files_folder, kit.name).threads if is_site else 1
+    environment = federation_environment(threads, kit.site_files_folder)
+    return environment | (OF_A_SITE if is_site else OF_A_SERVER)

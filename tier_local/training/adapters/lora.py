@@ -1,0 +1,84 @@
+"""LoRA and its kin: a product of two narrow matrices beside a linear layer's weight."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import torch
+
+from contracts.task.adapter import Lora
+from tier_local.errors import BadInput
+from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
+from tier_local.training.adapters.blocks import chosen_of, is_called, linear_layers
+
+if TYPE_CHECKING:
+    import numpy as np
+    from transformers import PreTrainedModel
+
+_LORA_A = ".lora_A.weight"
+
+
+def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
+    """Put LoRA beside the linear layers that the task names.
+
+    Raises:
+        BadInput: the model has no such blocks or modules.
+    """
+    from peft import LoraConfig, TaskType
+
+    chosen = chosen_of(model, spec.blocks)
+    config = LoraConfig(
+        task_type=TaskType.CAUSAL_LM,
+        r=spec.rank,
+        lora_alpha=spec.alpha,
+        lora_dropout=0.0,
+        target_modules=_modules_of(_left_in_place(model, linear_layers(model, chosen)), spec),
+        use_rslora=spec.method == "rslora",
+        use_dora=spec.method == "dora",
+    )
+    return PeftAdapter(model, config, first_block=min(chosen))
+
+
+def begin(attached: AttachedAdapter, random: np.random.RandomState) -> None:
+    """A uniform within ±1/√columns, as PEFT has it (Kaiming uniform with a = √5).
+
+    The rest stays as it was attached: B is zero, and DoRA's lengths are those of the base model's own
+    columns, so that the adapter changes nothing yet.
+    """
+    for name, parameter in sorted(attached.parameters.items()):
+        if name.endswith(_LORA_A):
+            bound = parameter.shape[1] ** -0.5
+            with torch.no_grad():
+                parameter.copy_(torch.from_numpy(random.uniform(-bound, bound, tuple(parameter.shape))))
+
+
+def _left_in_place(model: PreTrainedModel, linear: list[str]) -> list[str]:
+    """Without those that PEFT takes for experts by their names: it would adapt the experts of every block.
+
+    And without those that it refuses: state space blocks (Mamba) read the weights of some past the adapter.
+    """
+    from peft import LoraConfig
+    from peft.tuners.tuners_utils import _check_lora_target_modules_mamba
+    from peft.utils.transformers_weight_conversion import convert_peft_config_for_transformers
+
+    config = LoraConfig(target_modules=linear)
+    convert_peft_config_for_transformers(config, model, None)
+
+    def is_left(name: str) -> bool:
+        try:
+            _check_lora_target_modules_mamba(config, model, name.rpartition(".")[2])
+        except ValueError:
+            return False
+        return name in config.target_modules
+
+    return list(filter(is_left, linear))
+
+
+def _modules_of(linear: list[str], spec: Lora) -> list[str]:
+    if spec.modules == "all_linear":
+        return linear
+    for wanted in spec.modules:
+        if not any(is_called(name, wanted) for name in linear):
+            ends = sorted({name.rsplit(".", 1)[-1] for name in linear})
+            raise BadInput(f"the base model has no linear layer {wanted!r} there; it has {', '.join(ends)}")
+    return [name for name in linear if any(is_called(name, wanted) for wanted in spec.modules)]

@@ -1,0 +1,413 @@
+"""From records to tokens: the chat template around them, and which tokens are to be learnt.
+
+Learnt is what the template adds after the generation prompt: the answer, and the token that ends it. So the
+model is asked in training just as it will be asked in use. Text of a record is only ever text: where it has
+the letters of a control token (``<|im_end|>`` in a doctor's note), it is cut within, so that no control token
+comes of them.
+
+Rows are padded on the right: attention is causal, so a pad never reaches a real token, and no attention mask
+is needed.
+
+Shapes: B records of a batch, T tokens of its longest row.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import numpy as np
+from numpy.typing import NDArray
+
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.errors import BadInput
+from tier_local.training.model_files import PROCESSOR_TEMPLATE_FILE
+from tier_local.training.records import Message, Record
+
+if TYPE_CHECKING:
+    from transformers import PreTrainedTokenizerFast
+
+PAD = -1
+"""No token, so that nobody computes one."""
+_CUT = "\ufdd0"
+"""Stands where a text is cut; Unicode has it as a noncharacter, for use inside programs."""
+_DATE = "2026-01-01"
+_ON_ONE_DATE = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}"
+"""Some templates write today's date; every day's training and every voter shall see the same text."""
+_WITHOUT_THOUGHTS = "{% set enable_thinking = false %}"
+_PROBE = "x"
+
+
+@dataclass(frozen=True, eq=False)
+class Example:
+    """A record as tokens. ``learnt`` says of each whether it is to be learnt; of a question none is."""
+
+    tokens: NDArray[np.int32]
+    learnt: NDArray[np.bool_]
+    stratum: int
+
+
+@dataclass(frozen=True)
+class Encoded:
+    """The records that fit, as tokens and as they were, and how many were left out as too long."""
+
+    examples: list[Example]
+    records: list[Record]
+    answer_tokens: list[int]
+    """Of each record's own answers, what was cut off included."""
+    too_long: int
+
+    def only(self, permitted: Sequence[bool]) -> Encoded:
+        """Without those that are not permitted, which count as too long."""
+        kept = [place for place, is_permitted in enumerate(permitted) if is_permitted]
+        return Encoded(
+            examples=[self.examples[place] for place in kept],
+            records=[self.records[place] for place in kept],
+            answer_tokens=[self.answer_tokens[place] for place in kept],
+            too_long=self.too_long + len(self.examples) - len(kept),
+        )
+
+
+@dataclass(frozen=True, eq=False)
+class Batch:
+    """Token rows for one pass: ``tokens`` and ``learnt`` (B, T), ``strata`` and ``last`` positions (B)."""
+
+    tokens: NDArray[np.int64]
+    learnt: NDArray[np.bool_]
+    last: NDArray[np.int64]
+    strata: NDArray[np.int64]
+
+    @classmethod
+    def of(cls, examples: Sequence[Example]) -> Batch:
+        """The examples padded to the longest of them."""
+        lengths = [len(example.tokens) for example in examples]
+        tokens_BT = np.full((len(examples), max(lengths)), PAD, dtype=np.int64)
+        learnt_BT = np.zeros(tokens_BT.shape, dtype=np.bool_)
+        for row, example in enumerate(examples):
+            tokens_BT[row, : len(example.tokens)] = example.tokens
+            learnt_BT[row, : len(example.tokens)] = example.learnt
+        return cls(
+            tokens=tokens_BT,
+            learnt=learnt_BT,
+            last=np.array(lengths, dtype=np.int64) - 1,
+            strata=np.array([example.stratum for example in examples], dtype=np.int64),
+        )
+
+
+def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
+    """The tokenizer of the base model in ``folder``.
+
+    Raises:
+        BadInput: transformers cannot read it, or it does not say where its tokens lie in a text.
+    """
+    from transformers import AutoTokenizer
+
+    try:
+        tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+        if tokenizer.chat_template is None:
+            _take_processors_template(tokenizer, folder / PROCESSOR_TEMPLATE_FILE)
+    except Exception as error:  # The library tokenizers has no errors of its own.
+        reason = next(iter(str(error).splitlines()), type(error).__name__)
+        raise BadInput(f"the base model's tokenizer cannot be read: {reason}") from error
+    if not tokenizer.is_fast:
+        raise BadInput("the base model's tokenizer has no tokenizer.json; save it with transformers once")
+    tokenizer.backend_tokenizer.no_truncation()
+    tokenizer.backend_tokenizer.no_padding()
+    return tokenizer
+
+
+def _take_processors_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> None:
+    """Some models that read pictures too have their template only in this file, which no tokenizer reads."""
+    if not file.is_file():
+        return
+    template = json.loads(file.read_bytes())["chat_template"]
+    said = [{"role": "user", "content": _CUT}]
+    # Those that want a list of parts drop a plain text without a word.
+    if _CUT in tokenizer.apply_chat_template(said, chat_template=template, tokenize=False):
+        tokenizer.chat_template = template
+
+
+def template_of(tokenizer: PreTrainedTokenizerFast) -> str:
+    """The model's chat template, for answers alone: where a model can think first, records have no thoughts.
+
+    Raises:
+        BadInput: it has none.
+    """
+    if tokenizer.chat_template is None:
+        raise BadInput('the base model has no chat template; the task\'s data needs "template": "plain"')
+    try:
+        template: str = tokenizer.get_chat_template()
+    except ValueError as error:
+        raise BadInput("the base model has several chat templates, and none is its default") from error
+    return _WITHOUT_THOUGHTS + template if "enable_thinking" in template else template
+
+
+def control_tokens(tokenizer: PreTrainedTokenizerFast) -> list[str]:
+    """The tokens that are no text, the longest first.
+
+    Words can be added to a vocabulary too, such as those of a profession; they are text.
+    """
+    added = tokenizer.added_tokens_decoder.values()
+    names = (str(token) for token in added if token.special or not str(token).strip()[:1].isalnum())
+    return sorted((name for name in names if len(name.strip()) > 1), key=len, reverse=True)
+
+
+class Encoder:
+    """Encodes records of one task with the base model's tokenizer and template."""
+
+    def __init__(self, tokenizer: PreTrainedTokenizerFast, data: ChatData | ChoicesData) -> None:
+        """Raises BadInput when the template cannot ask what the task asks."""
+        self._tokenizer, self._data = tokenizer, data
+        self._template = _ON_ONE_DATE + template_of(tokenizer) if data.template == "model" else None
+        self._control = re.compile("|".join(map(re.escape, control_tokens(tokenizer))) or r"(?!)")
+        first = tokenizer("").input_ids[:1]
+        self._begin = first if first == [tokenizer.bos_token_id] else []
+        if self._rendered([_said("user", "x")]) == self._rendered([_said("user", "y")]):
+            raise BadInput(
+                'the base model\'s chat template leaves out texts; the task\'s data needs "template": "plain"'
+            )
+        self.answers: tuple[tuple[int, ...], ...] = ()
+        """The tokens of each label, for a task of choices."""
+        if isinstance(data, ChoicesData):
+            self.answers = self._answers(data)
+        elif self.end_token is None:
+            raise BadInput(
+                "no token ends an answer, so that the model would never stop; name one as eos_token in the "
+                "tokenizer_config.json of its folder, and add that under a new name"
+            )
+
+    def encode(
+        self,
+        records: Sequence[Record],
+        keep_going: Callable[[], None] = lambda: None,
+        on_unusable: Callable[[str], None] | None = None,
+    ) -> Encoded:
+        """Tokenize the records that fit the task.
+
+        Args:
+            records: Records of the task.
+            keep_going: Called before each record; may raise.
+            on_unusable: If given, records that the template rejects are skipped, and this is called with the
+                reason for each. The result may then be empty.
+
+        Raises:
+            BadInput: Only without ``on_unusable``: the template rejects a record, or all are too long.
+        """
+        found = Encoded(examples=[], records=[], answer_tokens=[], too_long=0)
+        unusable = 0
+        for record in records:
+            keep_going()
+            try:
+                whole = self._example(record)
+            except BadInput as error:
+                if on_unusable is None:
+                    raise
+                on_unusable(str(error))
+                unusable += 1
+                continue
+            example = None if whole is None else self._fitting(whole)
+            if whole is not None and example is not None:
+                found.examples.append(example)
+                found.records.append(record)
+                found.answer_tokens.append(int(whole.learnt.sum()))
+        if not found.examples and on_unusable is None:
+            raise BadInput(f"every record is longer than the task's {self._data.max_tokens} tokens")
+        return replace(found, too_long=len(records) - unusable - len(found.examples))
+
+    def asked(self, messages: Sequence[Message]) -> NDArray[np.int32]:
+        """The tokens after which the model answers; for a task of choices the last message is the text."""
+        if isinstance(self._data, ChoicesData):
+            text = self._asked(self._data, messages[-1].content)
+        else:
+            text = self._rendered(self._with_system(list(map(self._text_only, messages))), asks=True)
+        return self._tokens(text)[0]
+
+    @property
+    def end_token(self) -> int | None:
+        """The token with which the template ends an answer; None where nothing does."""
+        text = self._ended(self._rendered([_said("user", _PROBE), _said("assistant", _PROBE)]))
+        last = int(self._tokens(text[: self._end_of_turn(text)])[0][-1])
+        return last if last in self._tokenizer.added_tokens_decoder else None
+
+    def _example(self, record: Record) -> Example | None:
+        if isinstance(self._data, ChoicesData):
+            return self._question(self._data, record)
+        return self._conversation(record)
+
+    def _fitting(self, example: Example) -> Example | None:
+        """The example or its beginning, as the task wants it."""
+        limit = self._data.max_tokens
+        if len(example.tokens) <= limit:
+            return example
+        cut = Example(example.tokens[:limit], example.learnt[:limit], example.stratum)
+        return cut if self._data.too_long == "cut" and cut.learnt.any() else None
+
+    def _conversation(self, record: Record) -> Example:
+        """The record, with each answer learnt that the template leaves as it was when it was given."""
+        messages = self._with_system([self._text_only(message) for message in record.messages])
+        whole = self._ended(self._rendered(messages))
+        spans: list[tuple[int, int]] = []
+        for place, message in enumerate(messages):
+            if message["role"] != "assistant":
+                continue
+            asked = self._rendered(messages[:place], asks=True)
+            is_last = place == len(messages) - 1
+            answered = whole if is_last else self._rendered(messages[: place + 1])
+            if whole.startswith(asked) and whole.startswith(answered) and len(asked) < len(answered):
+                spans.append((len(asked), self._end_of_turn(answered)))
+            elif is_last:
+                raise BadInput(
+                    "the base model's chat template changes a conversation when it is answered, so that no "
+                    'part of it is the answer; the task\'s data needs "template": "plain"'
+                )
+        tokens, starts, ends = self._tokens(whole)
+        learnt = np.zeros(len(tokens), dtype=np.bool_)
+        for start, end in spans:
+            learnt |= (ends > start) & (starts < end)
+        return Example(tokens, learnt, record.stratum)
+
+    def _question(self, data: ChoicesData, record: Record) -> Example | None:
+        limit = data.max_tokens - max(map(len, self.answers))
+        text = record.messages[-1].content
+
+        def asked(characters: int) -> NDArray[np.int32]:
+            return self._tokens(self._asked(data, text[:characters]))[0]
+
+        tokens = asked(len(text))
+        if len(tokens) > limit:
+            if data.too_long == "skip":
+                return None
+            # A token may be many characters, and a character many tokens: the longest beginning that fits.
+            characters = bisect_right(range(len(text)), limit, key=lambda length: len(asked(length))) - 1
+            if characters < 1:
+                return None
+            tokens = asked(characters)
+        return Example(tokens, np.zeros(len(tokens), dtype=np.bool_), record.stratum)
+
+    def _asked(self, data: ChoicesData, text: str) -> str:
+        return self._rendered(self._question_of(data, text), asks=True)
+
+    def _question_of(self, data: ChoicesData, text: str) -> list[dict[str, str]]:
+        # str.replace and not str.format: a text may hold braces.
+        asked = data.prompt.replace("{text}", text)
+        return self._with_system([self._text_only(Message(role="user", content=asked))])
+
+    def _answers(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
+        """Each label's tokens as they follow the question, which ends the same for every record."""
+        question = self._asked(data, _PROBE)
+        before = self._tokens(question)[0].tolist()
+        answered = self._rendered([*self._question_of(data, _PROBE), _said("assistant", _PROBE)])
+        # Some templates put a space before each answer; a word with its space is another token.
+        space = " " if answered.startswith(f"{question} {_PROBE}") else ""
+        answers = []
+        for answer in (space + answer for answer in data.answers):
+            whole = self._tokens(question + answer)[0].tolist()
+            if whole[: len(before)] == before:
+                answers.append(tuple(whole[len(before) :]))
+            else:
+                # The tokenizer would join the two; the model, which has read the question, cannot.
+                answers.append(tuple(self._tokenizer.encode(answer, add_special_tokens=False)))
+        if len(set(answers)) != len(answers) or () in answers:
+            raise BadInput("two labels of the task are the same tokens to the base model's tokenizer")
+        if any(other[: len(one)] == one for one, other in pairwise(sorted(answers))):
+            # "urgent" is never less likely than "urgent surgery", unless it has to end there.
+            if self.end_token is None:
+                raise BadInput(
+                    "a label begins another one, and the base model has no token that ends an answer"
+                )
+            answers = [(*answer, self.end_token) for answer in answers]
+        return tuple(answers)
+
+    def _text_only(self, message: Message) -> dict[str, str]:
+        content = self._control.sub(
+            lambda found: found[0][0] + _CUT + found[0][1:], message.content.replace(_CUT, "")
+        )
+        return _said(message.role, content)
+
+    def _with_system(self, messages: list[dict[str, str]]) -> list[dict[str, str]]:
+        if self._data.system is None or messages[0]["role"] == "system":
+            return messages
+        return [_said("system", self._data.system), *messages]
+
+    def _rendered(self, messages: list[dict[str, str]], asks: bool = False) -> str:
+        if self._template is None:
+            return "".join(f"{message['content']}\n" for message in messages)
+        try:
+            return self._by_template(messages, asks)
+        except Exception as error:
+            # Templates are programs of the models' makers; of what they raise, only the text is known.
+            if messages[0]["role"] == "system" and len(messages) > 1:
+                # Several families have no place for a system message but the first question.
+                first = f"{messages[0]['content']}\n\n{messages[1]['content']}"
+                return self._rendered([messages[1] | {"content": first}, *messages[2:]], asks)
+            raise BadInput(
+                f"the base model's chat template refuses the record: {type(error).__name__}"
+            ) from None
+
+    def _by_template(self, messages: list[dict[str, str]], asks: bool) -> str:
+        rendered: str = self._tokenizer.apply_chat_template(
+            messages,
+            chat_template=self._template,
+            tokenize=False,
+            add_generation_prompt=asks,
+            date_string=_DATE,
+        )
+        return rendered
+
+    def _ended(self, text: str) -> str:
+        """The text with a token after it that ends the answer, where the template has none."""
+        ends: str | None = self._tokenizer.eos_token
+        if ends is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
+            return text
+        return text.rstrip("\n") + ends if self._data.template == "plain" else text + ends
+
+    def _end_of_turn(self, text: str) -> int:
+        """Where the text's last turn ends: after its last control token, if only space follows."""
+        bare = text.rstrip()
+        is_ended = any(found.end() == len(bare) for found in self._control.finditer(bare))
+        return len(bare) if is_ended else len(text)
+
+    def _tokens(self, text: str) -> tuple[NDArray[np.int32], NDArray[np.int64], NDArray[np.int64]]:
+        """The text's tokens, and where in the text each begins and ends."""
+        tokens, starts, ends, place = [], [], [], 0
+        for piece in text.split(_CUT):
+            encoding = self._tokenizer.backend_tokenizer.encode(piece, add_special_tokens=False)
+            tokens += encoding.ids
+            starts += [place + start for start, _ in encoding.offsets]
+            ends += [place + end for _, end in encoding.offsets]
+            place += len(piece) + len(_CUT)
+        if self._begin and tokens[:1] != self._begin:
+            tokens, starts, ends = self._begin + tokens, [0, *starts], [0, *ends]
+        return np.array(tokens, dtype=np.int32), np.array(starts), np.array(ends)
+
+
+def _said(role: str, content: str) -> dict[str, str]:
+    return {"role": role, "content": content}
+
+
+def batches_by_length(
+    examples: Sequence[Example], batch_tokens: int, group: int = 1
+) -> Iterator[tuple[list[int], Batch]]:
+    """All examples in batches of like length, each with the places of its rows among ``examples``.
+
+    A batch has at most ``batch_tokens`` tokens, padding included; an example that is longer is alone. Every
+    ``group`` examples are of one record and stay neighbours: they begin alike.
+    """
+    lengths = np.array([len(example.tokens) for example in examples]).reshape(-1, group).max(axis=1)
+    places: list[int] = []
+    longest = 0
+    for record in np.argsort(lengths, kind="stable"):
+        longest = int(lengths[record])
+        for place in range(record * group, (record + 1) * group):
+            if places and (len(places) + 1) * longest > batch_tokens:
+                yield places, Batch.of([examples[each] for each in places])
+                places = []
+            places.append(place)
+    if places:
+        yield places, Batch.of([examples[each] for each in places])

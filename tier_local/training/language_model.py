@@ -1,0 +1,187 @@
+"""A base model at work: any causal language model of transformers, seen as two steps.
+
+``hidden`` gives the decoder's last hidden states for some tokens; ``logits`` makes of them what the model
+would have answered. Between the two, callers pick the few positions that they need: a vocabulary has 50,000
+to 260,000 entries, and a row of it for every token of a batch would take more memory than the model.
+
+Shapes: B records, T tokens, H hidden size, N picked positions, V vocabulary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import torch
+
+from contracts.task.base_model import Precision
+from tier_local.errors import BadInput, JobFailed
+from tier_local.training import packing
+from tier_local.training.loaders import loader_of
+from tier_local.training.model_files import CONFIG_FILE
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+    from transformers import PretrainedConfig, PreTrainedModel
+
+_DTYPE = {"float32": torch.float32, "bfloat16": torch.bfloat16, "nf4": torch.bfloat16}
+
+
+def load(folder: Path, precision: Precision, device: torch.device) -> PreTrainedModel:
+    """The model in ``folder``, frozen and without dropout, so that training has the same result each time.
+
+    On a CPU its weights are the files' pages, shared by processes.
+
+    Raises:
+        BadInput: the precision needs a library that is not installed.
+        JobFailed: a tensor of the model is in none of its files, or has another shape.
+    """
+    from transformers import AutoConfig
+
+    options: dict[str, Any] = {"quantization_config": _four_bits()} if precision == "nf4" else {}
+    config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+    _without_dropout(config)
+    return _from_files(folder, config=config, dtype=_DTYPE[precision], device_map={"": device}, **options)
+
+
+def load_as_stored(folder: Path) -> PreTrainedModel:
+    """The model in ``folder`` in the files' own precision: whatever that is, it takes no memory but pages.
+
+    Raises:
+        JobFailed: a tensor of the model is in none of its files, or has another shape.
+    """
+    return _from_files(folder, dtype="auto", device_map={"": "cpu"})
+
+
+def _without_dropout(config: PretrainedConfig) -> None:
+    """Families have a dozen names for it (``resid_pdrop``, ``attention_dropout``), in parts of parts."""
+    for name, value in list(vars(config).items()):
+        if hasattr(value, "to_diff_dict"):
+            _without_dropout(value)
+        elif "drop" in name and isinstance(value, float):
+            setattr(config, name, 0.0)
+
+
+def _from_files(folder: Path, **options: Any) -> PreTrainedModel:
+    import transformers
+    from transformers.utils.logging import disable_progress_bar
+
+    # A command's standard error is for what went wrong.
+    disable_progress_bar()
+    config = transformers.AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+    model: PreTrainedModel
+    model, found = getattr(transformers, loader_of(config)).from_pretrained(
+        folder,
+        local_files_only=True,
+        trust_remote_code=False,
+        use_safetensors=True,
+        output_loading_info=True,
+        # Told below, in a sentence.
+        ignore_mismatched_sizes=True,
+        **options,
+    )
+    if found["missing_keys"]:
+        raise JobFailed(f"the base model in {folder} lacks the tensor {min(found['missing_keys'])}")
+    if found["mismatched_keys"]:
+        name = min(found["mismatched_keys"])[0]
+        raise JobFailed(f"the base model's {name} has not the shape that its {CONFIG_FILE} says")
+    model.requires_grad_(False)
+    model.eval()
+    for layer in model.modules():
+        # On processors with AVX-512 BF16, bitsandbytes repacks a layer at its first use without a gradient,
+        # into a form that is for answering only, and that not every shape has.
+        if hasattr(layer, "support_avx512bf16_for_cpu"):
+            setattr(layer, "support_avx512bf16_for_cpu", False)  # noqa: B010 (no attribute of a Module)
+    return model
+
+
+class LanguageModel:
+    """A model whose forward pass is split behind its decoder.
+
+    ``outer`` is what is called with tokens: the model itself, or PEFT's wrapping of it.
+    """
+
+    def __init__(self, model: PreTrainedModel, outer: nn.Module | None = None) -> None:
+        self._model = model
+        self._outer = model if outer is None else outer
+        self._decoder = model.get_decoder()
+        if self._decoder is model:
+            # Llama 4 looks for it by another name than it has.
+            self._decoder = getattr(model, "model", model)
+        if self._decoder is model:
+            raise BadInput(f"a {model.config.model_type} has no decoder apart from its output layer")
+        self._answer_type: type[Any] | None = None
+        self._most_packed_tokens = 0
+
+    def pack(self) -> None:
+        """From now on read rows that begin alike as one, if this model can."""
+        if packing.holds_for(self._read, self._model.device, self._model.dtype):
+            self._most_packed_tokens = packing.most_tokens_of(self._model.config.get_text_config())
+
+    def hidden(self, tokens_BT: Tensor) -> Tensor:
+        """The decoder's last hidden states, ``(B, T, H)``; behind a row's end (tokens below 0), any."""
+        width = self._model.config.get_text_config().hidden_size
+        packed = packing.Packing.of(tokens_BT, width, self._most_packed_tokens)
+        if packed is None:
+            return self._read(input_ids=tokens_BT.clamp(min=0))
+        return packed.unpacked(self._read(**packed.inputs(self._model.dtype)))
+
+    def _read(self, **inputs: Tensor) -> Tensor:
+        hook = self._decoder.register_forward_hook(_stop)
+        try:
+            self._outer(**inputs, use_cache=False)
+        except _DecoderAnswered as end:
+            self._answer_type = type(end.answer)
+            hidden_BTH: Tensor = end.answer.last_hidden_state
+            # Learnt embeddings in front of a record (prompt tuning) are no tokens of it.
+            return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
+        finally:
+            hook.remove()
+        raise RuntimeError("the forward pass ended without a call of the decoder")
+
+    def logits(self, hidden_NH: Tensor) -> Tensor:
+        """What the model says at these positions, ``(N, V)``, scaled and capped as the model does it."""
+        assert self._answer_type is not None, "hidden comes first"
+        with self._decoder_that_answers(self._answer_type(last_hidden_state=hidden_NH.unsqueeze(0))):
+            # The decoder does not look at the token; the model asks for one.
+            token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
+            logits_NV: Tensor = self._model(input_ids=token, use_cache=False).logits[0]
+        return logits_NV
+
+    @contextmanager
+    def _decoder_that_answers(self, answer: object) -> Iterator[None]:
+        # An attribute of the instance goes before the method of its class, for as long as it is there.
+        self._decoder.forward = lambda *_args, **_options: answer
+        try:
+            yield
+        finally:
+            del self._decoder.forward
+
+
+class _DecoderAnswered(Exception):
+    """No error: carries the decoder's answer out of the forward pass, so that no logits are made."""
+
+    def __init__(self, answer: Any) -> None:
+        super().__init__()
+        self.answer = answer
+
+
+def _stop(_decoder: nn.Module, _args: tuple[Any, ...], answer: object) -> None:
+    raise _DecoderAnswered(answer)
+
+
+def _four_bits() -> object:
+    try:
+        import bitsandbytes  # noqa: F401
+    except ImportError as error:
+        raise BadInput("the precision nf4 needs the package bitsandbytes at the site") from error
+    from transformers import BitsAndBytesConfig
+
+    return BitsAndBytesConfig(
+        load_in_4bit=True,
+        bnb_4bit_quant_type="nf4",
+        bnb_4bit_use_double_quant=True,
+        bnb_4bit_compute_dtype=torch.bfloat16,
+    )

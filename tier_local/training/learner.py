@@ -1,0 +1,387 @@
+"""The model at work: train one adapter, or measure several on the same records. Knows no federation.
+
+Shapes: B records of a batch, T tokens, H hidden size, N positions that answer, V vocabulary.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import random
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import product
+from pathlib import Path
+
+import numpy as np
+import torch
+
+# Used by what loads the model, whose time was mostly this import; a site does it while it connects.
+import transformers.modeling_utils  # noqa: F401
+from numpy.typing import NDArray
+from torch import Tensor
+
+from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.task import TaskSpec
+from contracts.task.data import strata_of
+from contracts.task.training import Training
+from tier_local.training.adapters import attach
+from tier_local.training.adapters.blocks import blocks_of
+from tier_local.training.encoding import Batch, Encoder, Example, batches_by_length
+from tier_local.training.language_model import LanguageModel, load
+from tier_local.training.objectives import Picked, nats, objective_of
+from tier_local.training.scoring import StratumSums, clip_losses
+from tier_local.training.shared_blocks import SharedBlocks
+
+_MEASURED_TOKENS = 2048
+"""In a batch: a GPU wants much at once, and of rows that begin alike more are read as one."""
+_LOGITS_POSITIONS = 64
+"""So many positions get their logits at a time: with a vocabulary of 250,000 they take 64 MB."""
+_LENGTH_POOL_BATCHES = 8
+"""So many batches of shuffled examples are sorted by length before they are cut apart."""
+_LEAST_RATE_SHARE = 0.1
+"""What a falling learning rate comes down to."""
+_MAX_GRADIENT_NORM = 1e15
+"""A gradient above this has diverged. The norm of 4,096 smaller ones together is still finite in float32."""
+
+Progress = Callable[[int, int], None]
+"""Told (done, total) after every step or batch, and before every part of a batch that is computed alone."""
+
+
+@dataclass(frozen=True)
+class TrainedAdapter:
+    """An adapter after training; the mean clipped loss per record of its first and last steps (nats)."""
+
+    tensors: dict[str, FloatArray]
+    first_loss_nats: float
+    last_loss_nats: float
+    learnt_tokens: int
+    """How many answer tokens the steps learnt from, repetitions counted."""
+    records_per_loss: int
+    """Distinct records behind the first or the last loss, whichever has fewer."""
+    dropped_examples: int
+    """How often an example was left out of a step because its gradient diverged."""
+
+
+@dataclass(frozen=True, eq=False)
+class OfRecords:
+    """One adapter on some records, in their order: the losses (nats), and whether the answers are right."""
+
+    losses_nats: NDArray[np.float64]
+    right: NDArray[np.bool_]
+
+
+class Learner:
+    """A base model with the task's adapter in it, on the best device there is, loaded once."""
+
+    def __init__(self, model_folder: Path, spec: TaskSpec, encoder: Encoder, threads: int) -> None:
+        # cuBLAS is deterministic only with a workspace of fixed size, told before its first use.
+        os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
+        torch.set_num_threads(threads)
+        torch.use_deterministic_algorithms(True)
+        self._device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
+        self._spec = spec
+        self._objective = objective_of(encoder)
+        model = load(model_folder, spec.base_model.precision, self._device)
+        if spec.training.checkpointing:
+            model.activation_checkpointing_enable({"use_reentrant": False})
+        self._adapter = attach(model, spec.adapter)
+        self._model = LanguageModel(model, self._adapter.outer)
+        self._model.pack()
+        self._blocks = blocks_of(model)
+
+    def train(
+        self, parent: Tensors, examples: Sequence[Example], seed: str, round_number: int, progress: Progress
+    ) -> TrainedAdapter:
+        """Train from ``parent`` for the task's number of steps; the same arguments give the same bytes.
+
+        ``seed`` decides which examples a step sees; nothing else is random. An example whose gradient
+        diverges contributes nothing, and training goes on: a failure would reveal that such a record exists.
+        """
+        training = self._spec.training
+        self._adapter.load(parent)
+        parameters = list(self._adapter.parameters.values())
+        optimizer = torch.optim.AdamW(
+            parameters, lr=training.learning_rate, weight_decay=training.weight_decay
+        )
+        rows = [self._objective.to_learn(example) for example in examples]
+        batches = endless_batches(rows, training.batch_records, seed)
+        losses: list[float] = []
+        ends = max(1, training.steps // 4)
+        first_rows: set[Example] = set()
+        last_rows: set[Example] = set()
+        learnt_tokens = dropped = 0
+        # Blocks are computed a second time only in the model's training mode; nothing else differs, since
+        # there is no dropout.
+        self._adapter.outer.train(training.checkpointing)
+        for step in range(training.steps):
+            for group in optimizer.param_groups:
+                group["lr"] = learning_rate(training, (round_number - 1) * training.steps + step)
+            optimizer.zero_grad(set_to_none=True)
+            batch, keep_going = next(batches), partial(progress, step, training.steps)
+            tokens = len(self._objective.picked(Batch.of(batch)).targets)
+            losses_B = self._add_gradients(batch, tokens, keep_going)
+            if _has_diverged(parameters):
+                losses_B = self._recompute_without_diverging(batch, tokens, keep_going)
+                dropped += int(np.isnan(losses_B).sum())
+            torch.nn.utils.clip_grad_norm_(parameters, training.gradient_clip_norm)
+            optimizer.step()
+            losses.append(float(clip_losses(losses_B).mean()))
+            learnt_tokens += tokens
+            if step < ends:
+                first_rows.update(batch)
+            if step >= training.steps - ends:
+                last_rows.update(batch)
+            progress(step + 1, training.steps)
+        self._adapter.outer.eval()
+        # Gradients and moments are three times as large as what was trained.
+        optimizer.zero_grad(set_to_none=True)
+        optimizer.state.clear()
+        return TrainedAdapter(
+            tensors=self._adapter.extract(),
+            first_loss_nats=float(np.mean(losses[:ends])),
+            last_loss_nats=float(np.mean(losses[-ends:])),
+            learnt_tokens=learnt_tokens,
+            records_per_loss=min(len(first_rows), len(last_rows)),
+            dropped_examples=dropped,
+        )
+
+    def measure(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: Progress,
+        is_pooled: Sequence[bool] | None = None,
+    ) -> dict[str, StratumSums]:
+        """Sum each adapter's clipped losses per stratum. No record changes a sum by more than the clip value.
+
+        Args:
+            adapters: The adapters by name; None is the base model alone.
+            examples: At least one record.
+            progress: Called between batches.
+            is_pooled: For each example, whether it goes into the pool instead of its stratum. Default: none.
+        """
+        strata_B = np.array([example.stratum for example in examples])
+        is_pooled_B = np.array([False] * len(examples) if is_pooled is None else is_pooled)
+        sums = {}
+        for name, found in self.measure_each(adapters, examples, progress).items():
+            losses_B = found.losses_nats.copy()
+            # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
+            if suspects := np.flatnonzero(~np.isfinite(losses_B)).tolist():
+                again = self.measure_each(
+                    {name: adapters[name]},
+                    [examples[index] for index in suspects],
+                    lambda *_: progress(len(examples), len(examples)),
+                    separately=True,
+                )
+                losses_B[suspects] = again[name].losses_nats
+            sums[name] = StratumSums.of(losses_B, strata_B, is_pooled_B, len(strata_of(self._spec.data)))
+        return sums
+
+    def measure_each(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: Progress,
+        *,
+        separately: bool = False,
+    ) -> dict[str, OfRecords]:
+        """Return each adapter's raw loss on every example, maybe not finite; None is the base model alone.
+
+        With ``separately``, no two examples share a batch.
+        """
+        rows = [row for example in examples for row in self._objective.to_measure(example)]
+        rows_of_record = len(rows) // len(examples)
+        found = {name: _Found(len(rows)) for name in adapters}
+        done, loaded = 0, None
+        with torch.inference_mode():
+            shared = self._shared_blocks(rows) if len(adapters) > 1 else None
+            # Where they share nothing, each adapter is put in once and not for every batch.
+            groups = [[name] for name in adapters] if shared is None else [list(adapters)]
+            part = rows_of_record if separately else len(rows)
+            batches = (
+                ([start + place for place in places], batch)
+                for start in range(0, len(rows), part)
+                for places, batch in batches_by_length(
+                    rows[start : start + part], _MEASURED_TOKENS, rows_of_record
+                )
+            )
+            for group, (places, batch) in product(groups, batches):
+                tokens_BT = self._tokens(batch)
+                below = None if shared is None else shared.below(tokens_BT)
+                for name in group:
+                    if name != loaded:
+                        self._adapter.load(adapters[name])
+                        loaded = name
+                    hidden_BTH = (
+                        self._model.hidden(tokens_BT)
+                        if shared is None or below is None
+                        else shared.above(tokens_BT, below)
+                    )
+                    self._note(found[name], places, hidden_BTH, self._objective.picked(batch))
+                done += len(places) * len(group)
+                progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
+        strata = np.array([example.stratum for example in examples])
+        return {name: of_rows.of_records(rows_of_record, strata) for name, of_rows in found.items()}
+
+    def with_adapter(self, tensors: Tensors | None) -> torch.nn.Module:
+        """The model with this adapter in it, or alone, for what needs more than losses: writing answers."""
+        self._adapter.load(tensors)
+        return self._adapter.outer
+
+    def _add_gradients(
+        self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
+    ) -> NDArray[np.float64]:
+        """Add the examples' gradients, and return each example's mean loss per answer token.
+
+        Each of the step's ``step_tokens`` answer tokens counts the same, in whichever part of the batch it is
+        computed. ``keep_going`` is called before each part: a task may ask for batches that take hours.
+        """
+        at_a_time = self._spec.training.micro_batch_records or len(examples)
+        losses = []
+        for start in range(0, len(examples), at_a_time):
+            keep_going()
+            batch = Batch.of(examples[start : start + at_a_time])
+            picked = self._objective.picked(batch)
+            hidden_NH = _pick(self._model.hidden(self._tokens(batch)), picked)
+            # The output layer's gradients are made piece by piece, and come together in these.
+            leaf_NH = hidden_NH.detach().requires_grad_()
+            token_losses = []
+            for piece_NH, of_piece_N in _pieces(leaf_NH, self._targets(picked)):
+                losses_N = nats(self._objective.scores(self._model.logits(piece_NH)), of_piece_N)
+                (losses_N.sum() / step_tokens).backward()  # type: ignore[no-untyped-call]
+                token_losses.append(losses_N.detach().double().cpu().numpy())
+            hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
+            losses.append(np.bincount(picked.rows, np.concatenate(token_losses)) / np.bincount(picked.rows))
+        return np.concatenate(losses)
+
+    def _recompute_without_diverging(
+        self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
+    ) -> NDArray[np.float64]:
+        """Recompute the gradients without the diverging examples; return each loss, NaN if it diverged."""
+        parameters = list(self._adapter.parameters.values())
+        totals = [torch.zeros_like(parameter) for parameter in parameters]
+        losses_B = np.full(len(examples), np.nan)
+        for index, example in enumerate(examples):
+            for parameter in parameters:
+                parameter.grad = None
+            (loss,) = self._add_gradients([example], step_tokens, keep_going)
+            if _has_diverged(parameters):
+                continue
+            losses_B[index] = loss
+            for total, parameter in zip(totals, parameters, strict=True):
+                if parameter.grad is not None:
+                    total.add_(parameter.grad)
+        for total, parameter in zip(totals, parameters, strict=True):
+            parameter.grad = total
+        return losses_B
+
+    def _shared_blocks(self, rows: Sequence[Example]) -> SharedBlocks | None:
+        """What computes the lower blocks once, where there are any and this model can be split."""
+        if self._adapter.first_block == 0:
+            return None
+        shared = SharedBlocks(self._model, self._blocks, self._adapter.first_block)
+        return shared if shared.holds_for(self._tokens(Batch.of(rows[:2]))) else None
+
+    def _note(self, found: _Found, places: Sequence[int], hidden_BTH: Tensor, picked: Picked) -> None:
+        hidden_NH = _pick(hidden_BTH, picked)
+        losses, right = [], []
+        for piece_NH, of_piece_N in _pieces(hidden_NH, self._targets(picked)):
+            scores_N = self._objective.scores(self._model.logits(piece_NH))
+            losses.append(nats(scores_N, of_piece_N).double().cpu().numpy())
+            right.append((scores_N.argmax(dim=1) == of_piece_N).cpu().numpy())
+        found.add(np.array(places)[picked.rows], np.concatenate(losses), np.concatenate(right))
+
+    def _tokens(self, batch: Batch) -> Tensor:
+        return torch.from_numpy(batch.tokens).to(self._device)
+
+    def _targets(self, picked: Picked) -> Tensor:
+        return torch.from_numpy(picked.targets).to(self._device)
+
+
+class _Found:
+    """What one adapter loses on each row: nats in all, answer tokens, and how many of them it got right."""
+
+    def __init__(self, rows: int) -> None:
+        self._nats = np.zeros(rows)
+        self._tokens = np.zeros(rows, dtype=np.int64)
+        self._right = np.zeros(rows, dtype=np.int64)
+
+    def add(
+        self, rows_N: NDArray[np.int64], losses_N: NDArray[np.float64], right_N: NDArray[np.bool_]
+    ) -> None:
+        np.add.at(self._nats, rows_N, losses_N)
+        np.add.at(self._tokens, rows_N, 1)
+        np.add.at(self._right, rows_N, right_N)
+
+    def of_records(self, rows_of_record: int, strata: NDArray[np.int64]) -> OfRecords:
+        """Rows put together to records; a label is its stratum's number."""
+        if rows_of_record == 1:
+            losses, right = self._nats / self._tokens, self._right == self._tokens
+        else:
+            scores_BS = -self._nats.reshape(-1, rows_of_record)
+            best_B1 = scores_BS.max(axis=1, keepdims=True)
+            total_B = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
+            losses = total_B - scores_BS[np.arange(len(strata)), strata]
+            right = scores_BS.argmax(axis=1) == strata
+        return OfRecords(losses, right)
+
+
+def learning_rate(training: Training, step: int) -> float:
+    """The rate at a step of the whole task, counted from 0: up in a line, then by the schedule's shape."""
+    schedule = training.schedule
+    if step < schedule.warmup_steps:
+        return training.learning_rate * (step + 1) / schedule.warmup_steps
+    if schedule.rounds is None:
+        return training.learning_rate
+    last = schedule.rounds * training.steps
+    way = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
+    share = (1 + np.cos(np.pi * way)) / 2 if schedule.shape == "cosine" else 1 - way
+    return float(training.learning_rate * (_LEAST_RATE_SHARE + (1 - _LEAST_RATE_SHARE) * share))
+
+
+def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
+    """What decides a hospital's batches: other hospitals and other rounds see another order."""
+    return hashlib.sha256(f"{task_seed}\n{site}\n{parent_digest}".encode()).hexdigest()
+
+
+def endless_batches(
+    examples: Sequence[Example], batch_records: int, seed: str
+) -> Iterator[Sequence[Example]]:
+    """Batches for ever: every example once per pass, in an order that ``seed`` decides.
+
+    Examples of like length share a batch (little padding); which lengths come when stays random. Fewer
+    examples than ``batch_records`` make smaller batches.
+    """
+    order = random.Random(seed)
+    waiting: list[Example] = []
+    batch_records = min(batch_records, len(examples))
+    # A pool within one pass: sorted by length, the copies of an example would share a batch.
+    pool_records = batch_records * min(_LENGTH_POOL_BATCHES, len(examples) // batch_records)
+    while True:
+        while len(waiting) < pool_records:
+            waiting += order.sample(examples, len(examples))
+        pool = sorted(waiting[:pool_records], key=lambda example: len(example.tokens))
+        waiting = waiting[pool_records:]
+        starts = range(0, pool_records, batch_records)
+        for start in order.sample(starts, len(starts)):
+            yield pool[start : start + batch_records]
+
+
+def _has_diverged(parameters: Sequence[Tensor]) -> bool:
+    norm = torch.nn.utils.get_total_norm([each.grad for each in parameters if each.grad is not None])
+    # Written so that NaN has diverged too.
+    return not float(norm) <= _MAX_GRADIENT_NORM
+
+
+def _pick(hidden_BTH: Tensor, picked: Picked) -> Tensor:
+    rows = torch.from_numpy(picked.rows).to(hidden_BTH.device)
+    places = torch.from_numpy(picked.places).to(hidden_BTH.device)
+    return hidden_BTH[rows, places]
+
+
+def _pieces(hidden_NH: Tensor, targets_N: Tensor) -> Iterator[tuple[Tensor, Tensor]]:
+    """So few positions at a time that their logits take little memory."""
+    for start in range(0, len(targets_N), _LOGITS_POSITIONS):
+        yield hidden_NH[start : start + _LOGITS_POSITIONS], targets_N[start : start + _LOGITS_POSITIONS]

@@ -1,0 +1,121 @@
+"""The model card of what is taken home: README.md with the front matter that model hubs read."""
+
+import json
+from dataclasses import dataclass
+
+from contracts.sanitize import printable
+from contracts.task import TaskSpec
+from contracts.task.base_model import HubSource
+from contracts.task.data import ChoicesData
+from tier_local.training.loaders import Loader
+
+
+@dataclass(frozen=True)
+class Card:
+    """What the card says: ``base`` is the base model's name there, ``rounds`` those behind the adapter."""
+
+    spec: TaskSpec
+    base: str
+    rounds: int | None
+    is_merged: bool
+    loader: Loader
+
+    def text(self, takes_system: bool) -> str:
+        """The file; ``takes_system``: the chat template has a place for a system message."""
+        return f"{self._front_matter()}\n{self._facts()}\n{self._use(takes_system)}\n{_LIMITS}"
+
+    def _front_matter(self) -> str:
+        library = "transformers" if self.is_merged else "peft"
+        lines = [f"library_name: {library}", "pipeline_tag: text-generation"]
+        if isinstance(self.spec.base_model.source, HubSource):
+            relation = "finetune" if self.is_merged else "adapter"
+            lines = [
+                f"base_model: {json.dumps(self.spec.base_model.source.name)}",
+                f"base_model_relation: {relation}",
+                *lines,
+            ]
+        tags = ["federated-learning", "collegium", self.spec.adapter.method]
+        return "\n".join(["---", *lines, "tags:", *(f"- {tag}" for tag in tags), "---"])
+
+    def _facts(self) -> str:
+        spec = self.spec
+        rounds = "" if self.rounds is None else f" in {self.rounds} rounds"
+        source = str(spec.base_model.source)
+        rows = [
+            ("base model", f"`{self.base}`" + ("" if self.base == source else f" ({source})")),
+            ("digest of the base model's files", f"`{spec.base_model.digest}`"),
+            ("precision in training", spec.base_model.precision),
+            ("adapter", f"{spec.adapter.method}{', merged into the model' if self.is_merged else ''}"),
+            ("task", f"`{spec.name}`, digest `{spec.digest}`"),
+        ]
+        table = "\n".join(f"| {name} | {value} |" for name, value in rows)
+        return (
+            f"# {spec.name}\n\nTrained by networks of hospitals with Collegium{rounds}; no record left a "
+            f"hospital.\n\n| | |\n|---|---|\n{table}\n"
+        )
+
+    def _loading(self) -> tuple[str, str]:
+        """The imports, and the lines that load the model, as Python."""
+        imports = f"from transformers import {self.loader}, AutoTokenizer, GenerationConfig"
+        if self.is_merged:
+            return imports, f"model = {self.loader}.from_pretrained(folder)"
+        if self.loader == "AutoModelForCausalLM":
+            return (
+                "from peft import AutoPeftModelForCausalLM\n"
+                "from transformers import AutoTokenizer, GenerationConfig",
+                "model = AutoPeftModelForCausalLM.from_pretrained(folder)",
+            )
+        return (
+            f"from peft import PeftConfig, PeftModel\n{imports}",
+            "named = PeftConfig.from_pretrained(folder)\n"
+            f"base = {self.loader}.from_pretrained(named.base_model_name_or_path, revision=named.revision)\n"
+            "model = PeftModel.from_pretrained(base, folder)",
+        )
+
+    def _use(self, takes_system: bool) -> str:
+        imports, loads = self._loading()
+        question, messages = self._question(takes_system)
+        return f"""## Use
+
+```python
+{imports}
+
+folder = "."  # where this file is
+{loads}
+tokenizer = AutoTokenizer.from_pretrained(folder)
+
+text = "Your question"
+messages = {messages}
+asked = tokenizer.apply_chat_template(
+    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
+)
+how = GenerationConfig.from_pretrained(folder)
+written = model.generate(**asked, generation_config=how)
+print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_tokens=True))
+```
+
+{question}The generation configuration holds the tokens that end an answer. Give it to the tool that you use.
+"""
+
+    def _question(self, takes_system: bool) -> tuple[str, str]:
+        """A sentence about what is asked, and the messages as Python."""
+        data, sentence, content = self.spec.data, "", "text"
+        if isinstance(data, ChoicesData):
+            # Who wrote the task chose them: they shall not become another line.
+            sentence = f"The model was taught to answer with one of: {printable(', '.join(data.answers))}. "
+            if data.prompt != "{text}":
+                content = f"{data.prompt!r}.replace('{{text}}', text)"
+        if data.system is None:
+            return sentence, f'[{{"role": "user", "content": {content}}}]'
+        if takes_system:
+            system = f'{{"role": "system", "content": {data.system!r}}}'
+            return sentence, f'[{system}, {{"role": "user", "content": {content}}}]'
+        return sentence, f'[{{"role": "user", "content": {data.system + chr(10) * 2!r} + {content}}}]'
+
+
+_LIMITS = """## Limits
+
+This is a research result and no medical device. It can be wrong, and it can say wrong things fluently: a
+professional must check every answer. It knows what its base model and these hospitals' records hold, and may
+do worse for other patients, languages and times. The licence of the base model holds for it too.
+"""

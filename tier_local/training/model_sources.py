@@ -1,0 +1,200 @@
+"""Where base models come from: a folder, a hub, or a Python package; whatever the source, the same files.
+
+Taken is what ``model_files`` counts as the model; it can be used if transformers has the architecture as a
+causal language model of its own, or as one that reads pictures too. Nothing that comes with a model is run.
+"""
+
+import importlib.metadata
+import os
+import re
+import shutil
+import tempfile
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+from contracts.task.base_model import FolderSource, HubSource, PackageSource, Source
+from tier_local.errors import BadInput
+from tier_local.training.loaders import loader_of
+from tier_local.training.model_files import (
+    CONFIG_FILE,
+    INDEX_FILE,
+    SMALL_FILES,
+    WEIGHTS_FILE,
+    copy_licences,
+    shards_of,
+    take,
+)
+
+_LICENCES = ("LICENSE", "LICENSE.txt", "LICENSE.md", "NOTICE", "NOTICE.txt", "USE_POLICY.md")
+"""What a hub's models have of these goes with them."""
+
+_PIECE = re.compile(r"\.gguf\.part\d+$")
+
+_OF_THE_FILE = {"quantization_config", "dtype", "torch_dtype", "_name_or_path", "transformers_version"}
+"""Fields of a configuration that say how its weights once were stored, not what they compute."""
+
+
+def fetch(source: Source, folder: Path | None, target: Path) -> None:
+    """Put the model of ``source`` into the empty folder ``target``.
+
+    ``folder`` is where a ``FolderSource`` is on this machine.
+
+    Raises:
+        BadInput: there is no model; the message says what is wrong.
+    """
+    match source:
+        case FolderSource():
+            if folder is None:
+                raise BadInput(f"where {source} is, this machine does not know")
+            take(folder, target)
+        case HubSource():
+            _from_hub(source, target)
+        case PackageSource():
+            _from_package(source, target)
+
+
+def require_usable(folder: Path) -> None:
+    """See that the model in ``folder`` can be trained.
+
+    Raises:
+        BadInput: it cannot; the message says why.
+    """
+    _require_causal_language_model(folder)
+    # Late: torch is needed, and what is no model is refused before.
+    from tier_local.training.trial import try_out
+
+    try_out(folder)
+
+
+def newest(name: str) -> HubSource:
+    """A hub's model at the commit that its main branch has now.
+
+    Raises:
+        BadInput: the hub does not answer, or does not know the model.
+    """
+    with tempfile.TemporaryDirectory(prefix="collegium-hub-") as folder:
+        # The library's cache has a folder for each commit.
+        config = _fetch(name, CONFIG_FILE, cache_dir=folder)
+        assert config is not None
+        return HubSource(kind="hub", name=name, revision=config.parent.name)
+
+
+def _from_hub(source: HubSource, target: Path) -> None:
+    """File by file and by name, as transformers does it: a mirror of a hub often has no lists."""
+    # Beside the target, so that files are moved and not copied.
+    with tempfile.TemporaryDirectory(dir=target.parent, prefix=".hub-") as beside:
+        folder = Path(beside)
+
+        def fetched(file: str) -> bool:
+            return _fetch(source.name, file, revision=source.revision, local_dir=folder) is not None
+
+        for name in (*SMALL_FILES, *_LICENCES):
+            fetched(name)
+        # Now, because the weights can take hours.
+        _require_causal_language_model(folder)
+        if not fetched(WEIGHTS_FILE) and fetched(INDEX_FILE):
+            for name in sorted(shards_of(folder / INDEX_FILE)):
+                fetched(name)
+        take(folder, target, put=os.replace)
+
+
+def _fetch(name: str, file: str, **options: Any) -> Path | None:
+    """Get one file of a hub's model; None: the model has none of this name.
+
+    Raises:
+        BadInput: the hub does not answer, or does not know the model.
+    """
+    from huggingface_hub import hf_hub_download
+    from huggingface_hub.errors import GatedRepoError, HfHubHTTPError, RepositoryNotFoundError
+
+    try:
+        return Path(hf_hub_download(name, file, **options))
+    except (HfHubHTTPError, OSError, ValueError) as error:
+        # Where a mirror has a bare 404 for what is missing, the library believes that the connection failed.
+        found = error if isinstance(error, HfHubHTTPError) else error.__cause__
+        is_missing = isinstance(found, HfHubHTTPError) and found.response.status_code == HTTPStatus.NOT_FOUND
+        if is_missing and file != CONFIG_FILE:
+            return None
+        if isinstance(found, GatedRepoError):
+            reason = f"accept its terms at https://huggingface.co/{name}, then sign in here: hf auth login"
+        elif isinstance(found, RepositoryNotFoundError):
+            reason = "it has no such model; if it is a private one, sign in: hf auth login"
+        else:
+            reason = next(iter(str(found or error).splitlines()), type(error).__name__)
+        raise BadInput(f"cannot get {name} from the hub: {reason}") from error
+
+
+def _from_package(source: PackageSource, target: Path) -> None:
+    paths = _files_of_package(source.name)
+    copy_licences(paths, target)
+    folders = [path.parent for path in paths if path.name == CONFIG_FILE]
+    gguf = [path for path in paths if path.suffix == ".gguf"]
+    pieces = sorted((path for path in paths if _PIECE.search(path.name)), key=lambda path: path.name)
+    if folders:
+        take(folders[0], target)
+    elif len(gguf) == 1:
+        _from_gguf(gguf[0], target)
+    elif pieces:
+        with tempfile.NamedTemporaryFile(dir=target.parent, prefix=".", suffix=".gguf") as whole:
+            for piece in pieces:
+                with piece.open("rb") as file:
+                    shutil.copyfileobj(file, whole)
+            whole.flush()
+            _from_gguf(Path(whole.name), target)
+    else:
+        raise BadInput(f"{source} holds no model: a folder with {CONFIG_FILE}, or one GGUF file, is needed")
+
+
+def _files_of_package(name: str) -> list[Path]:
+    """The files of a package and of its parts: a registry's limit on size makes some models several packages.
+
+    Raises:
+        BadInput: one of them is not installed.
+    """
+    try:
+        files = importlib.metadata.files(name) or []
+        requirements = importlib.metadata.requires(name) or []
+    except importlib.metadata.PackageNotFoundError as error:
+        raise BadInput(f"package:{name} is not installed: pip install --no-deps {name}") from error
+    required = [re.split(r"[^\w.\-]", requirement, maxsplit=1)[0] for requirement in requirements]
+    parts = [part for part in required if part.startswith(f"{name}-part")]
+    paths = [Path(str(file.locate())) for file in files]
+    return paths + [path for part in parts for path in _files_of_package(part)]
+
+
+def _from_gguf(file: Path, target: Path) -> None:
+    """Dequantise to float32: what transformers computes with, whatever the file holds."""
+    from safetensors.torch import save_file
+    from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
+
+    tokenizer = AutoTokenizer.from_pretrained(file.parent, gguf_file=file.name)
+    model = AutoModelForCausalLM.from_pretrained(file.parent, gguf_file=file.name)
+    # named_parameters gives a tensor that is used twice (tied embeddings) once.
+    tensors = {name: parameter.detach().float().contiguous() for name, parameter in model.named_parameters()}
+    save_file(tensors, target / WEIGHTS_FILE, metadata={"format": "pt"})
+    fields: dict[str, Any] = {
+        name: value for name, value in model.config.to_dict().items() if name not in _OF_THE_FILE
+    }
+    AutoConfig.for_model(**fields).save_pretrained(target)
+    tokenizer.save_pretrained(target)
+
+
+def _require_causal_language_model(folder: Path) -> None:
+    os.environ.setdefault("HF_HUB_OFFLINE", "1")
+    from transformers import AutoConfig
+
+    try:
+        config = AutoConfig.from_pretrained(folder, trust_remote_code=False, local_files_only=True)
+    except (ValueError, OSError, KeyError) as error:
+        raise BadInput(
+            f"this version of transformers does not know the model's architecture, and code that comes with "
+            f"a model is not run: {str(error).strip().splitlines()[0]}"
+        ) from error
+    loader_of(config)
+    stored = (getattr(config, "quantization_config", None) or {}).get("quant_method")
+    if stored not in (None, "bitsandbytes"):
+        raise BadInput(
+            f"the model's weights are stored as {stored}, through which not every machine can train; take "
+            "its version in bfloat16, of which the precision nf4 makes 4 bits"
+        )
