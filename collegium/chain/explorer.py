@@ -22,7 +22,7 @@ from contracts.errors import ContractViolation
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
 
-PROJECT = Path(__file__).parent / "evm"
+PROJECT = Path(__file__).parents[2] / "contracts" / "evm"
 _IMPORT = re.compile(r'^import\b[^";]*"([^"]+)"', re.MULTILINE)
 _MAX_SEARCHED_BLOCKS = 10_000
 _BLOCKS_PER_REQUEST = 10

@@ -243,7 +243,7 @@ def interpreter_folders() -> list[Path]:
     # Not sys.prefix: without ``site`` it does not name the virtual environment.
     environment = Path(sys.executable).parents[1]
     folders = [Path(sys.base_prefix), *([environment] if (environment / "pyvenv.cfg").exists() else [])]
-    root = Path(__file__).resolve().parents[1]
+    root = Path(__file__).resolve().parents[2]
     if not any(root.is_relative_to(folder) for folder in folders):
         # Installed as a link to its sources, among which other things may lie.
         folders += [module.parent for module in root.glob("*/__init__.py")]

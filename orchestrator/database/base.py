@@ -51,8 +51,9 @@ class Record(MappedAsDataclass, Base):
 @cache
 def all_tables() -> MetaData:
     """Import the tables of all subjects and return their metadata."""
-    for file in Path(__file__).parents[1].glob("*/tables.py"):
-        import_module(f"orchestrator.{file.parent.name}.tables")
+    package = Path(__file__).parents[1]
+    for file in (*package.glob("*/tables.py"), *package.glob("*/*/tables.py")):
+        import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
     return Base.metadata
 
 

@@ -19,7 +19,7 @@ _IN_USE = "Public key already in use"
 TIMEOUT_S = 600.0
 CONNECTION = "collegium"
 """The SuperLink's name in the config.toml of Flower's folder."""
-APP_FOLDER = Path(__file__).parents[2] / "tier_global" / "app"
+APP_FOLDER = Path(__file__).parents[3] / "tier_global" / "app"
 
 
 def run_flwr(home: Path, timeout_s: float, *arguments: str) -> dict[str, Any]:
