@@ -33,7 +33,6 @@ from orchestrator.composition import (
 from orchestrator.database import Records
 from orchestrator.events import routes as events
 from orchestrator.events.feed import EventFeed
-from orchestrator.events.webhooks import routes as webhooks
 from orchestrator.governance.council import routes as council
 from orchestrator.governance.council import task_routes as task_orders
 from orchestrator.governance.drafts import routes as drafts
@@ -70,6 +69,7 @@ from orchestrator.web.deadlines import DeadlineMiddleware
 from orchestrator.web.headers import HeadersMiddleware
 from orchestrator.web.heads import HeadLimitMiddleware
 from orchestrator.web.response_cache import ResponseCache
+from orchestrator.webhooks import routes as webhooks
 
 _own_router = APIRouter(route_class=TokenFirst)
 _ROUTERS = (

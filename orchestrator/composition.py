@@ -18,10 +18,6 @@ from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
 from orchestrator.database import DatabaseRecords, Records, open_records
 from orchestrator.events.feed import EventFeed
-from orchestrator.events.webhooks.deliveries import WebhookDeliveries
-from orchestrator.events.webhooks.http import HttpReceivers
-from orchestrator.events.webhooks.ports import WebhookReceivers
-from orchestrator.events.webhooks.service import WebhookKey, WebhookService
 from orchestrator.governance.council.service import OrderService
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -43,6 +39,10 @@ from orchestrator.web.access.concurrency_limiter import Places
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.services import Services
+from orchestrator.webhooks.deliveries import WebhookDeliveries
+from orchestrator.webhooks.http import HttpReceivers
+from orchestrator.webhooks.ports import WebhookReceivers
+from orchestrator.webhooks.service import WebhookKey, WebhookService
 
 
 @dataclass(frozen=True)

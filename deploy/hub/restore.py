@@ -33,7 +33,6 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.database.lease.tables import Lease
-from orchestrator.events.webhooks.tables import Subscription
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import (
     ChallengeKeyRow,
@@ -46,6 +45,7 @@ from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings, settings_of
 from orchestrator.web.access.attempts import attempt_here
+from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.indexer import Indexer
 
 

@@ -25,10 +25,10 @@ from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Records, Unit
 from orchestrator.database.alerts.tables import SUBJECTS, notices
 from orchestrator.events.feed import EventFeed
-from orchestrator.events.webhooks.tables import Delivery
 from orchestrator.tasks.responses import task_status
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.webhooks.tables import Delivery
 
 _LATENCY_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 _USAGE_AGE_S = 60

@@ -9,11 +9,11 @@ from orchestrator.audit.tables import UsageRow
 from orchestrator.common.clock import DAY_S, Clock
 from orchestrator.database import Records
 from orchestrator.events.queries import StreamRepository
-from orchestrator.events.webhooks.tables import Delivery, Subscription
 from orchestrator.governance.council.tables import OrderRow
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.rounds.flower.tables import FlowerRunRecord
+from orchestrator.webhooks.tables import Delivery, Subscription
 
 EVENTS_KEPT_S = 90 * DAY_S
 """Followers go on from a number within that time."""

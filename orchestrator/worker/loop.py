@@ -27,7 +27,6 @@ from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
 from orchestrator.database import Records
 from orchestrator.database.lease.service import LeasedRecords, LeaseLost, WorkerLease
-from orchestrator.events.webhooks.deliveries import WebhookDeliveries
 from orchestrator.governance.council.service import release_orders
 from orchestrator.governance.drafts.service import note_new_specs
 from orchestrator.monitoring.logs import configure_logs
@@ -36,6 +35,7 @@ from orchestrator.rounds.flower.command import APP_FOLDER, CONNECTION
 from orchestrator.rounds.flower.coordinators import Conductors
 from orchestrator.rounds.flower.runs import FlowerCommandRuns
 from orchestrator.settings import Settings
+from orchestrator.webhooks.deliveries import WebhookDeliveries
 from orchestrator.worker.housekeeping import forget_what_is_old
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics

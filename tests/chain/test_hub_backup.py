@@ -16,10 +16,10 @@ from orchestrator.cli.server import record_here
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import NotAllowed
 from orchestrator.composition import open_artifacts, open_database
-from orchestrator.events.webhooks.tables import Subscription
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord
 from orchestrator.identity.tokens import TokenService
+from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.loop import Worker, build_worker
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder

@@ -13,13 +13,13 @@ from contracts.api.nodes import NodeAnswer
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.sign_in import passkeys_of
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.events.webhooks.routes import WebhookRequest
-from orchestrator.events.webhooks.service import WebhookService
 from orchestrator.identity.people import PeopleService, PersonOrder
 from orchestrator.identity.tables import PersonRecord
 from orchestrator.identity.tokens import TokenOrder, TokenService
 from orchestrator.options import AppOptions
 from orchestrator.web.access.permissions import require_fresh
+from orchestrator.webhooks.routes import WebhookRequest
+from orchestrator.webhooks.service import WebhookService
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 

@@ -12,7 +12,6 @@ from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheck
 from orchestrator.chain.rpc_health.tables import Verdict
 from orchestrator.database.alerts.tables import Notice
-from orchestrator.events.webhooks.tables import Delivery
 from orchestrator.governance.council.queries import OrderRepository
 from orchestrator.governance.council.rules import counted
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
@@ -23,6 +22,7 @@ from orchestrator.rounds.comments.service import remarks_of
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.web.access.permissions import may
 from orchestrator.web.access.principal import Principal
+from orchestrator.webhooks.tables import Delivery
 
 SILENT_CHAIN_S = 120
 LATE_ROUND_S = 30

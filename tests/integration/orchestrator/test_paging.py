@@ -28,12 +28,12 @@ from orchestrator.chain.projection.state import (
 from orchestrator.database import Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.events.webhooks.tables import Delivery, Subscription
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.web.paging import MOST_ITEMS
+from orchestrator.webhooks.tables import Delivery, Subscription
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import task_terms

@@ -13,8 +13,6 @@ from contracts.protocol.messages import Rotation
 from orchestrator.cli.main import app
 from orchestrator.common.errors import NotAllowed, Unauthenticated
 from orchestrator.composition import WebhookOutlet
-from orchestrator.events.webhooks.service import WebhookKey, WebhookService
-from orchestrator.events.webhooks.tables import Subscription
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.people import PeopleService, PersonOrder
@@ -25,6 +23,8 @@ from orchestrator.identity.tables import PasskeyRecord, PersonRecord, TokenRecor
 from orchestrator.identity.tokens import TokenOrder, TokenService
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
+from orchestrator.webhooks.service import WebhookKey, WebhookService
+from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.housekeeping import forget_what_is_old
 from tests.integration.orchestrator.test_membership import NEW_KEY, header, signed
 from tests.integration.orchestrator.test_node_sign_in import KEY, challenge, redeem

@@ -35,10 +35,10 @@ from contracts.api.identity import Role
 from contracts.digests import sha256_digest
 from orchestrator.composition import WebhookOutlet
 from orchestrator.events import feed
-from orchestrator.events.webhooks.http import HttpReceivers
-from orchestrator.events.webhooks.service import WebhookKey
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.principal import ROLES, Principal
+from orchestrator.webhooks.http import HttpReceivers
+from orchestrator.webhooks.service import WebhookKey
 from tests.integration.orchestrator.test_enrolment import enrol, invite, statement
 from tests.support.api_description import DESCRIPTION
 from tests.support.orchestrator_double_rig import Rig

@@ -12,7 +12,6 @@ from orchestrator.audit import usage
 from orchestrator.common.errors import Unacceptable
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.events.webhooks import service as webhooks
 from orchestrator.governance.members import declarations
 from orchestrator.identity import tokens
 from orchestrator.identity.tables import TokenRecord
@@ -20,6 +19,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.models import evaluations
 from orchestrator.options import AppOptions
 from orchestrator.web.idempotency import service as idempotency
+from orchestrator.webhooks import service as webhooks
 from orchestrator.worker.housekeeping import EVENTS_KEPT_S, INVITES_KEPT_S, forget_what_is_old
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig

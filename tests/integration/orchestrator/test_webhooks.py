@@ -23,12 +23,12 @@ from orchestrator.database import Records, Unit
 from orchestrator.database.lease.service import LeaseLost
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.events.webhooks.addresses import Address, is_public
-from orchestrator.events.webhooks.deliveries import CLAIM_S, MOST_ATTEMPTS, WebhookDeliveries, pause_s
-from orchestrator.events.webhooks.http import HttpReceivers
-from orchestrator.events.webhooks.ports import WebhookFailed
-from orchestrator.events.webhooks.service import WebhookKey, is_kind_pattern
-from orchestrator.events.webhooks.tables import Subscription
+from orchestrator.webhooks.addresses import Address, is_public
+from orchestrator.webhooks.deliveries import CLAIM_S, MOST_ATTEMPTS, WebhookDeliveries, pause_s
+from orchestrator.webhooks.http import HttpReceivers
+from orchestrator.webhooks.ports import WebhookFailed
+from orchestrator.webhooks.service import WebhookKey, is_kind_pattern
+from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.loop import Worker
 from tests.integration.orchestrator.test_api import serving
 from tests.support.certificates import self_signed

@@ -27,8 +27,6 @@ from orchestrator.composition import WebhookOutlet
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.words import TEXTS_FOLDER
 from orchestrator.database.alerts.tables import Notice
-from orchestrator.events.webhooks.service import WebhookKey
-from orchestrator.events.webhooks.tables import Delivery
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import OrderService
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -39,6 +37,8 @@ from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.web.access.principal import FRESH_S
 from orchestrator.web.access.throttle import Limits
 from orchestrator.web.services import Services
+from orchestrator.webhooks.service import WebhookKey
+from orchestrator.webhooks.tables import Delivery
 from tests.integration.orchestrator.test_stored_bounds import ReceiversDouble
 from tests.support.dashboard_showcase import NEWCOMER_KEY, apply, declare, offer
 from tests.support.dashboard_story import (

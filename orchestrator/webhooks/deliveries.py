@@ -24,9 +24,9 @@ from orchestrator.database import Records, Unit
 from orchestrator.database.lease.service import LeaseLost
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
-from orchestrator.events.webhooks.ports import WebhookFailed, WebhookReceivers
-from orchestrator.events.webhooks.service import MOST_SUBSCRIPTIONS, WebhookKey
-from orchestrator.events.webhooks.tables import LONGEST_ERROR, TRIED, Delivery, Subscription
+from orchestrator.webhooks.ports import WebhookFailed, WebhookReceivers
+from orchestrator.webhooks.service import MOST_SUBSCRIPTIONS, WebhookKey
+from orchestrator.webhooks.tables import LONGEST_ERROR, TRIED, Delivery, Subscription
 
 MOST_ATTEMPTS = 10
 _FIRST_PAUSE_S = 5

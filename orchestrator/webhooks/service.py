@@ -21,10 +21,10 @@ from orchestrator.common.pages import NEWEST, Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.events.webhooks.ports import WebhookReceivers
-from orchestrator.events.webhooks.tables import TRIED, Delivery, Subscription
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.web.access.principal import Principal
+from orchestrator.webhooks.ports import WebhookReceivers
+from orchestrator.webhooks.tables import TRIED, Delivery, Subscription
 
 _SALT_BYTES = 16
 MOST_SUBSCRIPTIONS = 50

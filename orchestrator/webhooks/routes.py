@@ -8,12 +8,12 @@ from pydantic import ConfigDict, Field
 
 from contracts.api.base import ListPage
 from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
-from orchestrator.events.webhooks.service import WebhookService
 from orchestrator.web.authorization import Caller, TokenFirst
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
+from orchestrator.webhooks.service import WebhookService
 
 router = APIRouter(prefix="/v1/webhooks", tags=["webhooks"], route_class=TokenFirst)
 

@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 from collegium.http.ca_bundle import UnusableAuthorities, authorities
 from orchestrator.common.errors import WebhookRefused
-from orchestrator.events.webhooks.addresses import Address, is_public, resolve
-from orchestrator.events.webhooks.ports import WebhookFailed
+from orchestrator.webhooks.addresses import Address, is_public, resolve
+from orchestrator.webhooks.ports import WebhookFailed
 
 # Imported when it is used: the API starts faster, and most hubs have few webhooks or none.
 if TYPE_CHECKING:
