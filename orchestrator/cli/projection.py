@@ -28,7 +28,6 @@ def check(settings: HubSettings) -> Answer:
 
     The worker may run meanwhile. Exit code 1: a row differs.
     """
-
     with (
         as_hub(settings),
         TemporaryDirectory() as folder,

@@ -31,7 +31,8 @@ class _Place(Generic[Asked, Answer]):
 class Batcher(Generic[Asked, Answer]):
     """``work`` takes what was asked and gives as many answers, in order; an error among them is raised to
     whoever asked for that one. It may be called again with a part of what it failed for, so an error that
-    it raises must leave nothing done."""
+    it raises must leave nothing done.
+    """
 
     def __init__(
         self, work: Callable[[Sequence[Asked]], Sequence[Answer | Exception]], most_at_a_time: int

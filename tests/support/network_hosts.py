@@ -47,7 +47,8 @@ class Host:
     @contextmanager
     def entered(self) -> Iterator[None]:
         """Within this, what the calling thread does is done on this host: the sockets that it opens, the
-        processes and the threads that it starts. Other threads are where they were."""
+        processes and the threads that it starts. Other threads are where they were.
+        """
         with _entered(self.namespace):
             yield
 

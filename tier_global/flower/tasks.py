@@ -43,7 +43,8 @@ log = logging.getLogger("collegium.node")
 @dataclass(frozen=True)
 class FlowerApi:
     """A daemon's own API: where it is, what its certificate is signed by (None: no TLS), and the secret that
-    whoever asks it for tasks must know."""
+    whoever asks it for tasks must know.
+    """
 
     address: str
     root_certificates: bytes | None

@@ -208,7 +208,6 @@ def test_a_pause_aborts_the_round_without_faults_and_a_cancelled_task_ends_with_
 @pytest.fixture
 def collegium(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> Callable[..., tuple[int, Any]]:
     """Runs a command against the rig."""
-
     api = Client("http://hub.test", "none")
     api._http = rig.admin
     monkeypatch.setattr("collegium.client.api.Client", lambda url, token: api)
