@@ -141,8 +141,8 @@ test-containers: setup s3-server $(TOOLS)/.ready ## the release's files, and the
 test-hostile: setup ## a running copy under attack by a stranger, a thief, a network and a hospital; says what it cost
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/hostile $(PYTEST_ARGS)
 
-.PHONY: test-surroundings
-test-surroundings: setup s3-server tests/compatibility/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
+.PHONY: test-compatibility
+test-compatibility: setup s3-server tests/compatibility/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/collegium/http/test_outgoing_http.py tests/compatibility $(PYTEST_ARGS)
 
 .PHONY: test-fast

@@ -1,7 +1,7 @@
 """The one error tree of the rules that every party applies."""
 
 
-class ContractViolation(ValueError):
+class ProtocolError(ValueError):
     """Something breaks a rule that every party applies.
 
     ``code`` is stable and machine-readable; the message is one sentence for a person.
@@ -10,19 +10,19 @@ class ContractViolation(ValueError):
     code = "contract_violation"
 
 
-class InvalidTaskSpec(ContractViolation):
+class InvalidTaskSpec(ProtocolError):
     """A task spec does not follow the schema."""
 
     code = "invalid_task_spec"
 
 
-class InvalidMessage(ContractViolation):
+class InvalidMessage(ProtocolError):
     """A protocol message is malformed, out of range, or carries a wrong signature."""
 
     code = "invalid_message"
 
 
-class InvalidAdapter(ContractViolation):
+class InvalidAdapter(ProtocolError):
     """An adapter file or its tensors break the manifest."""
 
     code = "invalid_adapter"
@@ -80,7 +80,7 @@ class BrokenArithmetic(RuntimeError):
     """This process computes otherwise than IEEE 754 says, so that its bytes would be nobody else's."""
 
 
-class WrongParent(ContractViolation):
+class WrongParent(ProtocolError):
     """A proposal is the round's parent itself."""
 
     code = "wrong_parent"

@@ -4,8 +4,8 @@ import re
 
 from pydantic import ValidationError
 
-MOST_SHOWN_CHARACTERS = 300
-MOST_LOGGED_CHARACTERS = 6_000
+MAX_SHOWN_CHARACTERS = 300
+MAX_LOGGED_CHARACTERS = 6_000
 """Of one entry in a log, whatever it is about."""
 
 _CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
@@ -23,10 +23,10 @@ def readable(text: str) -> str:
 
 def shown(text: str) -> str:
     """The beginning of ``text``, ``printable``."""
-    return printable(text[:MOST_SHOWN_CHARACTERS])
+    return printable(text[:MAX_SHOWN_CHARACTERS])
 
 
-def shortened(text: str, most: int = MOST_LOGGED_CHARACTERS) -> str:
+def shortened(text: str, most: int = MAX_LOGGED_CHARACTERS) -> str:
     """``text`` as one entry of a log may hold it: without its middle where it is long."""
     if len(text) <= most:
         return text

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.system.privileges import Account
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 
 SYSTEM_UNITS = Path("/etc/systemd/system")
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
@@ -43,7 +43,7 @@ SystemCallErrorNumber=EPERM
 #IPAddressAllow=localhost 192.0.2.10"""
 
 
-class SystemRefuses(ContractViolation):
+class SystemRefuses(ProtocolError):
     """This machine does not let a step of setting up be done now."""
 
     code = "system_refuses"

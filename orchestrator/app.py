@@ -64,14 +64,14 @@ from orchestrator.tasks import routes as tasks
 from orchestrator.web import description, problems
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.access.throttle import Throttle
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.deadlines import DeadlineMiddleware
 from orchestrator.web.headers import HeadersMiddleware
 from orchestrator.web.heads import HeadLimitMiddleware
 from orchestrator.web.response_cache import ResponseCache
 from orchestrator.webhooks import routes as webhooks
 
-_own_router = APIRouter(route_class=TokenFirst)
+_own_router = APIRouter(route_class=AuthenticatedRoute)
 _ROUTERS = (
     health.router,
     health.open_router,

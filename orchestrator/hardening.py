@@ -9,11 +9,11 @@ from sqlalchemy.exc import ArgumentError
 
 from orchestrator.settings import Settings, named
 
-_LEAST_SECRET_LENGTH = 32
-_LEAST_PASSWORD_LENGTH = 16
-_LEAST_DIFFERENT = 10
+_MIN_SECRET_LENGTH = 32
+_MIN_PASSWORD_LENGTH = 16
+_MIN_DIFFERENT = 10
 """Characters that 32 random ones, of hex digits too, hardly ever have fewer of."""
-_LEAST_DIFFERENT_OF_PASSWORD = 6
+_MIN_DIFFERENT_OF_PASSWORD = 6
 
 
 def weaknesses(settings: Settings) -> tuple[str, ...]:
@@ -37,7 +37,7 @@ def _secrets(settings: Settings) -> list[str]:
     if settings.oidc_issuer is not None:
         files[named("oidc_client_secret_file")] = settings.oidc_client_secret_file
     found = [
-        f"{name} must hold {_LEAST_SECRET_LENGTH} random characters"
+        f"{name} must hold {_MIN_SECRET_LENGTH} random characters"
         for name, file in files.items()
         if file is not None and _is_weak(file)
     ]
@@ -46,10 +46,10 @@ def _secrets(settings: Settings) -> list[str]:
     except ArgumentError:
         return [*found, f"{named('database_url')} is no address of a database"]
     if password is not None and (
-        len(password) < _LEAST_PASSWORD_LENGTH or len(set(password)) < _LEAST_DIFFERENT_OF_PASSWORD
+        len(password) < _MIN_PASSWORD_LENGTH or len(set(password)) < _MIN_DIFFERENT_OF_PASSWORD
     ):
         found.append(
-            f"{named('database_url')} needs a password of {_LEAST_PASSWORD_LENGTH} random characters or more"
+            f"{named('database_url')} needs a password of {_MIN_PASSWORD_LENGTH} random characters or more"
         )
     return found
 
@@ -59,7 +59,7 @@ def _is_weak(file: Path) -> bool:
         secret = file.read_bytes().strip()
     except OSError:
         secret = b""
-    return len(secret) < _LEAST_SECRET_LENGTH or len(set(secret)) < _LEAST_DIFFERENT
+    return len(secret) < _MIN_SECRET_LENGTH or len(set(secret)) < _MIN_DIFFERENT
 
 
 def _files(settings: Settings) -> list[str]:

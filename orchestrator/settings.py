@@ -25,7 +25,7 @@ from orchestrator.web.access.throttle import Limits
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider
 
-_LEAST_KEY_BYTES = 32
+_MIN_KEY_BYTES = 32
 _WEI_PER_GWEI = 10**9
 _READ_BY_ROOT = (
     "deployment_file",
@@ -79,11 +79,11 @@ class Settings(BaseSettings):
     """Blocks on top of a block that make it final; 0 on a chain whose blocks are final at once."""
     stuck_after_s: Annotated[int, Field(ge=1)] = 60
     """How long a transaction may wait before another at its nonce pays more."""
-    most_fee_gwei: Annotated[int, Field(ge=1)] = 500
+    max_fee_gwei: Annotated[int, Field(ge=1)] = 500
     """The most that a transaction offers for a unit of gas."""
     node_gas_daily: Annotated[int, Field(ge=0)] = NODE_GAS_DAILY
     """The gas that the relayer pays in a day for what one node has sent outside of rounds."""
-    most_batch_gas: Annotated[int, Field(ge=100_000, le=11_000_000)] = 8_000_000
+    max_batch_gas: Annotated[int, Field(ge=100_000, le=11_000_000)] = 8_000_000
     """The gas by estimate that messages relayed in one transaction may use."""
     deployment_file: Path = Path("deployment.json")
     """Where the contracts live, as ``collegium hub init`` writes it."""
@@ -246,8 +246,8 @@ class Settings(BaseSettings):
 
     def outbox_rules(self) -> OutboxRules:
         """How the outbox treats its transactions."""
-        most_fee_wei = self.most_fee_gwei * _WEI_PER_GWEI
-        return OutboxRules(self.confirmations, self.stuck_after_s, most_fee_wei, self.most_batch_gas)
+        max_fee_wei = self.max_fee_gwei * _WEI_PER_GWEI
+        return OutboxRules(self.confirmations, self.stuck_after_s, max_fee_wei, self.max_batch_gas)
 
     def chain_rpc_url(self) -> str:
         """``rpc_url``. Raises SettingsError without it."""
@@ -272,9 +272,9 @@ class Settings(BaseSettings):
             raise SettingsError(
                 f"{named('webhook_key_file')}: {self.webhook_key_file}: {error.strerror}"
             ) from error
-        if len(key) < _LEAST_KEY_BYTES:
+        if len(key) < _MIN_KEY_BYTES:
             raise SettingsError(
-                f"{named('webhook_key_file')}: {self.webhook_key_file}: fewer than {_LEAST_KEY_BYTES} bytes; "
+                f"{named('webhook_key_file')}: {self.webhook_key_file}: fewer than {_MIN_KEY_BYTES} bytes; "
                 "`openssl rand -hex 32` makes a key"
             )
         return key

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from collegium.chain import key_file
-from collegium.system.files import partial, write_whole
+from collegium.system.files import atomic_write, partial
 from contracts.protocol.signatures import address_of, new_private_key
 from tier_global.errors import UnsafeKeyFile
 
@@ -76,4 +76,4 @@ def create_key(path: Path) -> SigningKey:
 
 def write_private(path: Path, text: str) -> None:
     """One line in a file that only its owner can read, in place of what was there. Raises OSError."""
-    write_whole(path, f"{text}\n".encode(), is_private=True)
+    atomic_write(path, f"{text}\n".encode(), is_private=True)

@@ -9,14 +9,14 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.system.files import PARTIAL, partial
-from collegium.system.text_file import MOST_BYTES, read_text
+from collegium.system.text_file import MAX_BYTES, read_text
 from tier_local.errors import BadInput
 
 _PIECE_BYTES = 1 << 20
 
 
 def replace_quickly(path: Path, data: bytes) -> None:
-    """As ``collegium.system.files.write_whole``, but not waiting for the disk: for progress rewritten all the time.
+    """As ``collegium.system.files.atomic_write``, but not waiting for the disk: for progress rewritten all the time.
 
     Where ``path`` is a link, the file that it names is replaced.
     """
@@ -41,10 +41,10 @@ def read_input(path: Path, what: str) -> bytes:
         raise BadInput(f"cannot read {what} {path}: {error.strerror}") from error
 
 
-def read_edited(path: Path, what: str, most_bytes: int = MOST_BYTES) -> str:
+def read_edited(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
     """The text of a file that people edit, as ``collegium.system.text_file`` reads it. Raises BadInput."""
     try:
-        return read_text(path, most_bytes)
+        return read_text(path, max_bytes)
     except OSError as error:
         raise BadInput(f"cannot read {what} {path}: {error.strerror}") from error
 

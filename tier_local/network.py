@@ -58,11 +58,11 @@ class Network(BaseModel):
     ``poc``; each site then needs a ``data_folder``."""
     admin_kit: Annotated[Path | None, Field(examples=["federation/admin"])] = None
     """The folder with the key and certificate by which the node gives jobs to the network's server."""
-    least_sites: Annotated[int | None, Field(ge=1, examples=[2])] = None
+    min_sites: Annotated[int | None, Field(ge=1, examples=[2])] = None
     """So many hospitals must answer in a round; all of them, when it is not said."""
     answer_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
     """A hospital whose answer is not there so long after the round was asked for is left out. It is needed
-    with ``least_sites``."""
+    with ``min_sites``."""
     tracking: Annotated[
         str | None,
         Field(pattern=r"^(mlflow:https?://[^/]|tensorboard:.)", examples=["tensorboard:state/curves"]),
@@ -85,7 +85,7 @@ class Network(BaseModel):
     @model_validator(mode="after")
     def _sites_can_answer(self) -> Self:
         if self.sites_that_must_answer > len(self.sites):
-            raise ValueError("least_sites: there are fewer sites")
+            raise ValueError("min_sites: there are fewer sites")
         if self.sites_that_must_answer < len(self.sites) and self.answer_seconds is None:
             raise ValueError("answer_seconds: say how long to wait for the sites that need not answer")
         return self
@@ -104,7 +104,7 @@ class Network(BaseModel):
     @property
     def sites_that_must_answer(self) -> int:
         """How many answers an inner round needs."""
-        return len(self.sites) if self.least_sites is None else self.least_sites
+        return len(self.sites) if self.min_sites is None else self.min_sites
 
     @property
     def approved_policy_digests(self) -> dict[SiteName, Digest]:

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
 from contracts.task.training import Schedule
@@ -39,7 +39,7 @@ class _Written(BaseModel):
 
     def write(self, folder: Path) -> None:
         """Write ``report.json`` into ``folder``."""
-        write_whole(folder / REPORT_FILE, self.to_json())
+        atomic_write(folder / REPORT_FILE, self.to_json())
 
 
 class TrainReport(_Written):
@@ -62,8 +62,8 @@ class TrainReport(_Written):
     precision: Precision
     sites_on_gpu: int
     steps_per_site: int
-    batch_records: int
-    micro_batch_records: int
+    batch_size: int
+    micro_batch_size: int
     """So many of a batch are computed at a time; where that is not all, gradients are accumulated."""
     checkpointing: bool
     learning_rate: float
@@ -108,7 +108,7 @@ class FailureReport(BaseModel):
 
     def write(self, folder: Path) -> None:
         """Write ``failure.json`` into ``folder``."""
-        write_whole(folder / FAILURE_FILE, self.model_dump_json(exclude_none=True).encode())
+        atomic_write(folder / FAILURE_FILE, self.model_dump_json(exclude_none=True).encode())
 
 
 class Stage(StrEnum):

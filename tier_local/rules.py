@@ -6,7 +6,7 @@ The sentences hold no figure and no path: whoever reads a refusal learns which r
 from enum import Enum
 
 LESS_MEMORY = (
-    "smaller data.max_tokens or training.micro_batch_records need less, and so does training.checkpointing"
+    "smaller data.max_tokens or training.micro_batch_size need less, and so does training.checkpointing"
 )
 """What of a task to change."""
 
@@ -29,7 +29,7 @@ class Rule(Enum):
     EPOCHS_PER_ROUND = "epochs_per_round"
     STEPS_PER_DAY = "steps_per_day"
     STEPS_PER_TASK = "steps_per_task"
-    LEAST_RECORDS = "least_records"
+    MIN_RECORDS = "min_records"
     REPLIES_PER_DAY = "replies_per_day"
     MEMORY = "memory"
     GPU = "gpu"
@@ -60,7 +60,7 @@ _SENTENCES = {
     Rule.EPOCHS_PER_ROUND: "the task would go through the records more often than the policy permits",
     Rule.STEPS_PER_DAY: "the steps that the policy permits in 24 hours are used up",
     Rule.STEPS_PER_TASK: "the steps that the policy permits to this task are used up",
-    Rule.LEAST_RECORDS: "there are fewer records than the policy demands",
+    Rule.MIN_RECORDS: "there are fewer records than the policy demands",
     Rule.REPLIES_PER_DAY: "the replies about records that the policy permits in 24 hours are used up",
     Rule.MEMORY: f"the work needs more memory than the hospital has for it; {LESS_MEMORY}",
     Rule.GPU: f"the work needs more GPU memory than the hospital has for it; {LESS_MEMORY}",

@@ -23,7 +23,7 @@ _INTERPRETERS_LIMIT = 1000
 sys.setrecursionlimit(_INTERPRETERS_LIMIT)
 
 
-def repriced(raw: bytes, most_wei: int, tip_wei: int) -> dict[str, Any]:
+def repriced(raw: bytes, max_wei: int, tip_wei: int) -> dict[str, Any]:
     """The fields of a signed transaction at other prices and without its signature, to be signed again."""
     if raw[0] >= _FIRST_BYTE_WITHOUT_TYPE:
         nonce, _, gas, to, value, data, v, *_ = rlp.decode(raw)
@@ -33,11 +33,11 @@ def repriced(raw: bytes, most_wei: int, tip_wei: int) -> dict[str, Any]:
             "to": to,
             "data": data,
             "chainId": (int.from_bytes(v) - 35) // 2,
-            "gasPrice": most_wei,
+            "gasPrice": max_wei,
         }
     fields = TypedTransaction.from_bytes(HexBytes(raw)).as_dict()
     unsigned = {name: value for name, value in fields.items() if name not in _SIGNATURE_FIELDS}
-    return unsigned | {"maxFeePerGas": most_wei, "maxPriorityFeePerGas": tip_wei}
+    return unsigned | {"maxFeePerGas": max_wei, "maxPriorityFeePerGas": tip_wei}
 
 
 def created_address(sender: str, nonce: int) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from collegium.chain.endpoint import MOST_ANSWER_BYTES, Endpoint, Learned, Request
+from collegium.chain.endpoint import MAX_ANSWER_BYTES, Endpoint, Learned, Request
 from collegium.chain.errors import CallRefused, ChainError, NoAnswer, QuotaUsedUp, RpcRefused
 from collegium.chain.values import data_bytes, fields, quantity
 from collegium.http.retry import FIRST_PAUSE_S, LONGEST_PAUSE_S
@@ -30,8 +30,8 @@ class Endpoints:
     ``names`` go by the place, for where not even a host may be shown.
     """
 
-    def __init__(self, urls: Sequence[str | Endpoint], most_bytes: int = MOST_ANSWER_BYTES) -> None:
-        self.all = tuple(Endpoint(each, most_bytes) if isinstance(each, str) else each for each in urls)
+    def __init__(self, urls: Sequence[str | Endpoint], max_bytes: int = MAX_ANSWER_BYTES) -> None:
+        self.all = tuple(Endpoint(each, max_bytes) if isinstance(each, str) else each for each in urls)
         self.names = tuple(f"{ordinal} RPC endpoint" for ordinal in _ORDINALS[: len(self.all)])
         self._faulty: frozenset[Endpoint] = frozenset()
         self._failed_until_s: dict[Endpoint, float] = {}

@@ -23,13 +23,13 @@ from collegium.http.client import UNCOMPRESSED, Transport, uncompressed_chunks
 from collegium.http.deadline import deadline
 from contracts.sanitize import shown
 
-MOST_ANSWER_BYTES = 128 << 20
+MAX_ANSWER_BYTES = 128 << 20
 """More than the logs of any one block."""
-MOST_IN_A_BATCH = 100
+MAX_IN_A_BATCH = 100
 LEARNED_FOR_S = 600.0
-_MOST_RECURSION = 2_000
+_MAX_RECURSION = 2_000
 """Python's own limit, roughly; libraries raise it so far that deeply nested JSON ends the process."""
-_MOST_SAID_CHARACTERS = 4_000
+_MAX_SAID_CHARACTERS = 4_000
 _FIRST_REST_S = 0.1
 _LONGEST_GUESS_S = 4.0
 """Where a provider does not say how long its quota is used up, nobody waits for a longer rest."""
@@ -71,13 +71,13 @@ class Learned(Generic[Value]):
 class Endpoint:
     """One address of a chain's node. Making it does no network I/O."""
 
-    def __init__(self, url: str, most_bytes: int = MOST_ANSWER_BYTES) -> None:
+    def __init__(self, url: str, max_bytes: int = MAX_ANSWER_BYTES) -> None:
         self._address = Address(url)
         self.host = self._address.host
-        self.most_in_a_batch = Learned(MOST_IN_A_BATCH)
+        self.max_in_a_batch = Learned(MAX_IN_A_BATCH)
         self.knows_pending = Learned(True)
         self._who = f"the RPC endpoint at {self.host}"
-        self._most_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._date = ""
         self._quota_refusals = 0
         self._rests_until_s = self._quota_back_s = -math.inf
@@ -98,7 +98,7 @@ class Endpoint:
         Raises:
             NoAnswer: there is none.
         """
-        requests = requests[: self.most_in_a_batch.value]
+        requests = requests[: self.max_in_a_batch.value]
         if not any("pending" in parameters for _, parameters in requests):
             return self._as_many_as_it_takes(requests, timeout_s)
         # Twice: the newest block can refuse a call that the pending one takes, so one failure is no reason.
@@ -126,10 +126,10 @@ class Endpoint:
             except (TimedOut, QuotaUsedUp) as error:
                 # A batch may be more than it does in time, or than its quota for a second.
                 if count > 1 and (isinstance(error, TimedOut) or self._quota_refusals > 1):
-                    self.most_in_a_batch.learn(count // 2)
+                    self.max_in_a_batch.learn(count // 2)
                 raise
             if count < len(requests):
-                self.most_in_a_batch.learn(count)
+                self.max_in_a_batch.learn(count)
             self._quota_refusals = 0
             return answers
 
@@ -187,8 +187,8 @@ class Endpoint:
             with deadline(timeout_s), closing(self._transport.handle_request(request)) as response:
                 for chunk in uncompressed_chunks(response):
                     body += chunk
-                    if len(body) > self._most_bytes:
-                        raise RpcRefused(f"the answer of {self._who} has more than {self._most_bytes} bytes")
+                    if len(body) > self._max_bytes:
+                        raise RpcRefused(f"the answer of {self._who} has more than {self._max_bytes} bytes")
         except httpx.HTTPError as error:
             kind = TimedOut if isinstance(error, httpx.ReadTimeout) else NoAnswer
             raise kind(f"the RPC endpoint failed: {error}") from None
@@ -212,7 +212,7 @@ class Endpoint:
         message = error.get("message") if isinstance(error, dict) else error
         if not isinstance(message, str) or not message:
             return "it gives no reason"
-        return shown(self._address.without_secrets(message[:_MOST_SAID_CHARACTERS]))
+        return shown(self._address.without_secrets(message[:_MAX_SAID_CHARACTERS]))
 
     def _rest(self, response: httpx.Response) -> QuotaUsedUp:
         """Leave the provider alone for as long as it says, else for a time that grows."""
@@ -254,7 +254,7 @@ def _hint(status: int) -> str:
 def _parsed(body: bytearray) -> object:
     """None for what is no JSON."""
     before = sys.getrecursionlimit()
-    sys.setrecursionlimit(min(before, _MOST_RECURSION))
+    sys.setrecursionlimit(min(before, _MAX_RECURSION))
     try:
         return json.loads(body)
     except (ValueError, RecursionError):

@@ -18,7 +18,7 @@ from collegium.chain.accounts import created_address
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
 from collegium.chain.values import data_bytes, fields, items, quantity
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
 
@@ -29,7 +29,7 @@ _BLOCKS_PER_REQUEST = 10
 _COMPILER_TIMEOUT_S = 120
 
 
-class ExplorerInputError(ContractViolation):
+class ExplorerInputError(ProtocolError):
     """The input for an explorer cannot be built from these sources and this deployment."""
 
     code = "explorer_input_failed"
@@ -156,7 +156,7 @@ def main(
     try:
         parsed = Deployment.parse(deployment.read_bytes())
         write_explorer_input(Rpc(rpc_url, parsed.chain_id), parsed, out)
-    except (ContractViolation, ChainError, OSError) as error:
+    except (ProtocolError, ChainError, OSError) as error:
         typer.echo(f"error: {error}", err=True)
         raise typer.Exit(1) from error
     typer.echo(f"wrote {out / 'contracts.json'} and one standard JSON input for each contract")

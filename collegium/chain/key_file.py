@@ -8,7 +8,7 @@ from pathlib import Path
 from collegium.system.text_file import text_of
 
 _KEY = re.compile(r"0x[0-9a-fA-F]{64}")
-_MOST_BYTES = 256
+_MAX_BYTES = 256
 
 
 class ChainKeyError(ValueError):
@@ -37,7 +37,7 @@ def read_key(path: Path) -> str:
         raise InvalidKeyFile(f"key file {path} cannot be read: {error.strerror}") from error
     try:
         require_private(path, os.fstat(descriptor))
-        line = text_of(os.read(descriptor, _MOST_BYTES)).strip()
+        line = text_of(os.read(descriptor, _MAX_BYTES)).strip()
     except OSError as error:
         raise InvalidKeyFile(f"key file {path}: {error.strerror}") from error
     finally:

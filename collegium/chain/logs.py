@@ -8,7 +8,7 @@ from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, NoAnswer, RpcRefused
 from collegium.chain.values import data_bytes, fields, items, quantity, reading_answer
 
-USUAL_RANGE_BLOCKS = 2_000
+DEFAULT_RANGE_BLOCKS = 2_000
 """What nearly every provider gives at once."""
 _WIDE_RANGE_BLOCKS = 10_000
 _WIDER_AFTER = 16
@@ -22,14 +22,14 @@ def log_ranges(
     addresses: Collection[str],
     topics: Sequence[object],
     blocks: range,
-    most_blocks: int = USUAL_RANGE_BLOCKS,
+    max_blocks: int = DEFAULT_RANGE_BLOCKS,
 ) -> Iterator[tuple[range, list[Log]]]:
     """The contracts' logs in ranges as wide as the endpoint gives them; ``blocks`` may count down.
 
     Raises:
         ChainError: it gives not even those of one block, or logs of other blocks.
     """
-    ours, width, in_a_row = {address.lower() for address in addresses}, most_blocks, 0
+    ours, width, in_a_row = {address.lower() for address in addresses}, max_blocks, 0
     while part := blocks[:width]:
         first, last = sorted((part[0], part[-1]))
         query = {"address": [*addresses], "fromBlock": hex(first), "toBlock": hex(last), "topics": topics}
@@ -42,7 +42,7 @@ def log_ranges(
         yield part, [log for log in logs if _emitter(log) in ours]
         blocks, in_a_row = blocks[len(part) :], in_a_row + 1
         if in_a_row % _WIDER_AFTER == 0:
-            width = min(2 * width, most_blocks)
+            width = min(2 * width, max_blocks)
 
 
 def _logs_unless_too_many(rpc: Rpc, query: dict[str, Any], block_count: int) -> Any:
@@ -54,7 +54,7 @@ def _logs_unless_too_many(rpc: Rpc, query: dict[str, Any], block_count: int) -> 
             raise
     except NoAnswer:
         # Some do not answer at all where a range is very wide.
-        if block_count <= USUAL_RANGE_BLOCKS:
+        if block_count <= DEFAULT_RANGE_BLOCKS:
             return rpc.ask("eth_getLogs", query)
     return None
 

@@ -7,11 +7,11 @@ from functools import partial
 from typing import Literal
 
 from collegium.chain.client import TIMEOUT_S, Rpc
-from collegium.chain.endpoint import MOST_IN_A_BATCH
+from collegium.chain.endpoint import MAX_IN_A_BATCH
 from collegium.chain.errors import CallRefused, ChainError, NoAnswer
 from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
 from collegium.chain.fees import gas_prices
-from collegium.chain.logs import USUAL_RANGE_BLOCKS, log_ranges, logs_of_blocks
+from collegium.chain.logs import DEFAULT_RANGE_BLOCKS, log_ranges, logs_of_blocks
 from collegium.chain.values import quantity
 from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
 from contracts.protocol.deployment import Deployment
@@ -100,8 +100,8 @@ def _evm_version(rpc: Rpc) -> _Said:
 
 
 def _batches(rpc: Rpc) -> _Said:
-    rpc.headers([rpc.number("eth_blockNumber")] * MOST_IN_A_BATCH)
-    most = rpc.endpoints.all[0].most_in_a_batch.value
+    rpc.headers([rpc.number("eth_blockNumber")] * MAX_IN_A_BATCH)
+    most = rpc.endpoints.all[0].max_in_a_batch.value
     if most == 1:
         return "warning", "it takes no batches, so the hub catches up slowly; another endpoint may be faster"
     return "ok", f"it takes {most} requests at once"
@@ -133,7 +133,7 @@ def _contracts(rpc: Rpc, at: Deployment) -> _Said:
 
 def _logs(rpc: Rpc, at: Deployment, for_hub: bool) -> _Said:
     """The council's first event lies in the deployment's first blocks."""
-    blocks = range(at.block, rpc.number("eth_blockNumber") + 1)[:USUAL_RANGE_BLOCKS]
+    blocks = range(at.block, rpc.number("eth_blockNumber") + 1)[:DEFAULT_RANGE_BLOCKS]
     ranges = log_ranges(rpc, [at.council], [], blocks)
     part, logs = next(((part, logs) for part, logs in ranges if logs), (blocks, []))
     if not logs:

@@ -17,8 +17,8 @@ from contracts.protocol.codec import signature_of
 _EXECUTING = frozenset(("eth_call", "eth_estimateGas", "eth_sendRawTransaction"))
 _EXECUTION_REVERTED = 3
 _SELECTOR = re.compile(r"0x[0-9a-f]{8}")
-_MOST_WRAPPINGS = 3
-_MOST_CHARACTERS = 1_000
+_MAX_WRAPPINGS = 3
+_MAX_CHARACTERS = 1_000
 
 
 def revert_reason(method: str, error: object) -> str | None:
@@ -27,11 +27,11 @@ def revert_reason(method: str, error: object) -> str | None:
         return None
     texts: list[str] = []
     is_revert = False
-    for _ in range(_MOST_WRAPPINGS):
+    for _ in range(_MAX_WRAPPINGS):
         if isinstance(error, dict):
             is_revert |= error.get("code") == _EXECUTION_REVERTED
             said: list[Any] = [error.get("data"), error.get("message")]
-            texts += [each[:_MOST_CHARACTERS].lower() for each in said if isinstance(each, str)]
+            texts += [each[:_MAX_CHARACTERS].lower() for each in said if isinstance(each, str)]
             error = error.get("originalError", error.get("data"))
     is_revert |= any("revert" in text for text in texts)
     # Without a word of a revert, only data that begins with one of our errors is one.

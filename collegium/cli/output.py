@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, 
 import typer
 
 from collegium.client.errors import HubError, HubRefused
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 
 if TYPE_CHECKING:
     from contracts.api.base import Answer as Answered
@@ -85,7 +85,7 @@ def answering(command: Callable[..., Answer]) -> Callable[..., None]:
             answer = _call(command, given | made)
         except (CommandError, HubError) as error:
             _fail(error, as_json)
-        except ContractViolation as error:
+        except ProtocolError as error:
             _fail(bad_input(str(error), error.code), as_json)
         say(answer.words)
         if as_json:

@@ -10,19 +10,19 @@ from collegium.client.errors import HubRefused
 from collegium.client.events import Event, Follower
 from collegium.client.session import Session, parsed
 from contracts.api.base import Answer
-from contracts.api.comparison import ComparisonAnswer
-from contracts.api.council import CouncilAnswer, OrderAnswer
-from contracts.api.drafts import OfferAnswer
-from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
-from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
-from contracts.api.identity import SessionAnswer, TicketAnswer, TokenAnswer, TokenSecretAnswer
-from contracts.api.ledger import FaultAnswer, PointsAnswer
-from contracts.api.models import ModelAnswer
-from contracts.api.nodes import NodeAnswer
-from contracts.api.rounds import RoundAnswer
+from contracts.api.comparison import ComparisonResponse
+from contracts.api.council import CouncilResponse, OrderResponse
+from contracts.api.drafts import OfferResponse
+from contracts.api.enrolment import EnrolmentApproval, EnrolmentResponse, InviteResponse
+from contracts.api.events import DeliveryResponse, WebhookMade, WebhookResponse
+from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
+from contracts.api.ledger import FaultResponse, PointsResponse
+from contracts.api.models import ModelResponse
+from contracts.api.nodes import NodeResponse
+from contracts.api.rounds import RoundResponse
 from contracts.api.status import EgressSummary, NetworkStatus
-from contracts.api.tasks import TaskAnswer
-from contracts.api.withdrawals import WithdrawalAnswer
+from contracts.api.tasks import TaskResponse
+from contracts.api.withdrawals import WithdrawalResponse
 from contracts.protocol.governance_actions import OrderFile
 from contracts.protocol.terms import Terms
 
@@ -34,52 +34,52 @@ class Client(Session):
 
     # The council's orders
 
-    def council(self) -> CouncilAnswer:
+    def council(self) -> CouncilResponse:
         """Its members, and how many must sign."""
-        return parsed(CouncilAnswer, self.get("/v1/council"))
+        return parsed(CouncilResponse, self.get("/v1/council"))
 
-    def orders(self, status: str | None = None) -> Iterator[OrderAnswer]:
+    def orders(self, status: str | None = None) -> Iterator[OrderResponse]:
         """Orders, newest first; all, or those ``waiting``."""
-        return self._list(OrderAnswer, "/v1/orders", status=status)
+        return self._list(OrderResponse, "/v1/orders", status=status)
 
-    def order(self, digest: str) -> OrderAnswer:
+    def order(self, digest: str) -> OrderResponse:
         """One of them."""
-        return parsed(OrderAnswer, self.get(f"/v1/orders/{digest}"))
+        return parsed(OrderResponse, self.get(f"/v1/orders/{digest}"))
 
-    def submit_order(self, file: OrderFile) -> OrderAnswer:
+    def submit_order(self, file: OrderFile) -> OrderResponse:
         """Hand in an order with the signatures that it has."""
-        return parsed(OrderAnswer, self.post("/v1/orders", file.model_dump(mode="json")))
+        return parsed(OrderResponse, self.post("/v1/orders", file.model_dump(mode="json")))
 
     def discard_order(self, digest: str) -> None:
         """Have the hub forget an order."""
         self.delete(f"/v1/orders/{digest}")
 
-    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> OrderAnswer:
+    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> OrderResponse:
         """Draft a node's admission."""
         body = {"node": node, "signer": signer, "group": group, "name": name}
-        return parsed(OrderAnswer, self.post("/v1/nodes", body))
+        return parsed(OrderResponse, self.post("/v1/nodes", body))
 
-    def create_task(self, *, name: str, terms: Terms) -> OrderAnswer:
+    def create_task(self, *, name: str, terms: Terms) -> OrderResponse:
         """Draft a task's creation; its spec and genesis adapter are stored already."""
-        return parsed(OrderAnswer, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()}))
+        return parsed(OrderResponse, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()}))
 
-    def pause_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+    def pause_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
         """Draft the order to abort the open round, without faults, and open no other."""
-        return parsed(OrderAnswer, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parsed(OrderResponse, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
 
-    def unpause_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+    def unpause_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
         """Draft the order to let rounds be requested again."""
-        return parsed(OrderAnswer, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parsed(OrderResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
 
-    def cancel_task(self, task: int, *, if_match: str | None = None) -> OrderAnswer:
+    def cancel_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
         """Draft the order to end a task."""
-        return parsed(OrderAnswer, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
+        return parsed(OrderResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
 
     # Nodes
 
-    def nodes(self) -> Iterator[NodeAnswer]:
+    def nodes(self) -> Iterator[NodeResponse]:
         """All nodes, by address."""
-        return self._list(NodeAnswer, "/v1/nodes")
+        return self._list(NodeResponse, "/v1/nodes")
 
     def declare_sites(self, node: str, status: NetworkStatus) -> None:
         """Say how the operator's own network is."""
@@ -89,31 +89,33 @@ class Client(Session):
         """Say what left one of its sites."""
         self.send("PUT", f"/v1/nodes/{node}/sites/{site}/egress", json=summary.model_dump(mode="json"))
 
-    def declare_withdrawal(self, node: str, *, task: int, first_round: int, records: int) -> WithdrawalAnswer:
+    def declare_withdrawal(
+        self, node: str, *, task: int, first_round: int, records: int
+    ) -> WithdrawalResponse:
         """Say that records of the operator's own network were withdrawn."""
         body = {"task": task, "first_round": first_round, "records": records}
-        return parsed(WithdrawalAnswer, self.post(f"/v1/nodes/{node}/withdrawals", body))
+        return parsed(WithdrawalResponse, self.post(f"/v1/nodes/{node}/withdrawals", body))
 
     # Tasks
 
-    def tasks(self) -> Iterator[TaskAnswer]:
+    def tasks(self) -> Iterator[TaskResponse]:
         """All tasks on chain, by number."""
-        return self._list(TaskAnswer, "/v1/tasks")
+        return self._list(TaskResponse, "/v1/tasks")
 
-    def task(self, task: int) -> TaskAnswer:
+    def task(self, task: int) -> TaskResponse:
         """A task on chain."""
-        return parsed(TaskAnswer, self.get(f"/v1/tasks/{task}"))
+        return parsed(TaskResponse, self.get(f"/v1/tasks/{task}"))
 
     # Rounds
 
-    def rounds(self, task: int) -> Iterator[RoundAnswer]:
+    def rounds(self, task: int) -> Iterator[RoundResponse]:
         """A task's rounds, by number."""
-        return self._list(RoundAnswer, f"/v1/tasks/{task}/rounds")
+        return self._list(RoundResponse, f"/v1/tasks/{task}/rounds")
 
-    def round(self, task: int, round_number: int) -> RoundAnswer | None:
+    def round(self, task: int, round_number: int) -> RoundResponse | None:
         """A round; None before it is requested."""
         try:
-            return parsed(RoundAnswer, self.get(f"/v1/tasks/{task}/rounds/{round_number}"))
+            return parsed(RoundResponse, self.get(f"/v1/tasks/{task}/rounds/{round_number}"))
         except HubRefused as error:
             if error.status == HTTPStatus.NOT_FOUND:
                 return None
@@ -121,31 +123,31 @@ class Client(Session):
 
     # The ledger
 
-    def points(self, *, task: int | None = None, node: str | None = None) -> Iterator[PointsAnswer]:
+    def points(self, *, task: int | None = None, node: str | None = None) -> Iterator[PointsResponse]:
         """Points in units, by task, round and node."""
-        return self._list(PointsAnswer, "/v1/points", task=task, node=node)
+        return self._list(PointsResponse, "/v1/points", task=task, node=node)
 
-    def faults(self, *, task: int | None = None, node: str | None = None) -> Iterator[FaultAnswer]:
+    def faults(self, *, task: int | None = None, node: str | None = None) -> Iterator[FaultResponse]:
         """Faults, by task, round and node."""
-        return self._list(FaultAnswer, "/v1/faults", task=task, node=node)
+        return self._list(FaultResponse, "/v1/faults", task=task, node=node)
 
     # Models and artifacts
 
-    def models(self, task: int | None = None) -> Iterator[ModelAnswer]:
+    def models(self, task: int | None = None) -> Iterator[ModelResponse]:
         """The models of final rounds, newest first; all, or a task's."""
-        return self._list(ModelAnswer, "/v1/models", task=task)
+        return self._list(ModelResponse, "/v1/models", task=task)
 
-    def compare_models(self, a: str, b: str) -> ComparisonAnswer:
+    def compare_models(self, a: str, b: str) -> ComparisonResponse:
         """The results of b less those of a."""
-        return parsed(ComparisonAnswer, self.get("/v1/models/compare", a=a, b=b))
+        return parsed(ComparisonResponse, self.get("/v1/models/compare", a=a, b=b))
 
-    def offers(self) -> Iterator[OfferAnswer]:
+    def offers(self) -> Iterator[OfferResponse]:
         """The base models that a draft can choose from."""
-        return self._list(OfferAnswer, "/v1/offers")
+        return self._list(OfferResponse, "/v1/offers")
 
-    def offer(self, spec_digest: str) -> OfferAnswer:
+    def offer(self, spec_digest: str) -> OfferResponse:
         """Offer a spec as a template; it and its genesis adapter are stored already."""
-        return parsed(OfferAnswer, self.put(f"/v1/offers/{spec_digest}"))
+        return parsed(OfferResponse, self.put(f"/v1/offers/{spec_digest}"))
 
     def withdraw_offer(self, spec_digest: str) -> None:
         """Take an offer off the list."""
@@ -192,14 +194,14 @@ class Client(Session):
 
     # Networks on their way in
 
-    def enrolments(self) -> Iterator[EnrolmentAnswer]:
+    def enrolments(self) -> Iterator[EnrolmentResponse]:
         """Enrolments, oldest first."""
-        return self._list(EnrolmentAnswer, "/v1/enrolments")
+        return self._list(EnrolmentResponse, "/v1/enrolments")
 
-    def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteAnswer:
+    def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteResponse:
         """Make an invite for one network."""
         body = {"network": network, "group": group, "lasts_s": lasts_s}
-        return parsed(InviteAnswer, self.post("/v1/enrolments/invites", body))
+        return parsed(InviteResponse, self.post("/v1/enrolments/invites", body))
 
     def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentApproval:
         """Draft the admission of the network's node; with a check number, only if it is the statement's."""
@@ -210,19 +212,19 @@ class Client(Session):
         """End an approved enrolment, and draft the order that dismisses its node."""
         return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/end"))
 
-    def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentAnswer:
+    def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentResponse:
         """Say no to a statement."""
-        return parsed(EnrolmentAnswer, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))
+        return parsed(EnrolmentResponse, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))
 
     # Tokens
 
-    def tokens(self) -> Iterator[TokenAnswer]:
+    def tokens(self) -> Iterator[TokenResponse]:
         """The tokens that were not revoked, oldest first."""
-        return self._list(TokenAnswer, "/v1/tokens")
+        return self._list(TokenResponse, "/v1/tokens")
 
-    def current_token(self) -> TokenAnswer:
+    def current_token(self) -> TokenResponse:
         """The token of this session."""
-        return parsed(TokenAnswer, self.get("/v1/tokens/current"))
+        return parsed(TokenResponse, self.get("/v1/tokens/current"))
 
     def create_token(
         self,
@@ -232,14 +234,14 @@ class Client(Session):
         lasts_s: int,
         node: str | None = None,
         operations: Sequence[str] | None = None,
-    ) -> TokenSecretAnswer:
+    ) -> TokenSecretResponse:
         """Make a token."""
         body = {"name": name, "role": role, "lasts_s": lasts_s, "node": node, "operations": operations}
-        return parsed(TokenSecretAnswer, self.post("/v1/tokens", body))
+        return parsed(TokenSecretResponse, self.post("/v1/tokens", body))
 
-    def rotate_token(self, token: int) -> TokenSecretAnswer:
+    def rotate_token(self, token: int) -> TokenSecretResponse:
         """Give a token a new secret; the old one is worthless at once."""
-        return parsed(TokenSecretAnswer, self.post(f"/v1/tokens/{token}/rotation"))
+        return parsed(TokenSecretResponse, self.post(f"/v1/tokens/{token}/rotation"))
 
     def revoke_token(self, token: int | None = None) -> None:
         """Make a token worthless at once; without a number, the one that asks."""
@@ -247,9 +249,9 @@ class Client(Session):
 
     # Webhooks
 
-    def webhooks(self) -> Iterator[WebhookAnswer]:
+    def webhooks(self) -> Iterator[WebhookResponse]:
         """The receivers, by number."""
-        return self._list(WebhookAnswer, "/v1/webhooks")
+        return self._list(WebhookResponse, "/v1/webhooks")
 
     def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookMade:
         """Tell a receiver of what happens from now on."""
@@ -259,27 +261,27 @@ class Client(Session):
         """Tell a receiver nothing more."""
         self.delete(f"/v1/webhooks/{webhook}")
 
-    def deliveries(self, webhook: int) -> Iterator[DeliveryAnswer]:
+    def deliveries(self, webhook: int) -> Iterator[DeliveryResponse]:
         """A receiver's deliveries, newest first."""
-        return self._list(DeliveryAnswer, f"/v1/webhooks/{webhook}/deliveries")
+        return self._list(DeliveryResponse, f"/v1/webhooks/{webhook}/deliveries")
 
-    def replay_delivery(self, webhook: int, delivery: int) -> DeliveryAnswer:
+    def replay_delivery(self, webhook: int, delivery: int) -> DeliveryResponse:
         """Deliver once more."""
-        return parsed(DeliveryAnswer, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay"))
+        return parsed(DeliveryResponse, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay"))
 
     # Sessions
 
-    def sessions(self) -> Iterator[SessionAnswer]:
+    def sessions(self) -> Iterator[SessionResponse]:
         """The browsers that are signed in, by number."""
-        return self._list(SessionAnswer, "/v1/sessions")
+        return self._list(SessionResponse, "/v1/sessions")
 
     def end_session(self, session: int) -> None:
         """Sign a browser out at once."""
         self.delete(f"/v1/sessions/{session}")
 
-    def dashboard_ticket(self) -> TicketAnswer:
+    def dashboard_ticket(self) -> TicketResponse:
         """A link that signs one browser in, once."""
-        return parsed(TicketAnswer, self.post("/dashboard/tickets"))
+        return parsed(TicketResponse, self.post("/dashboard/tickets"))
 
     def _list(self, model: type[Found], path: str, **query: str | int | None) -> Iterator[Found]:
         return (parsed(model, item) for item in self.items(path, **query))

@@ -16,7 +16,7 @@ from contracts.digests import digest_text
 
 PIECES_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
-MOST_BYTES = 1 << 40
+MAX_BYTES = 1 << 40
 _OF_WRONG_BYTES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
 """Refusals after which what has come is worth nothing."""
 _CHUNK_BYTES = 1 << 20
@@ -50,7 +50,7 @@ def upload(session: Session, digest: str, file: Path) -> None:
             time.sleep(failures * _BUSY_S)
 
 
-def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_BYTES) -> None:
+def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYTES) -> None:
     """Write an artifact to a file, which appears when it is whole and right.
 
     What a broken connection or a killed process has left beside the file is not fetched again.
@@ -66,13 +66,13 @@ def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_B
         # Another process may be at the same file, and have moved it when this one has its turn.
         fcntl.flock(written, fcntl.LOCK_EX)
         if not _is_still_at(written, part):
-            return download(session, digest, file, most_bytes)
+            return download(session, digest, file, max_bytes)
         written.seek(0)
         sha256 = hashlib.file_digest(written, "sha256")
         was_begun = written.tell() > 0
         try:
             if digest_text(sha256.digest()) != digest or not was_begun:
-                sha256 = _append_rest(session, digest, written, sha256, most_bytes)
+                sha256 = _append_rest(session, digest, written, sha256, max_bytes)
             if digest_text(sha256.digest()) != digest:
                 raise HubRefused(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
         except HubRefused as refusal:
@@ -86,15 +86,15 @@ def download(session: Session, digest: str, file: Path, most_bytes: int = MOST_B
             os.replace(part, file)
             return None
     # What lay there may have been of another artifact.
-    return download(session, digest, file, most_bytes)
+    return download(session, digest, file, max_bytes)
 
 
 def copy(session: Session, path: str, file: BinaryIO) -> None:
     """Write what the hub makes anew for each request, so that it cannot go on. Raises HubError, OSError."""
     with session.stream("GET", path, headers={}) as response:
         for chunk in response.iter_bytes():
-            if response.num_bytes_downloaded > MOST_BYTES:
-                raise HubRefused(f"the hub gave more than {MOST_BYTES} bytes", code="too_large")
+            if response.num_bytes_downloaded > MAX_BYTES:
+                raise HubRefused(f"the hub gave more than {MAX_BYTES} bytes", code="too_large")
             file.write(chunk)
 
 
@@ -106,7 +106,7 @@ def _is_still_at(opened: BinaryIO, path: Path) -> bool:
 
 
 def _append_rest(
-    session: Session, digest: str, written: BinaryIO, sha256: "hashlib._Hash", most_bytes: int
+    session: Session, digest: str, written: BinaryIO, sha256: "hashlib._Hash", max_bytes: int
 ) -> "hashlib._Hash":
     """Append what is missing, hashing it as it comes; the hash of the whole file."""
     failures, reached = 0, written.tell()
@@ -118,9 +118,9 @@ def _append_rest(
                     written.truncate(written.seek(0))
                     sha256 = hashlib.sha256()
                 for chunk in response.iter_bytes():
-                    if written.tell() + len(chunk) > most_bytes:
+                    if written.tell() + len(chunk) > max_bytes:
                         raise HubRefused(
-                            f"{digest} has more than {most_bytes} bytes", code="artifact_too_large"
+                            f"{digest} has more than {max_bytes} bytes", code="artifact_too_large"
                         )
                     written.write(chunk)
                     sha256.update(chunk)

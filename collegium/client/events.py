@@ -8,17 +8,17 @@ import httpx
 
 from collegium.client.errors import HubUnavailable
 from collegium.client.session import Session
-from contracts.api.events import EventAnswer
+from contracts.api.events import EventResponse
 
 SILENCE_S = 45.0
 """The hub says every 15 s that it is there; a connection that is silent for longer is dead."""
 PATIENCE_S = 120.0
 _FIRST_PAUSE_S = 0.2
 _LONGEST_PAUSE_S = 5.0
-_MOST_LINE_BYTES = 1 << 20
+_MAX_LINE_BYTES = 1 << 20
 
 
-class Event(EventAnswer):
+class Event(EventResponse):
     """Something that happened, with its number in the stream; numbers only grow."""
 
     id: int = 0
@@ -115,7 +115,7 @@ def _lines(response: httpx.Response) -> Iterator[str]:
     rest = b""
     for chunk in response.iter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")
-        if len(rest) > _MOST_LINE_BYTES:
+        if len(rest) > _MAX_LINE_BYTES:
             raise HubUnavailable("the hub's stream of events has a line without an end")
         for line in lines:
             yield line.decode(errors="replace").removesuffix("\r")

@@ -22,7 +22,7 @@ from contracts.sanitize import shown
 UNCOMPRESSED = {"Accept-Encoding": "identity"}
 """What a request says, so that an honest server does not compress."""
 _IDLE_S = 5.0
-_MOST_CONNECTIONS = 100
+_MAX_CONNECTIONS = 100
 _FAILURES = (httpcore.TimeoutException, httpcore.NetworkError, httpcore.ProtocolError, httpcore.ProxyError)
 
 
@@ -129,7 +129,7 @@ def _route_to(url: httpx.URL, own: ssl.SSLContext | None) -> _Route:
     except UnusableAuthorities as error:
         raise httpx.ConnectError(str(error)) from error
     pool = httpcore.ConnectionPool(
-        context, proxy, _MOST_CONNECTIONS, keepalive_expiry=_IDLE_S, network_backend=Sockets()
+        context, proxy, _MAX_CONNECTIONS, keepalive_expiry=_IDLE_S, network_backend=Sockets()
     )
     return _Route(pool, url.netloc.decode(), proxy_in_words)
 

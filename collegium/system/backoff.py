@@ -24,13 +24,13 @@ class Backoff(Generic[Key]):
         self._pauses: dict[Key, tuple[float, float]] = {}
         """When each began, and how many seconds it lasts."""
 
-    def count(self, key: Key, most_s: float = LONGEST_PAUSE_S) -> None:
-        """Take note of a failure, which begins a pause of at most ``most_s``."""
+    def count(self, key: Key, max_s: float = LONGEST_PAUSE_S) -> None:
+        """Take note of a failure, which begins a pause of at most ``max_s``."""
         now_unix_s = self._clock.now_unix_s()
         if now_unix_s > sum(self._pauses.get(key, (now_unix_s,))) + FORGOTTEN_AFTER_S:
             del self._failures[key]
         # Not the power first: for what fails for a day it has no place in a float.
-        pause_s = min(most_s, LONGEST_PAUSE_S, FIRST_PAUSE_S * 2 ** min(self._failures[key], 10))
+        pause_s = min(max_s, LONGEST_PAUSE_S, FIRST_PAUSE_S * 2 ** min(self._failures[key], 10))
         self._failures[key] += 1
         self._pauses[key] = now_unix_s, pause_s
 

@@ -13,7 +13,7 @@ from contracts.sanitize import printable
 
 RENEW_DAYS = 30
 """A certificate that ends sooner should be renewed."""
-LEAST_FREE_BYTES = 2 << 30
+MIN_FREE_BYTES = 2 << 30
 
 State = Literal["ok", "note", "failed"]
 """A note: it works, but not for long; or it is a later step's turn."""
@@ -65,7 +65,7 @@ def confinement_check() -> Check:
 
 def disk_check(folder: Path, more_bytes: int = 0) -> Check:
     """Whether the disk of ``folder`` has room, and for ``more_bytes`` beyond the usual."""
-    free_bytes, needed_bytes = shutil.disk_usage(folder).free, LEAST_FREE_BYTES + more_bytes
+    free_bytes, needed_bytes = shutil.disk_usage(folder).free, MIN_FREE_BYTES + more_bytes
     found = f"{free_bytes >> 20} MiB are free at {folder}"
     if free_bytes < needed_bytes:
         return failed("disk", f"{found}, {needed_bytes >> 20} MiB are needed: make room")

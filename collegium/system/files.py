@@ -30,7 +30,7 @@ def written_whole(path: Path, *, is_private: bool = False) -> Iterator[BinaryIO]
         beside.unlink(missing_ok=True)
 
 
-def write_whole(path: Path, data: bytes | memoryview, *, is_private: bool = False) -> None:
+def atomic_write(path: Path, data: bytes | memoryview, *, is_private: bool = False) -> None:
     """Put ``data`` at ``path`` in one step, as ``written_whole`` does. Raises OSError."""
     with written_whole(path, is_private=is_private) as file:
         file.write(data)

@@ -19,20 +19,20 @@ from functools import cache
 from pathlib import Path
 
 from collegium.system.sandbox import hide_other_processes
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 
 _MAX_LINKS = 40
 _PROC = Path("/proc")
 _UNREACHABLE = (FileNotFoundError, NotADirectoryError, PermissionError)
 
 
-class NotForThisUser(ContractViolation):
+class NotForThisUser(ProtocolError):
     """A user cannot run this installation."""
 
     code = "not_for_this_user"
 
 
-class UnsafePath(ContractViolation):
+class UnsafePath(ProtocolError):
     """Root would use a path that a less privileged user controls."""
 
     code = "unsafe_path"

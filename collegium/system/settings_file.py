@@ -17,7 +17,7 @@ from pydantic.fields import FieldInfo
 
 from collegium.system.privileges import UnsafePath, require_root_only
 from collegium.system.text_file import read_text
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.sanitize import first_fault
 
 CONFIG_VARIABLE = "COLLEGIUM_CONFIG"
@@ -27,13 +27,13 @@ _Model = TypeVar("_Model", bound=BaseModel)
 _COMMENT_CHARACTERS = 100
 
 
-class InvalidSettings(ContractViolation):
+class InvalidSettings(ProtocolError):
     """A settings file is missing, is not TOML, or a setting in it is wrong."""
 
     code = "bad_settings"
 
 
-def usual_folder(machine: Machine) -> Path:
+def default_folder(machine: Machine) -> Path:
     """Where ``init`` puts everything unless it is told otherwise."""
     return _of_the_system(machine) if os.geteuid() == 0 else Path.home() / f"collegium-{machine}"
 
@@ -43,7 +43,7 @@ def find_settings(machine: Machine, given: Path | None) -> Path:
     name = f"{machine}.toml"
     if given is not None:
         return (given / name if os.path.isdir(given) else given).absolute()
-    usual = dict.fromkeys(folder / name for folder in (usual_folder(machine), _of_the_system(machine)))
+    usual = dict.fromkeys(folder / name for folder in (default_folder(machine), _of_the_system(machine)))
     if found := next(filter(os.path.exists, usual), None):
         return found
     raise InvalidSettings(

@@ -7,7 +7,7 @@ import codecs
 import errno
 from pathlib import Path
 
-MOST_BYTES = 1 << 20
+MAX_BYTES = 1 << 20
 
 
 def text_of(data: bytes) -> str:
@@ -24,17 +24,17 @@ def text_of(data: bytes) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_text(path: Path, most_bytes: int = MOST_BYTES) -> str:
+def read_text(path: Path, max_bytes: int = MAX_BYTES) -> str:
     """The text of a small file, as ``text_of`` gives it.
 
     Raises:
         OSError: it cannot be read, is too large, or is no text; ``strerror`` says which.
     """
     with path.open("rb") as file:
-        data = file.read(most_bytes + 1)
+        data = file.read(max_bytes + 1)
     try:
-        if len(data) > most_bytes:
-            raise OSError(errno.EFBIG, f"it has more than {most_bytes} bytes")
+        if len(data) > max_bytes:
+            raise OSError(errno.EFBIG, f"it has more than {max_bytes} bytes")
         return text_of(data)
     except OSError as error:
         error.filename = str(path)

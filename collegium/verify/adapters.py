@@ -18,7 +18,7 @@ from contracts.errors import InvalidAdapter, InvalidTaskSpec, NotFinite
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, next_parent, read_parent
 
-_MOST_REPORT_BYTES = 16 << 20
+_MAX_REPORT_BYTES = 16 << 20
 _SPARE_BYTES = 1 << 30
 """How much larger than allowed an artifact may be for its digest still to be checked."""
 
@@ -77,8 +77,8 @@ class ArtifactChecks:
             Disagreement: stored bytes have another digest, or an accepted adapter is not usable.
         """
         if not accepted:
-            most_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
-            self._optional("the adapter that was not accepted", digest, most_bytes, round_number, node)
+            max_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
+            self._optional("the adapter that was not accepted", digest, max_bytes, round_number, node)
         elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
             self._adapter(digest, round_number, node)
             self._cache.put(inputs, digest)
@@ -89,7 +89,7 @@ class ArtifactChecks:
         Raises:
             Disagreement: stored bytes have another digest.
         """
-        self._optional("the report", digest, _MOST_REPORT_BYTES, round_number, node)
+        self._optional("the report", digest, _MAX_REPORT_BYTES, round_number, node)
 
     def aggregate_digest(self, round_number: int, parent_digest: str, accepted: Sequence[Accepted]) -> str:
         """The digest of what the task's rule and outer optimiser make of the accepted adapters.
@@ -155,8 +155,8 @@ class ArtifactChecks:
             self._cache.put(inputs, digest)
 
     def _read_parent(self, what: str, digest: str, round_number: int | None) -> Parent:
-        most_bytes = max(self.spec.manifest.file_bytes, self.spec.parent_manifest.file_bytes)
-        data = self._bounded(what, digest, most_bytes, round_number)
+        max_bytes = max(self.spec.manifest.file_bytes, self.spec.parent_manifest.file_bytes)
+        data = self._bounded(what, digest, max_bytes, round_number)
         try:
             parent = read_parent(self.spec, digest, data)
         except InvalidAdapter as error:
@@ -178,11 +178,11 @@ class ArtifactChecks:
         self,
         what: str,
         digest: str,
-        most_bytes: int,
+        max_bytes: int,
         round_number: int | None = None,
         node: str | None = None,
     ) -> Buffer:
-        data = self._bounded(what, digest, most_bytes, round_number, node)
+        data = self._bounded(what, digest, max_bytes, round_number, node)
         self._same_digest(what, digest, data, round_number, node)
         return data
 
@@ -190,12 +190,12 @@ class ArtifactChecks:
         self,
         what: str,
         digest: str,
-        most_bytes: int,
+        max_bytes: int,
         round_number: int | None = None,
         node: str | None = None,
     ) -> Buffer:
-        max_hashed_bytes = most_bytes + _SPARE_BYTES
-        data = self._source.read(digest, most_bytes=max_hashed_bytes)
+        max_hashed_bytes = max_bytes + _SPARE_BYTES
+        data = self._source.read(digest, max_bytes=max_hashed_bytes)
         if data is None:
             raise disagreement(
                 what,
@@ -205,14 +205,14 @@ class ArtifactChecks:
                 node=node,
                 suspect=Suspect.STORE,
             )
-        if len(data) > most_bytes:
+        if len(data) > max_bytes:
             # Only the digest tells whether the store changed the file, or nodes signed an oversized one.
             is_complete = len(data) <= max_hashed_bytes
             if is_complete:
                 self._same_digest(what, digest, data, round_number, node)
             raise disagreement(
                 what,
-                expected=f"at most {most_bytes} bytes",
+                expected=f"at most {max_bytes} bytes",
                 found=f"{len(data)} bytes" if is_complete else f"more than {max_hashed_bytes} bytes",
                 round_number=round_number,
                 node=node,
@@ -220,15 +220,15 @@ class ArtifactChecks:
             )
         return data
 
-    def _optional(self, what: str, digest: str, most_bytes: int, round_number: int, node: str) -> None:
+    def _optional(self, what: str, digest: str, max_bytes: int, round_number: int, node: str) -> None:
         if self._cache.get(inputs := ("bytes", digest)):
             return
-        data = self._source.read(digest, most_bytes=most_bytes)
+        data = self._source.read(digest, max_bytes=max_bytes)
         if data is None:
             self._compare.unchecked(f"round {round_number}: {what} of {node} is not among the artifacts")
-        elif len(data) > most_bytes:
+        elif len(data) > max_bytes:
             self._compare.unchecked(
-                f"round {round_number}: {what} of {node} is larger than {most_bytes} bytes"
+                f"round {round_number}: {what} of {node} is larger than {max_bytes} bytes"
             )
         else:
             self._same_digest(what, digest, data, round_number, node)

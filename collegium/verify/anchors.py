@@ -17,7 +17,7 @@ from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.views import calldata
 
-_MOST_ROWS_OF_AN_EPOCH = 1 << 20
+_MAX_ROWS_OF_AN_EPOCH = 1 << 20
 _ANCHORED = "0x" + keccak(text="Anchored(address,uint64,bytes32,uint64,uint64)").hex()
 
 
@@ -57,7 +57,7 @@ def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
     except (DecodingError, OverflowError, ValueError) as error:
         raise ChainError(f"the endpoint gave an unusable log: {error}") from error
     sender = to_checksum_address(topics[1][12:])
-    if sender not in trusted or not 0 < first <= last or last - first >= _MOST_ROWS_OF_AN_EPOCH:
+    if sender not in trusted or not 0 < first <= last or last - first >= _MAX_ROWS_OF_AN_EPOCH:
         raise ChainError("the endpoint gave a log that was not asked for, or that nobody can have written")
     block = quantity(log.get("blockNumber"), "block of a log")
     return AnchoredEpoch(sender, epoch, "0x" + root.hex(), first, last, block)

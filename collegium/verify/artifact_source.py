@@ -24,16 +24,16 @@ from collegium.verify.errors import ArtifactSourceFailed, TimedOut
 from contracts.adapter.manifest import Buffer
 
 MAPPED_FROM_BYTES = 1 << 20
-_MOST_SILENCE_S = 20.0
+_MAX_SILENCE_S = 20.0
 
 
 class ArtifactSource(Protocol):
     """Reads artifacts by digest."""
 
-    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+    def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
         """The artifact stored under ``digest``, or None if there is none.
 
-        At most one byte more than ``most_bytes`` is given, so that what is too large shows as such.
+        At most one byte more than ``max_bytes`` is given, so that what is too large shows as such.
 
         Raises:
             ArtifactSourceFailed: the source cannot be read, or not in time.
@@ -51,7 +51,7 @@ class FolderSource:
             raise ArtifactSourceFailed(f"{folder} is not a folder")
         self._folder = folder
 
-    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+    def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
         """As ``ArtifactSource.read``."""
         name = digest.removeprefix("0x")
         what = f"artifact {digest} from the store in {self._folder}"
@@ -62,7 +62,7 @@ class FolderSource:
             ):
                 if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                     raise ArtifactSourceFailed(f"artifact {digest} is not a file in {self._folder}")
-                return read_or_map(file, most_bytes)
+                return read_or_map(file, max_bytes)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
@@ -80,11 +80,11 @@ class HttpSource:
         self._timeout_s = timeout_s
         self._host = Address(base_url).host
         try:
-            self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _MOST_SILENCE_S))
+            self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _MAX_SILENCE_S))
         except (httpx.InvalidURL, ValueError, OSError) as error:
             raise ArtifactSourceFailed(f"no artifacts can be read from there: {error}") from error
 
-    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+    def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
         """As ``ArtifactSource.read``."""
         what = f"artifact {digest} from the store at {self._host}"
         give_up = time.monotonic() + self._timeout_s
@@ -102,10 +102,10 @@ class HttpSource:
                 received_bytes = 0
                 for chunk in uncompressed_chunks(response):
                     received_bytes += file.write(chunk)
-                    if received_bytes > most_bytes:
+                    if received_bytes > max_bytes:
                         break
                 file.flush()
-                return read_or_map(file, most_bytes)
+                return read_or_map(file, max_bytes)
         except (httpx.HTTPError, httpx.InvalidURL, httpx.StreamError, OSError, ValueError) as error:
             if time.monotonic() >= give_up:
                 raise ArtifactSourceFailed(
@@ -143,9 +143,9 @@ def _open_at_once(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NONBLOCK)
 
 
-def read_or_map(file: IO[bytes], most_bytes: int) -> Buffer:
-    """A file's bytes, at most one more than ``most_bytes``; they stay when it is closed."""
-    size_bytes = min(file.seek(0, os.SEEK_END), most_bytes + 1)
+def read_or_map(file: IO[bytes], max_bytes: int) -> Buffer:
+    """A file's bytes, at most one more than ``max_bytes``; they stay when it is closed."""
+    size_bytes = min(file.seek(0, os.SEEK_END), max_bytes + 1)
     if size_bytes >= MAPPED_FROM_BYTES:
         return memoryview(mmap.mmap(file.fileno(), size_bytes, access=mmap.ACCESS_READ))
     file.seek(0)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from contracts.digests import sha256_digest
 
-MOST_ENTRIES = 200_000
+MAX_ENTRIES = 200_000
 """27 MB; a round makes about fifty at most. What comes later is computed each time."""
 _ENTRY = re.compile(r"(0x[0-9a-f]{64})=(0x[0-9a-f]{64});")
 
@@ -32,7 +32,7 @@ class Cache:
     def put(self, inputs: Sequence[object], digest: str) -> None:
         """Keep what was computed from ``inputs``."""
         key = _key(inputs)
-        if key in self._entries or len(self._entries) >= MOST_ENTRIES:
+        if key in self._entries or len(self._entries) >= MAX_ENTRIES:
             return
         self._entries[key] = digest
         if self._file:

@@ -42,19 +42,19 @@ from contracts.protocol.views import (
     decoded,
 )
 
-_MOST_ANSWER_BYTES = 64 << 20
-_MOST_BLOCKS = 200_000_000
+_MAX_ANSWER_BYTES = 64 << 20
+_MAX_BLOCKS = 200_000_000
 """Seventy years of blocks of twelve seconds: an endpoint that states a greater height is not followed."""
 _LAST_UNIX_S = 1 << 36
 """In the year 4147."""
-_MOST_TASKS = (1 << 64) - 1
-_MOST_LOG_DATA_BYTES = 64 << 10
-_MOST_TOPICS = 4
+_MAX_TASKS = (1 << 64) - 1
+_MAX_LOG_DATA_BYTES = 64 << 10
+_MAX_TOPICS = 4
 
 
 def open_rpc(rpc_url: str, deployment: Deployment) -> Rpc:
     """An endpoint as a validator asks it."""
-    return Rpc(Endpoints([rpc_url], _MOST_ANSWER_BYTES), deployment.chain_id, timeout_s=60.0)
+    return Rpc(Endpoints([rpc_url], _MAX_ANSWER_BYTES), deployment.chain_id, timeout_s=60.0)
 
 
 class ChainSource:
@@ -69,7 +69,7 @@ class ChainSource:
         self._deployment = deployment
         self._rpc = open_rpc(rpc_url, deployment)
         self.block = self._rpc.number("eth_blockNumber")
-        if self.block - deployment.block > _MOST_BLOCKS:
+        if self.block - deployment.block > _MAX_BLOCKS:
             raise ChainError(f"the endpoint states a height of {self.block}, which no chain has")
         if self.block < deployment.block:
             # Where the contracts are not yet there, they would be called wrong.
@@ -161,7 +161,7 @@ class ChainSource:
     # Views
 
     def _task_view(self, task: int) -> TaskView:
-        if task > _MOST_TASKS:
+        if task > _MAX_TASKS:
             raise TaskUnknown(f"no chain has a task {task}")
         view: TaskView
         try:
@@ -264,7 +264,7 @@ def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:
     topics, data = topics_and_data(log)
     if log.get("removed"):
         raise ChainError("the endpoint gave a log that was removed")
-    if len(topics) > _MOST_TOPICS or len(data) > _MOST_LOG_DATA_BYTES:
+    if len(topics) > _MAX_TOPICS or len(data) > _MAX_LOG_DATA_BYTES:
         raise ChainError("the endpoint gave a log that is larger than any of the contracts'")
     try:
         event = decoder.decode(log["address"], topics, data)

@@ -15,7 +15,7 @@ import typer
 from collegium.chain.key_file import ChainKeyError
 from collegium.verify.errors import NO_VERDICT, BadInput, TimedOut
 from collegium.verify.output import say_no_verdict
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 
 TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
 RpcUrlsOption = Annotated[
@@ -29,7 +29,7 @@ DeploymentOption = Annotated[
 ]
 TimeoutOption = Annotated[float, typer.Option(min=1, max=1e6, help="How long a check may take, in seconds.")]
 
-_MOST_FILE_BYTES = 1 << 20
+_MAX_FILE_BYTES = 1 << 20
 _ALARM_AGAIN_S = 5.0
 
 
@@ -60,7 +60,7 @@ class NoVerdictOnError:
         if isinstance(error, TimedOut):
             say_no_verdict(str(error), self._as_json, "timed_out")
             raise typer.Exit(ExitCode.TIMED_OUT) from error
-        if isinstance(error, (*NO_VERDICT, ContractViolation, ChainKeyError, OSError)):
+        if isinstance(error, (*NO_VERDICT, ProtocolError, ChainKeyError, OSError)):
             text = str(error)
         elif isinstance(error, KeyboardInterrupt):
             text = "interrupted"
@@ -91,9 +91,9 @@ def time_limit(seconds: float) -> Iterator[None]:
 def bytes_of(path: Path) -> bytes:
     """A small file. Raises BadInput, OSError."""
     with path.open("rb") as file:
-        data = file.read(_MOST_FILE_BYTES + 1)
-    if len(data) > _MOST_FILE_BYTES:
-        raise BadInput(f"{path} has more than {_MOST_FILE_BYTES} bytes")
+        data = file.read(_MAX_FILE_BYTES + 1)
+    if len(data) > _MAX_FILE_BYTES:
+        raise BadInput(f"{path} has more than {_MAX_FILE_BYTES} bytes")
     return data
 
 

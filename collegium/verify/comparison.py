@@ -8,7 +8,7 @@ from pydantic import BaseModel
 from collegium.verify.verdict import Suspect, WrongFact, fact_name
 from contracts.sanitize import printable
 
-_MOST_CHARACTERS = 12_000
+_MAX_CHARACTERS = 12_000
 """Enough for the addresses of 256 seats."""
 
 
@@ -109,4 +109,4 @@ def _text(value: object) -> str:
     if isinstance(value, Enum):
         return value.name
     text = f"[{', '.join(map(_text, value))}]" if isinstance(value, tuple) else str(value)
-    return printable(text if len(text) <= _MOST_CHARACTERS else text[:_MOST_CHARACTERS] + " …")
+    return printable(text if len(text) <= _MAX_CHARACTERS else text[:_MAX_CHARACTERS] + " …")

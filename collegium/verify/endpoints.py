@@ -20,7 +20,7 @@ from collegium.verify.verdict import Checkpoint, Suspect
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event
 
-_MOST_LAG_S = 300
+_MAX_LAG_S = 300
 """One that hides the newest blocks would otherwise have all of them show an older model."""
 
 
@@ -47,10 +47,10 @@ class Endpoints:
                     chain.go_back_to(self.block + 1)
                     next_unix_s = chain.block_time_unix_s
                     chain.go_back_to(self.block)
-                if time.time() - next_unix_s > _MOST_LAG_S:
+                if time.time() - next_unix_s > _MAX_LAG_S:
                     raise ChainError(
                         f"{last} has no block after {self.block}, and {host} has had one for more than "
-                        f"{_MOST_LAG_S // 60} minutes: ask another endpoint than {last}, "
+                        f"{_MAX_LAG_S // 60} minutes: ask another endpoint than {last}, "
                         "or correct this machine's clock if it is ahead"
                     )
         if confirmations:

@@ -30,7 +30,7 @@ from contracts.audit.log import AuditRow, InvalidAuditRow, read_rows
 from contracts.protocol.deployment import Deployment
 from contracts.sanitize import first_fault, shown
 
-MOST_READ_BYTES = 64 << 20
+MAX_READ_BYTES = 64 << 20
 """Of what is read in one piece: the zip's list of files, and the index."""
 _PIECE_BYTES = 1 << 20
 _FILES = (evidence.README, evidence.INDEX, evidence.DEPLOYMENT, evidence.AUDIT_LOG)
@@ -51,17 +51,17 @@ class Bundle:
         except ValidationError as error:
             raise BadInput(f"the bundle's index or deployment is none: {first_fault(error)}") from error
 
-    def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+    def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
         """As ``ArtifactSource.read``."""
         try:
             entry = self._zip.getinfo(evidence.artifact_name(digest))
         except KeyError:
             return None
         with _refusing_damage(), self._zip.open(entry) as packed, tempfile.TemporaryFile() as file:
-            while file.tell() <= most_bytes and (piece := packed.read(_PIECE_BYTES)):
+            while file.tell() <= max_bytes and (piece := packed.read(_PIECE_BYTES)):
                 file.write(piece)
             file.flush()
-            return read_or_map(file, most_bytes)
+            return read_or_map(file, max_bytes)
 
     def audit_rows(self) -> list[AuditRow]:
         """The log. Raises InvalidAuditRow too."""
@@ -69,8 +69,8 @@ class Bundle:
             return list(read_rows(file))
 
     def _small(self, name: str) -> bytes:
-        if self._zip.getinfo(name).file_size > MOST_READ_BYTES:
-            raise BadInput(f"the bundle's {name} has more than {MOST_READ_BYTES} bytes")
+        if self._zip.getinfo(name).file_size > MAX_READ_BYTES:
+            raise BadInput(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
         with _refusing_damage():
             return self._zip.read(name)
 
@@ -185,6 +185,6 @@ class _BoundedReader(io.BufferedReader):
     """``zipfile`` reads a list of files of any length at once, and makes an object of each."""
 
     def read(self, size: int | None = -1, /) -> bytes:
-        if size is not None and size > MOST_READ_BYTES:
-            raise BadInput(f"the bundle's list of files has more than {MOST_READ_BYTES} bytes")
+        if size is not None and size > MAX_READ_BYTES:
+            raise BadInput(f"the bundle's list of files has more than {MAX_READ_BYTES} bytes")
         return super().read(size)

@@ -28,7 +28,7 @@ block: {block}
 block_hash: {block_hash}
 model_digest: {model_digest}
 result: {result}"""
-_MOST_BYTES = 1024
+_MAX_BYTES = 1024
 
 
 class SignedVerdict(Checkpoint):
@@ -64,10 +64,10 @@ class SignedVerdict(Checkpoint):
         try:
             # A named pipe would be waited for.
             with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
-                data = os.read(file.fileno(), _MOST_BYTES)
+                data = os.read(file.fileno(), _MAX_BYTES)
             text, _, signature = data.decode("ascii", errors="replace").removesuffix("\n").rpartition("\n")
             verdict = cls.model_validate(dict(line.partition(": ")[::2] for line in text.split("\n")[1:]))
-            if text != verdict.text or not signature.isalnum() or len(data) == _MOST_BYTES:
+            if text != verdict.text or not signature.isalnum() or len(data) == _MAX_BYTES:
                 raise BadInput(f"{path} is no verdict: it is not written as one")
             if recover_signer(personal_digest(text), signature) != verdict.validator:
                 raise BadInput(f"{path} is not signed by the validator that it names")

@@ -13,7 +13,7 @@ from contracts.aggregation.blocks import Wide
 from contracts.aggregation.exact_products import BITS, FLOAT64_BITS, product, round_to, unit_of
 
 _A, _B = ".lora_A.weight", ".lora_B.weight"
-_MOST_CUBED_RANKS = 1 << 29
+_MAX_CUBED_RANKS = 1 << 29
 """Of all modules together. To fold a module takes time by the cube of its rank, also where its tensors are
 tiny. So many take a minute for 16 proposals, and each voter folds them 17 times."""
 
@@ -50,7 +50,7 @@ def require_foldable(shapes: Mapping[str, tuple[int, ...]]) -> None:
     for a, b in modules:
         if len(shapes[a]) != 2 or len(shapes[b]) != 2 or shapes[a][0] != shapes[b][1]:
             raise ValueError(f"the shapes of {a} and {b} are not those of two factors of one update")
-    if sum(shapes[a][0] ** 3 for a, _ in modules) > _MOST_CUBED_RANKS:
+    if sum(shapes[a][0] ** 3 for a, _ in modules) > _MAX_CUBED_RANKS:
         raise ValueError(
             f"updates of {len(modules)} modules with such ranks take too long to fold; "
             "take a lower rank, fewer modules, or the space factors"

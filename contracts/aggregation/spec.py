@@ -2,7 +2,7 @@
 
 Every parameter is an integer, in a unit that its name gives, so that a spec has one canonical form and the
 arithmetic starts from one number on every machine. What a rule does is in the file of its name; what it does
-when a round has fewer contributions than ``least_contributions`` is said there too, because leave-one-out
+when a round has fewer contributions than ``min_contributions`` is said there too, because leave-one-out
 scores and refused proposals make that an everyday case.
 """
 
@@ -27,7 +27,7 @@ Millionths = Annotated[int, Field(ge=1, le=1_000 * MILLION)]
 
 class _Rule(Part):
     @property
-    def least_contributions(self) -> int:
+    def min_contributions(self) -> int:
         """With fewer contributions than this, the rule does not do what its parameters promise."""
         return 1
 
@@ -68,7 +68,7 @@ class TrimmedMean(_OfCoordinates):
     trim: Annotated[int, Field(ge=1, le=(MAX_CONTRIBUTIONS - 1) // 2)]
 
     @property
-    def least_contributions(self) -> int:
+    def min_contributions(self) -> int:
         """One value has to be left."""
         return 2 * self.trim + 1
 
@@ -89,7 +89,7 @@ class Krum(_InEitherSpace):
     """How many contributions may be arbitrary."""
 
     @property
-    def least_contributions(self) -> int:
+    def min_contributions(self) -> int:
         """Krum's proof needs 2 · byzantine + 2 < n."""
         return 2 * self.byzantine + 3
 
@@ -111,7 +111,7 @@ class MultiKrum(_InEitherSpace):
         return self
 
     @property
-    def least_contributions(self) -> int:
+    def min_contributions(self) -> int:
         """As for Krum, and of those who are kept none has to be arbitrary."""
         return max(2 * self.byzantine + 3, self.keep + self.byzantine)
 

@@ -11,7 +11,7 @@ from contracts.protocol.phase import Phase
 WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 
 
-class AbsenceAnswer(Answer):
+class AbsenceResponse(Answer):
     """A node that did not hand in what a phase asked of it, or cannot at the moment.
 
     ``why`` and ``advice`` are for people. ``reason`` and ``since_unix_s`` are null where the conductor noted
@@ -34,4 +34,4 @@ class AbsenceAnswer(Answer):
 class AbsenceList(Answer):
     """Who did not take part in a round, by phase."""
 
-    items: tuple[AbsenceAnswer, ...]
+    items: tuple[AbsenceResponse, ...]

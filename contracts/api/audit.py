@@ -5,7 +5,7 @@ from typing import Literal
 from contracts.api.base import Answer
 
 
-class AuditStateAnswer(Answer):
+class AuditStateResponse(Answer):
     """``sealed_rows`` have their root on chain. The hub reads all rows again once a day.
 
     It has got to ``checked_rows``, and ``is_at_end`` when that was the newest then. ``lost_rows`` are those

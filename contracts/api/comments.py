@@ -8,7 +8,7 @@ RemarkKind = Literal["declined", "explained", "upheld"]
 """A network declines a task, or explains its fault; an admin upholds a fault."""
 
 
-class RemarkAnswer(Answer):
+class RemarkResponse(Answer):
     """A remark about a node; ``round`` is 0 where it is about the whole task."""
 
     kind: RemarkKind

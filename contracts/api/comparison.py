@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from typing import Literal, Self
 
 from contracts.api.base import Answer
-from contracts.api.models import AccuracyAnswer, ResultsAnswer
+from contracts.api.models import AccuracyResponse, ResultsResponse
 from contracts.api.proportions import newcombe
 
 Basis = Literal["same_test_set", "different_test_sets", "not_evaluated"]
 
 
-class DifferenceAnswer(Answer):
+class DifferenceResponse(Answer):
     """The accuracy of b less that of a, with its 95 % interval; ``stratum`` is null for all records.
 
     ``is_beyond_chance``: the interval leaves out 0. Among many strata, chance alone can do that to one in
@@ -28,7 +28,7 @@ class DifferenceAnswer(Answer):
     is_beyond_chance_among_strata: bool
 
 
-class ComparisonAnswer(Answer):
+class ComparisonResponse(Answer):
     """Two models side by side; a difference is b less a, and is given only on the same test set.
 
     ``overall`` is null where one has no accuracy. A loss comes without its spread, so nothing says whether
@@ -36,14 +36,14 @@ class ComparisonAnswer(Answer):
     """
 
     basis: Basis
-    a: ResultsAnswer | None
-    b: ResultsAnswer | None
-    overall: DifferenceAnswer | None = None
-    strata: tuple[DifferenceAnswer, ...] = ()
+    a: ResultsResponse | None
+    b: ResultsResponse | None
+    overall: DifferenceResponse | None = None
+    strata: tuple[DifferenceResponse, ...] = ()
     loss_difference_nats: float | None = None
 
     @classmethod
-    def between(cls, of_a: Sequence[ResultsAnswer], of_b: Sequence[ResultsAnswer]) -> Self:
+    def between(cls, of_a: Sequence[ResultsResponse], of_b: Sequence[ResultsResponse]) -> Self:
         """The comparison on the first of a's test sets that b was measured on too."""
         pair = next(((a, b) for a in of_a for b in of_b if _have_one_test_set(a, b)), None)
         if pair is None:
@@ -62,7 +62,7 @@ class ComparisonAnswer(Answer):
         )
 
 
-def _have_one_test_set(a: ResultsAnswer, b: ResultsAnswer) -> bool:
+def _have_one_test_set(a: ResultsResponse, b: ResultsResponse) -> bool:
     if (a.test_set_digest or a.name, a.records) != (b.test_set_digest or b.name, b.records):
         return False
     in_a, in_b = ({each.name: each.records for each in results.strata} for results in (a, b))
@@ -70,13 +70,13 @@ def _have_one_test_set(a: ResultsAnswer, b: ResultsAnswer) -> bool:
 
 
 def _difference(
-    stratum: str | None, a: AccuracyAnswer, b: AccuracyAnswer, among: int
-) -> DifferenceAnswer | None:
+    stratum: str | None, a: AccuracyResponse, b: AccuracyResponse, among: int
+) -> DifferenceResponse | None:
     if a.correct is None or b.correct is None:
         return None
     counts = (a.correct, a.records), (b.correct, b.records)
     (low, high), (wide_low, wide_high) = newcombe(*counts), newcombe(*counts, among)
-    return DifferenceAnswer(
+    return DifferenceResponse(
         stratum=stratum,
         records=a.records,
         accuracy_a=a.correct / a.records,

@@ -10,7 +10,7 @@ OrderStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
 """Waiting: for signatures. Refused: by the chain; the signatures are still good until the order expires."""
 
 
-class CouncilAnswer(Answer):
+class CouncilResponse(Answer):
     """``threshold`` of the members sign an order; the helper may request rounds."""
 
     members: tuple[AddressText, ...]
@@ -18,7 +18,7 @@ class CouncilAnswer(Answer):
     helper: AddressText | None
 
 
-class OrderAnswer(Answer):
+class OrderResponse(Answer):
     """An order by its digest. ``signed`` are those whose signatures count now.
 
     ``task`` is the task that it is about, or that it created. ``intent`` is its call in the outbox, and

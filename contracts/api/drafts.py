@@ -6,7 +6,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.api.base import AddressText, Answer, Integer
 from contracts.digests import Digest
-from contracts.protocol.terms import USUAL_TERMS, Terms
+from contracts.protocol.terms import DEFAULT_TERMS, Terms
 
 PlainRule = Literal["mean", "coordinate_median", "trimmed_mean"]
 """The rules that a form can name without parameters; the trimmed mean drops one value at each end."""
@@ -26,7 +26,7 @@ FaultCode = Literal[
 ]
 
 
-class OfferAnswer(Answer):
+class OfferResponse(Answer):
     """A base model with an adapter's layout and a first adapter; ``offer`` is its template's spec digest.
 
     From ``max_tokens`` on, the fields are what a draft takes where it says nothing.
@@ -44,13 +44,13 @@ class OfferAnswer(Answer):
     trainer: str
     max_tokens: int
     steps: int
-    batch_records: int
+    batch_size: int
     learning_rate: float
     rule: str
 
 
 def _usual(term: str) -> Any:
-    return USUAL_TERMS[term]
+    return DEFAULT_TERMS[term]
 
 
 class TaskDraft(BaseModel):
@@ -58,7 +58,7 @@ class TaskDraft(BaseModel):
 
     ``offer`` is one of the offers, or the spec digest of a task on chain. With ``start_from``, a model of
     the same layout is the first adapter. ``prompt``, ``labels`` and ``shown`` are for choices, ``strata``
-    for chat. Where ``max_tokens``, ``steps``, ``batch_records``, ``learning_rate`` or ``rule`` is null, it
+    for chat. Where ``max_tokens``, ``steps``, ``batch_size``, ``learning_rate`` or ``rule`` is null, it
     is the offer's. ``asked`` are the nodes that the pages ask, all if it is empty; it is not on chain.
     """
 
@@ -81,7 +81,7 @@ class TaskDraft(BaseModel):
     too_long: Literal["cut", "skip"] = "cut"
 
     steps: Integer | None = None
-    batch_records: Integer | None = None
+    batch_size: Integer | None = None
     learning_rate: Annotated[float, Field(strict=True, allow_inf_nan=False)] | None = None
     rule: PlainRule | None = None
 

@@ -9,7 +9,7 @@ from contracts.protocol.messages import Enrolment
 EnrolmentStatus = Literal["pending", "approved", "refused", "ended"]
 
 
-class InviteAnswer(Answer):
+class InviteResponse(Answer):
     """An invite. ``secret`` is shown here and never again; it goes to the network by a private way."""
 
     id: int
@@ -19,7 +19,7 @@ class InviteAnswer(Answer):
     secret: str
 
 
-class EnrolmentAnswer(Answer):
+class EnrolmentResponse(Answer):
     """An enrolment: the statement as it was signed, and what became of it."""
 
     id: int
@@ -35,5 +35,5 @@ class EnrolmentAnswer(Answer):
 class EnrolmentApproval(Answer):
     """The enrolment, and the order that the council is to sign; null if the chain has it so already."""
 
-    enrolment: EnrolmentAnswer
+    enrolment: EnrolmentResponse
     order: Digest | None

@@ -5,7 +5,7 @@ from enum import StrEnum
 from contracts.api.base import Answer
 
 
-class EventAnswer(Answer):
+class EventResponse(Answer):
     """The data of one server-sent event; its id and kind are the event's own."""
 
     kind: str
@@ -16,7 +16,7 @@ class EventAnswer(Answer):
     facts: dict[str, str | int | bool | None]
 
 
-class WebhookAnswer(Answer):
+class WebhookResponse(Answer):
     """A receiver."""
 
     id: int
@@ -25,7 +25,7 @@ class WebhookAnswer(Answer):
     created_unix_s: int
 
 
-class WebhookMade(WebhookAnswer):
+class WebhookMade(WebhookResponse):
     """A new receiver with its secret, which is never shown again."""
 
     secret: str
@@ -39,7 +39,7 @@ class DeliveryStatus(StrEnum):
     DEAD = "dead"
 
 
-class DeliveryAnswer(Answer):
+class DeliveryResponse(Answer):
     """One event for one receiver; ``answered`` is the status of its last answer."""
 
     id: int

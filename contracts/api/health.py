@@ -3,13 +3,13 @@
 from contracts.api.base import Answer
 
 
-class HealthAnswer(Answer):
+class HealthResponse(Answer):
     """The process is alive."""
 
     status: str
 
 
-class ReadyAnswer(Answer):
+class ReadyResponse(Answer):
     """What stands in the way of work; empty when nothing does. Work goes on in spite of ``warnings``."""
 
     not_ready: tuple[str, ...]

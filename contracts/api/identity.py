@@ -10,7 +10,7 @@ Role = Literal["admin", "operator", "auditor", "conductor"]
 """The consortium's admin; the operator of one network; an auditor, who reads; the conductor of rounds."""
 
 
-class TokenAnswer(Answer):
+class TokenResponse(Answer):
     """A token, without its secret."""
 
     token: int
@@ -23,13 +23,13 @@ class TokenAnswer(Answer):
     issued_by: str
 
 
-class TokenSecretAnswer(TokenAnswer):
+class TokenSecretResponse(TokenResponse):
     """A token with its secret, which is never shown again."""
 
     secret: str = Field(repr=False)
 
 
-class ChallengeAnswer(Answer):
+class ChallengeResponse(Answer):
     """What to sign as a personal message (EIP-191); ``text`` is made of the other fields."""
 
     url: str
@@ -43,14 +43,14 @@ class ChallengeAnswer(Answer):
     text: str
 
 
-class TicketAnswer(Answer):
+class TicketResponse(Answer):
     """A sign-in link, without the hub's own address: it works once, and so long."""
 
     url: str
     lasts_s: int
 
 
-class SessionAnswer(Answer):
+class SessionResponse(Answer):
     """A browser that is signed in; ``token`` is the one that opened the session, null for people."""
 
     session: int
@@ -61,7 +61,7 @@ class SessionAnswer(Answer):
     expires_unix_s: int
 
 
-class PasskeyAnswer(Answer):
+class PasskeyResponse(Answer):
     """A passkey, by the name that its owner gave it."""
 
     passkey: int
@@ -70,7 +70,7 @@ class PasskeyAnswer(Answer):
     used_unix_s: int | None
 
 
-class PersonAnswer(Answer):
+class PersonResponse(Answer):
     """Somebody who comes by a passkey, or has come by the identity provider; ``seen_unix_s`` says when."""
 
     person: int
@@ -79,4 +79,4 @@ class PersonAnswer(Answer):
     role: Role
     node: str | None
     seen_unix_s: int | None
-    passkeys: tuple[PasskeyAnswer, ...]
+    passkeys: tuple[PasskeyResponse, ...]

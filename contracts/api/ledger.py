@@ -21,7 +21,7 @@ class IntentStatus(StrEnum):
     REFUSED = "refused"
 
 
-class IntentAnswer(Answer):
+class IntentResponse(Answer):
     """What was recorded for the chain, and where it stands; ``error`` says why it was refused.
 
     ``final``: its block is so deep that this will not change, or it was refused without any.
@@ -42,7 +42,7 @@ class IntentAnswer(Answer):
     correlation_id: str | None
 
 
-class PointsAnswer(Answer):
+class PointsResponse(Answer):
     """What a node earned or lost for its group in a round; points of a voided round do not count."""
 
     task: int
@@ -53,7 +53,7 @@ class PointsAnswer(Answer):
     is_voided: bool
 
 
-class FineAnswer(Answer):
+class FineResponse(Answer):
     """What a fault took of a collateral; the council may waive it before ``appeal_until_unix_s``."""
 
     amount: Amount
@@ -61,7 +61,7 @@ class FineAnswer(Answer):
     is_waived: bool
 
 
-class FaultAnswer(Answer):
+class FaultResponse(Answer):
     """A fault of a node in a round; ``fine`` is null without money, and until the round is booked."""
 
     final: bool
@@ -69,4 +69,4 @@ class FaultAnswer(Answer):
     round: int
     node: str
     fault: FaultName
-    fine: FineAnswer | None
+    fine: FineResponse | None

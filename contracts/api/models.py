@@ -22,14 +22,14 @@ Limit = Literal[
 """What a card does not know; the last three only where that is so."""
 
 
-class ArtifactAnswer(Answer):
+class ArtifactResponse(Answer):
     """An artifact; ``complete`` says whether it is stored, or pieces of it are missing."""
 
     digest: str
     complete: bool
 
 
-class NetworkReportAnswer(Answer):
+class NetworkReportResponse(Answer):
     """What a network says about the adapter that it trained; nobody else can check these figures."""
 
     network: Name
@@ -41,17 +41,17 @@ class NetworkReportAnswer(Answer):
     seconds: Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 
-class ReportAnswer(Answer):
+class ReportResponse(Answer):
     """A proposal's report; ``report`` is null where it is not stored, or is no report."""
 
     node: str
     node_name: str | None
     adapter_digest: str
     report_digest: str
-    report: NetworkReportAnswer | None
+    report: NetworkReportResponse | None
 
 
-class AccuracyAnswer(Answer):
+class AccuracyResponse(Answer):
     """How many records were answered correctly; null where a model writes its answers, and chooses none."""
 
     records: Annotated[int, Field(ge=1)]
@@ -76,13 +76,13 @@ class AccuracyAnswer(Answer):
         return None if self.correct is None else wilson(self.correct, self.records)[1]
 
 
-class StratumAnswer(AccuracyAnswer):
+class StratumResponse(AccuracyResponse):
     """An evaluation's figures of one stratum."""
 
     name: str
 
 
-class EvaluationAnswer(AccuracyAnswer):
+class EvaluationResponse(AccuracyResponse):
     """An evaluation of the adapter ``digest`` on the test set ``name``; round 0 is the base model."""
 
     task: int
@@ -93,20 +93,20 @@ class EvaluationAnswer(AccuracyAnswer):
     loss_nats: float
 
 
-class ResultsAnswer(EvaluationAnswer):
+class ResultsResponse(EvaluationResponse):
     """An evaluation with its strata, if it has any."""
 
-    strata: tuple[StratumAnswer, ...]
+    strata: tuple[StratumResponse, ...]
 
 
-class NetworkAnswer(Answer):
+class NetworkResponse(Answer):
     """A network, by its node."""
 
     node: str
     node_name: str | None
 
 
-class ModelAnswer(Answer):
+class ModelResponse(Answer):
     """The adapter that a final round ended with; its bytes are the artifact of that digest.
 
     ``is_latest`` while the task's next round would start from it. ``trained_by`` are those whose proposals
@@ -120,11 +120,11 @@ class ModelAnswer(Answer):
     parent_digest: str
     finished_unix_s: int
     is_latest: bool
-    trained_by: tuple[NetworkAnswer, ...]
-    evaluation: EvaluationAnswer | None
+    trained_by: tuple[NetworkResponse, ...]
+    evaluation: EvaluationResponse | None
 
 
-class AncestorAnswer(Answer):
+class AncestorResponse(Answer):
     """One step of a lineage; round 0 is the genesis adapter. The counts are of its proposals."""
 
     round: int
@@ -133,7 +133,7 @@ class AncestorAnswer(Answer):
     accepted: int
 
 
-class ContributionAnswer(Answer):
+class ContributionResponse(Answer):
     """An accepted proposal of the rounds that a model went through."""
 
     round: int
@@ -143,7 +143,7 @@ class ContributionAnswer(Answer):
     effect_micronats: int | None
 
 
-class ContributorAnswer(NetworkAnswer):
+class ContributorResponse(NetworkResponse):
     """What a network added in the final rounds that a model went through.
 
     ``effect_micronats`` is the sum over its accepted proposals. ``report`` is that of the last of them, in
@@ -154,17 +154,17 @@ class ContributorAnswer(NetworkAnswer):
     rounds_accepted: int
     effect_micronats: int
     last_round: int | None
-    report: NetworkReportAnswer | None
+    report: NetworkReportResponse | None
 
 
-class ModelCardAnswer(Answer):
+class ModelCardResponse(Answer):
     """What is known of a model: from the chain, the task's spec, and what the networks declared.
 
     ``lineage`` goes from the genesis adapter to the model, and ``evaluations`` are of the task up to it.
     ``results`` are the model's own, on the most records first. ``limits`` says what is not known.
     """
 
-    model: ModelAnswer
+    model: ModelResponse
     spec_digest: str
     base_model: str
     base_model_digest: str
@@ -174,9 +174,9 @@ class ModelCardAnswer(Answer):
     strata: int
     rule: str
     outer_optimiser: str
-    lineage: tuple[AncestorAnswer, ...]
-    contributions: tuple[ContributionAnswer, ...]
-    networks: tuple[ContributorAnswer, ...]
-    evaluations: tuple[EvaluationAnswer, ...]
-    results: tuple[ResultsAnswer, ...]
+    lineage: tuple[AncestorResponse, ...]
+    contributions: tuple[ContributionResponse, ...]
+    networks: tuple[ContributorResponse, ...]
+    evaluations: tuple[EvaluationResponse, ...]
+    results: tuple[ResultsResponse, ...]
     limits: tuple[Limit, ...]

@@ -8,7 +8,7 @@ from contracts.api.status import Ailment, PrivacyBudget, SiteState, TaskEgress
 from contracts.digests import Digest
 
 
-class NodeAnswer(Answer):
+class NodeResponse(Answer):
     """A node; those of one group share a seat, and their points."""
 
     final: bool
@@ -20,13 +20,13 @@ class NodeAnswer(Answer):
     admitted_unix_s: int
 
 
-class SignatureCheckAnswer(Answer):
+class SignatureCheckResponse(Answer):
     """Whether the chain would take it as the signing key's: a key's (ECDSA) or a contract's (ERC-1271)."""
 
     is_accepted: bool
 
 
-class PolicyAnswer(Answer):
+class PolicyResponse(Answer):
     """A version of a policy; an approval on chain names its ``digest``."""
 
     node: str
@@ -36,7 +36,7 @@ class PolicyAnswer(Answer):
     declared_unix_s: int
 
 
-class SiteAnswer(Answer):
+class SiteResponse(Answer):
     """A hospital as its network declares it; ``since_unix_s``: since when the hub knows it to be so."""
 
     name: str
@@ -47,15 +47,15 @@ class SiteAnswer(Answer):
     summary_unix_s: int | None
 
 
-class NetworkStatusAnswer(Answer):
+class NetworkStatusResponse(Answer):
     """A network's sites, when its server's certificate ends, and when it last said so; null: never."""
 
     last_contact_unix_s: int | None
     certificate_ends_unix_s: int | None
-    sites: tuple[SiteAnswer, ...]
+    sites: tuple[SiteResponse, ...]
 
 
-class SiteEgressAnswer(Answer):
+class SiteEgressResponse(Answer):
     """What left a hospital, by its own word."""
 
     site: str
@@ -64,7 +64,7 @@ class SiteEgressAnswer(Answer):
     budget: PrivacyBudget | None
 
 
-class PrivacySpentAnswer(Answer):
+class PrivacySpentResponse(Answer):
     """What a network's hospitals say of their updates for a task, without their names.
 
     It speaks of ``sites_declaring`` of the network's ``sites``. ``epsilon`` and ``delta`` are the largest of

@@ -32,7 +32,7 @@ class Concern(Answer):
     until_unix_s: int | None = None
 
 
-class OverviewAnswer(Answer):
+class OverviewResponse(Answer):
     """As the caller may see it. Of the decisions, what ends first comes first; of the troubles, the worst."""
 
     decisions: tuple[Concern, ...]

@@ -3,7 +3,7 @@
 from typing import Literal
 
 from contracts.api.base import Answer
-from contracts.api.models import NetworkAnswer
+from contracts.api.models import NetworkResponse
 from contracts.api.tasks import TaskStatus
 
 TransferKind = Literal["adapter", "report", "vote", "attestation"]
@@ -37,7 +37,7 @@ Unknown = Literal[
 ]
 
 
-class ParticipantAnswer(NetworkAnswer):
+class ParticipantResponse(NetworkResponse):
     """A network that approved the task, by its last approval; ``is_approved`` while that stands.
 
     ``policy_digest`` is null where none of its hospitals has a policy. ``sites`` and ``records`` are of its
@@ -53,7 +53,7 @@ class ParticipantAnswer(NetworkAnswer):
     sent: dict[TransferKind, int]
 
 
-class TransferAnswer(Answer):
+class TransferResponse(Answer):
     """What left the networks, as far as the chain has a message for it.
 
     ``size_bytes`` is known of adapters only, by the size that the task's spec gives each.
@@ -65,7 +65,7 @@ class TransferAnswer(Answer):
     recipients: tuple[Recipient, ...]
 
 
-class ProcessingRecordAnswer(Answer):
+class ProcessingRecordResponse(Answer):
     """The facts that the hub has; ``to_fill_in`` is what it cannot know, and the controller must add.
 
     ``members`` are the networks that are admitted now. An artifact that nothing names is removed after
@@ -84,9 +84,9 @@ class ProcessingRecordAnswer(Answer):
     method: str
     record_kind: Literal["chat", "choices"]
     strata: tuple[str, ...]
-    participants: tuple[ParticipantAnswer, ...]
-    members: tuple[NetworkAnswer, ...]
-    transfers: tuple[TransferAnswer, ...]
+    participants: tuple[ParticipantResponse, ...]
+    members: tuple[NetworkResponse, ...]
+    transfers: tuple[TransferResponse, ...]
     retention: tuple[Retention, ...]
     unnamed_artifact_days: int | None
     measures: tuple[Measure, ...]

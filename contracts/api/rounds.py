@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema
 
 from contracts.api.base import AddressText, Answer
-from contracts.api.ledger import FaultAnswer, PointsAnswer
+from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
 
@@ -20,7 +20,7 @@ PhaseByLabel = Annotated[
 ]
 
 
-class ProposalAnswer(Answer):
+class ProposalResponse(Answer):
     """An opened proposal; standing and effect are null before the tally."""
 
     node: AddressText
@@ -35,7 +35,7 @@ class ProposalAnswer(Answer):
         return self.standing == "accepted"
 
 
-class VoteAnswer(Answer):
+class VoteResponse(Answer):
     """A drawn voter's vote; the scores are in the order of the proposals."""
 
     node: AddressText
@@ -44,7 +44,7 @@ class VoteAnswer(Answer):
     scores_micronats: tuple[int, ...] | None
 
 
-class AttestationAnswer(Answer):
+class AttestationResponse(Answer):
     """An attestation in a round."""
 
     node: AddressText
@@ -52,20 +52,20 @@ class AttestationAnswer(Answer):
     score_micronats: int
 
 
-class PhaseAnswer(Answer):
+class PhaseResponse(Answer):
     """When a phase began."""
 
     phase: PhaseByLabel
     started_unix_s: int
 
 
-class GrantAnswer(Answer):
+class GrantResponse(Answer):
     """A token with which a drawn node fetches a round's files, and a proposer stores its own."""
 
     secret: str = Field(repr=False)
 
 
-class RoundAnswer(Answer):
+class RoundResponse(Answer):
     """A round. ``deadline_unix_s`` is 0 where the phase has none.
 
     ``sealed`` are all who proposed, ``proposals`` what was opened of that.
@@ -85,12 +85,12 @@ class RoundAnswer(Answer):
     proposers: tuple[AddressText, ...]
     voters: tuple[AddressText, ...]
     sealed: tuple[AddressText, ...]
-    proposals: tuple[ProposalAnswer, ...]
-    votes: tuple[VoteAnswer, ...]
-    attestations: tuple[AttestationAnswer, ...]
-    points: tuple[PointsAnswer, ...]
-    faults: tuple[FaultAnswer, ...]
-    phases: tuple[PhaseAnswer, ...]
+    proposals: tuple[ProposalResponse, ...]
+    votes: tuple[VoteResponse, ...]
+    attestations: tuple[AttestationResponse, ...]
+    points: tuple[PointsResponse, ...]
+    faults: tuple[FaultResponse, ...]
+    phases: tuple[PhaseResponse, ...]
     gas: dict[str, int]
     seconds: dict[str, int]
 

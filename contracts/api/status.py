@@ -10,8 +10,8 @@ from pydantic import BaseModel, ConfigDict, Field, StrictBool, TypeAdapter, mode
 from contracts.api.base import Integer, Name, Whole
 from contracts.digests import Digest
 
-MOST_SITES = 100
-MOST_SUMMARY_TASKS = 50
+MAX_SITES = 100
+MAX_SUMMARY_TASKS = 50
 NEWS_FILE = "sites.json"
 """Among the results of an inner job: the ``SiteNews`` of those that answered."""
 STATUS_FILE = "status.json"
@@ -54,7 +54,7 @@ class Privacy(_Said):
 class PrivacyBudget(Privacy):
     """What the updates of the last 365 days have spent, in all tasks, and what they may."""
 
-    most_epsilon: Epsilon
+    max_epsilon: Epsilon
 
 
 class TaskEgress(_Said):
@@ -72,7 +72,7 @@ class TaskEgress(_Said):
 class EgressSummary(_Said):
     """A hospital's egress log in short: its newest tasks, newest first, and its budget if it has one."""
 
-    tasks: Annotated[tuple[TaskEgress, ...], Field(max_length=MOST_SUMMARY_TASKS)]
+    tasks: Annotated[tuple[TaskEgress, ...], Field(max_length=MAX_SUMMARY_TASKS)]
     budget: PrivacyBudget | None
 
     @model_validator(mode="after")
@@ -101,7 +101,7 @@ class SiteNews(_Said):
 
 
 NEWS: TypeAdapter[tuple[SiteNews, ...]] = TypeAdapter(
-    Annotated[tuple[SiteNews, ...], Field(max_length=MOST_SITES)], config=ConfigDict(defer_build=True)
+    Annotated[tuple[SiteNews, ...], Field(max_length=MAX_SITES)], config=ConfigDict(defer_build=True)
 )
 
 
@@ -117,7 +117,7 @@ class SiteStatus(_Said):
 class NetworkStatus(_Said):
     """All sites of a network, and when the first certificate of its server, node and authority ends."""
 
-    sites: Annotated[tuple[SiteStatus, ...], Field(max_length=MOST_SITES)]
+    sites: Annotated[tuple[SiteStatus, ...], Field(max_length=MAX_SITES)]
     certificate_ends_unix_s: Moment | None = None
 
     @model_validator(mode="after")

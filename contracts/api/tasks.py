@@ -10,7 +10,7 @@ TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
 """Ending: cancelled, and its last round is still open."""
 
 
-class TreasuryAnswer(Answer):
+class TreasuryResponse(Answer):
     """A task's money: ``collateral`` is what is held by node, ``claimed`` what was paid by group."""
 
     funded: Amount
@@ -20,7 +20,7 @@ class TreasuryAnswer(Answer):
     claimed: dict[int, Amount]
 
 
-class TaskAnswer(Answer):
+class TaskResponse(Answer):
     """A task. ``points`` are the balances by group; ``treasury`` is null without money.
 
     Played rounds are the final and the rejected ones: the task ends when they are ``terms.rounds``.
@@ -44,10 +44,10 @@ class TaskAnswer(Answer):
     open_round: int | None
     approved: tuple[str, ...]
     points: dict[int, int]
-    treasury: TreasuryAnswer | None
+    treasury: TreasuryResponse | None
 
 
-class ApprovalAnswer(Answer):
+class ApprovalResponse(Answer):
     """A node's approval of a task, as it is on chain."""
 
     node: str

@@ -16,7 +16,7 @@ class ModelPlace(Answer):
     digest: Digest
 
 
-class WithdrawalAnswer(Answer):
+class WithdrawalResponse(Answer):
     """A network's word that records were withdrawn which it trained on from ``first_round`` on.
 
     ``models`` follow from them as the chain is now, by task and round. ``last_model_before`` is null where

@@ -16,7 +16,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 
-MOST_EXACT = (1 << 53) - 1
+MAX_EXACT = (1 << 53) - 1
 """The largest integer that canonical JSON can write."""
 
 TamperingKind = Literal["edited", "dropped", "inserted", "reordered", "replaced", "rewritten", "unanchored"]
@@ -27,7 +27,7 @@ class ChainedRow(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    number: Annotated[int, Field(ge=1, le=MOST_EXACT)]
+    number: Annotated[int, Field(ge=1, le=MAX_EXACT)]
     previous_hash: Digest
     """The hash of the row before; zeros in the first row."""
     hash: Digest

@@ -12,21 +12,21 @@ from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 from pydantic_core import from_json
 
-from contracts.audit.hash_chain import MOST_EXACT, ChainedRow, next_number, next_previous_hash
+from contracts.audit.hash_chain import MAX_EXACT, ChainedRow, next_number, next_previous_hash
 from contracts.audit.merkle import merkle_root
 from contracts.digests import ZERO_DIGEST, Digest
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address
 from contracts.sanitize import first_fault
 
 ShortText = Annotated[str, StringConstraints(min_length=1, max_length=200)]
-ExactNumber = Annotated[int, Field(ge=0, le=MOST_EXACT)]
+ExactNumber = Annotated[int, Field(ge=0, le=MAX_EXACT)]
 AuditOutcome = Literal["done", "refused"]
 
-_MOST_LINE_BYTES = 1 << 16
+_MAX_LINE_BYTES = 1 << 16
 
 
-class InvalidAuditRow(ContractViolation):
+class InvalidAuditRow(ProtocolError):
     """A line is not a row of an audit log."""
 
     code = "invalid_audit_row"
@@ -90,7 +90,7 @@ def read_rows(file: IO[bytes], *, checks_fields: bool = True) -> Iterator[AuditR
 
     Without ``checks_fields`` rows come as they are, so that one that was edited by hand hides no other.
     """
-    for number, line in enumerate(iter(lambda: file.readline(_MOST_LINE_BYTES), b""), start=1):
+    for number, line in enumerate(iter(lambda: file.readline(_MAX_LINE_BYTES), b""), start=1):
         try:
             yield AuditRow.parse(line) if checks_fields else AuditRow.model_construct(**from_json(line))
         except (ValueError, TypeError) as error:

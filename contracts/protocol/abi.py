@@ -11,7 +11,7 @@ from functools import cache
 from importlib import resources
 from typing import Any, Literal, Self
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 
 ContractName = Literal[
     "Anchors",
@@ -30,13 +30,13 @@ _ADDRESS_HEX_DIGITS = 40
 _ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
 
 
-class ArtifactMissing(ContractViolation):
+class ArtifactMissing(ProtocolError):
     """There is no compiled contract of that name."""
 
     code = "artifact_missing"
 
 
-class WrongLibraries(ContractViolation):
+class WrongLibraries(ProtocolError):
     """Other libraries were given than the contract links to, or no address for one."""
 
     code = "wrong_libraries"

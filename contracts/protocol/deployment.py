@@ -5,13 +5,13 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from contracts.digests import Digest
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.messages import Address, Domain
 from contracts.sanitize import first_fault
 
 
-class InvalidDeployment(ContractViolation):
+class InvalidDeployment(ProtocolError):
     """A deployment file does not follow the schema."""
 
     code = "invalid_deployment"
@@ -39,7 +39,7 @@ class Deployment(BaseModel):
     """None in a consortium without money."""
     block: Annotated[int, Field(ge=0)]
     """The first block that can hold an event of these contracts."""
-    least_phase_s: Annotated[int, Field(ge=1)] = 1
+    min_phase_s: Annotated[int, Field(ge=1)] = 1
     """The shortest phase that the contracts take: so terms are checked before anybody signs them."""
 
     @property

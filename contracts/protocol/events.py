@@ -13,7 +13,7 @@ from typing import get_args
 from eth_abi.abi import decode
 from eth_utils.crypto import keccak
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol import abi
 from contracts.protocol.codec import UNREADABLE, abi_type, signature_of, typed
 from contracts.protocol.deployment import Deployment
@@ -400,7 +400,7 @@ def emitters(deployment: Deployment) -> list[str]:
     return [address for name, address in deployment.addresses.items() if name in EVENTS]
 
 
-class InvalidLog(ContractViolation):
+class InvalidLog(ProtocolError):
     """A log does not have the shape of the event that its topic names."""
 
     code = "invalid_log"

@@ -13,7 +13,7 @@ from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
 from contracts.digests import Digest, digest_text
-from contracts.errors import ContractViolation, InvalidMessage
+from contracts.errors import InvalidMessage, ProtocolError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.codec import UNREADABLE, encoded, field_types, typed
 from contracts.protocol.deployment import Deployment
@@ -38,7 +38,7 @@ MemberSignature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){0,
 """A wallet's (ERC-1271) may have any length, even none."""
 
 
-class InvalidOrder(ContractViolation):
+class InvalidOrder(ProtocolError):
     """An order is malformed, or is not for this deployment."""
 
     code = "invalid_order"

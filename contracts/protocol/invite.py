@@ -8,7 +8,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import NetworkName
 from contracts.sanitize import first_fault
@@ -17,7 +17,7 @@ HttpUrl = Annotated[str, Field(pattern=r"^https?://[^/\s:]\S*$")]
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
-class InvalidInvite(ContractViolation):
+class InvalidInvite(ProtocolError):
     """A file is no invite."""
 
     code = "invalid_invite"

@@ -6,13 +6,13 @@ import rfc8785
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.sanitize import first_fault
 
 _SiteName = Annotated[str, StringConstraints(min_length=1, max_length=100)]
 
 
-class InvalidNetworkPolicy(ContractViolation):
+class InvalidNetworkPolicy(ProtocolError):
     """A document is no network's policy."""
 
     code = "invalid_network_policy"

@@ -8,7 +8,7 @@ from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, field_validator
 
 from contracts.digests import ZERO_DIGEST, Digest, digest_text
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.codec import encoded
 from contracts.protocol.messages import MAX_PROPOSERS, ZERO_ADDRESS, Address
 from contracts.sanitize import first_fault
@@ -27,7 +27,7 @@ _YEAR_10000_UNIX_S = 253_402_300_800
 _PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
 
 
-USUAL_TERMS: dict[str, object] = {
+DEFAULT_TERMS: dict[str, object] = {
     "rounds": 10,
     "proposers": 4,
     "voters": 8,
@@ -51,7 +51,7 @@ def terms_in_words(pairs: Iterable[str]) -> dict[str, object]:
     return {name: int(value) if value.isdecimal() else value for name, _, value in parts}
 
 
-class InvalidTerms(ContractViolation):
+class InvalidTerms(ProtocolError):
     """The chain would not create a task with these terms."""
 
     code = "invalid_terms"
@@ -107,11 +107,11 @@ class Terms(BaseModel):
         except ValidationError as error:
             raise InvalidTerms(f"terms.{first_fault(error)}") from error
 
-    def require_creatable(self, *, least_phase_s: int, now_unix_s: int) -> None:
+    def require_creatable(self, *, min_phase_s: int, now_unix_s: int) -> None:
         """Check the bounds that depend on the deployment and the time. Raises InvalidTerms."""
         for name in TIMED_TERMS:
-            if getattr(self, name) < least_phase_s:
-                raise InvalidTerms(f"terms.{name}: these contracts ask for at least {least_phase_s} seconds")
+            if getattr(self, name) < min_phase_s:
+                raise InvalidTerms(f"terms.{name}: these contracts ask for at least {min_phase_s} seconds")
         if self.not_before_unix_s > now_unix_s + LATEST_START_S:
             raise InvalidTerms(f"terms.not_before_unix_s: at most {duration_text(LATEST_START_S)} from now")
 

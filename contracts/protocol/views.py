@@ -13,7 +13,7 @@ from typing import TypeVar
 from eth_abi.abi import decode
 from eth_utils.crypto import keccak
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol import abi
 from contracts.protocol.codec import UNREADABLE, abi_type, encoded, signature_of, typed
 from contracts.protocol.deployment import Deployment
@@ -23,12 +23,12 @@ from contracts.protocol.terms import Terms
 from contracts.sanitize import shown
 
 _T = TypeVar("_T")
-MOST_ANSWER_BYTES = 128 << 10
+MAX_ANSWER_BYTES = 128 << 10
 """A round of 16 proposers, 64 voters and 256 seats takes about 80 KiB. Not more: a lying answer may point to
 the same array many times, so that what it decodes to grows with the square of its length."""
 
 
-class InvalidView(ContractViolation):
+class InvalidView(ProtocolError):
     """A view cannot be read: the answer is none to the call, or the deployment lacks the contract."""
 
     code = "invalid_view"
@@ -186,8 +186,8 @@ def calldata(contract: abi.ContractName, function: str, *arguments: object) -> b
 def decoded(kind: type[_T], contract: abi.ContractName, function: str, answer: bytes) -> _T:
     """A function's answer as ``kind``: a dataclass, a number, 0x text, or a tuple. Raises InvalidView."""
     what = f"the answer of {contract}.{function}"
-    if len(answer) > MOST_ANSWER_BYTES:
-        raise InvalidView(f"{what} has more than {MOST_ANSWER_BYTES} bytes")
+    if len(answer) > MAX_ANSWER_BYTES:
+        raise InvalidView(f"{what} has more than {MAX_ANSWER_BYTES} bytes")
     _, _, outputs = _functions(contract)[function]
     try:
         values = decode(outputs, answer)

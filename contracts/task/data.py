@@ -19,14 +19,14 @@ class _Data(Part):
     ``too_long``: a record with more than ``max_tokens`` is left out (``skip``), or its end is cut off: of a
     question for ``choices``, of an answer for ``chat`` (``cut``).
 
-    A stratum with fewer records in the whole network than ``least_stratum_records`` does not count.
+    A stratum with fewer records in the whole network than ``min_stratum_records`` does not count.
     """
 
     template: Literal["model", "plain"] = "model"
     system: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] | None = None
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
     too_long: Literal["skip", "cut"] = "skip"
-    least_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
+    min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
 
 
 class ChatData(_Data):

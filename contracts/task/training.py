@@ -32,15 +32,15 @@ class Training(Part):
     """AdamW (arXiv:1711.05101), from the parent's values and without a memory of earlier rounds.
 
     ``trainer`` is ``builtin`` or the name of training code that the hospitals have installed
-    (``tier_local.training.trainers``). ``micro_batch_records`` of a batch are computed at a time, and
+    (``tier_local.training.trainers``). ``micro_batch_size`` of a batch are computed at a time, and
     ``checkpointing`` computes blocks a second time instead of keeping what they gave: both save memory and
     change no result but by rounding.
     """
 
     trainer: TrainerName = BUILTIN_TRAINER
     steps: Steps
-    batch_records: Annotated[int, Field(ge=1, le=4096)]
-    micro_batch_records: Annotated[int, Field(ge=1, le=4096)] | None = None
+    batch_size: Annotated[int, Field(ge=1, le=4096)]
+    micro_batch_size: Annotated[int, Field(ge=1, le=4096)] | None = None
     learning_rate: Annotated[float, Field(gt=0, le=1)]
     schedule: Schedule = Schedule()
     weight_decay: Annotated[float, Field(ge=0, le=1)] = 0.0

@@ -13,7 +13,7 @@ from rich.console import Console
 
 from collegium.cli.output import CommandError
 from collegium.client.api import Client
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import ZERO_ADDRESS
@@ -32,7 +32,7 @@ from deploy.demo.layout import Layout, write_json
 from deploy.demo.money import make_funder, pay_in, wait_for_payout
 from deploy.demo.networks import POISONING_COMMAND, NetworkNode, approve_task, new_nodes
 from deploy.demo.own_data import DEMO_MODEL
-from deploy.demo.profile import HOSPITALS_PER_NETWORK, LEAST_PHASE_S, Inner, Profile
+from deploy.demo.profile import HOSPITALS_PER_NETWORK, MIN_PHASE_S, Inner, Profile
 from deploy.demo.report import (
     AuditReport,
     MoneyReport,
@@ -280,7 +280,7 @@ class MainJob:
         self._collegium(
             *("hub", "init", *hub_options(self.addresses)),
             *(f"--member={member}" for member in found_council(self._layout)),
-            *("--threshold", str(THRESHOLD), "--least-phase-s", str(LEAST_PHASE_S)),
+            *("--threshold", str(THRESHOLD), "--min-phase-s", str(MIN_PHASE_S)),
             *(make_funder(self._layout, self.addresses) if self._options.money else ()),
         )
 
@@ -307,11 +307,11 @@ class MainJob:
 
     def _follow_rounds(
         self, task: int
-    ) -> tuple[list[RoundAnswer], dict[int, "Future[Mapping[str, Measured]]"]]:
+    ) -> tuple[list[RoundResponse], dict[int, "Future[Mapping[str, Measured]]"]]:
         """All rounds, and by number the measurements of those that were played."""
         watcher = RoundWatcher(self._hub, self._layout, self._supervisor, self._console)
         terms = self._hub.task(task).terms
-        closed: list[RoundAnswer] = []
+        closed: list[RoundResponse] = []
         measured: dict[int, Future[Mapping[str, Measured]]] = {}
         while len(measured) < terms.rounds:
             if self._hub.task(task).status == "paused":
@@ -326,7 +326,7 @@ class MainJob:
         return closed, measured
 
     def _train_alone(
-        self, nodes: list[NetworkNode], rounds: list[RoundAnswer]
+        self, nodes: list[NetworkNode], rounds: list[RoundResponse]
     ) -> Mapping[str, Measured] | None:
         if not self._options.baselines:
             return None
@@ -353,7 +353,7 @@ class MainJob:
             return str(error), None
         return None, audit
 
-    def _export(self, rounds: list[RoundAnswer]) -> None:
+    def _export(self, rounds: list[RoundResponse]) -> None:
         adapter = self._layout.task / "final.safetensors"
         self._hub.download(rounds[-1].aggregate_digest or rounds[-1].parent_digest, adapter)
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
@@ -377,7 +377,7 @@ class MainJob:
     def _report(
         self,
         nodes: list[NetworkNode],
-        rounds: list[RoundAnswer],
+        rounds: list[RoundResponse],
         test_set: TestSetReport,
         money: MoneyReport | None,
         fault: str | None,

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from collegium.client.api import Client
-from contracts.api.tasks import TreasuryAnswer
+from contracts.api.tasks import TreasuryResponse
 from deploy.demo.commands import Commands
 from deploy.demo.layout import Layout
 from deploy.demo.networks import NetworkNode
@@ -45,7 +45,7 @@ def wait_for_payout(supervisor: Supervisor, session: Client, task: int) -> Money
     """
     nodes = list(session.nodes())
 
-    def books() -> TreasuryAnswer:
+    def books() -> TreasuryResponse:
         treasury = session.task(task).treasury
         if treasury is None:
             raise LauncherError(f"task {task} has no treasury")

@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from pydantic import TypeAdapter
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from contracts.task.data import ChatData, ChoicesData, Data
 from deploy.demo.layout import write_json
-from deploy.demo.partitioning import LEAST_RECORDS, MOST_BATCH_RECORDS, Sizes, deal
+from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Sizes, deal
 from tier_local.data import drafts
 from tier_local.data.check import Checked, Checker, text_of
 from tier_local.data.columns import named_columns
@@ -43,12 +43,12 @@ if TYPE_CHECKING:
 DEMO_MODEL = str(read_draft(Path(__file__).with_name("icd10_task.json")).base_model.source)
 _DATA: TypeAdapter[ChatData | ChoicesData] = TypeAdapter(Data)
 
-_MOST_ROWS = 4000
+_MAX_ROWS = 4000
 """More than eight hospitals learn from in three rounds."""
-_MOST_EPOCHS = 2
+_MAX_EPOCHS = 2
 """In a round, without a warning."""
 _CHAT_TOKENS = 256
-_LEAST_BLOCKS = 8
+_MIN_BLOCKS = 8
 
 
 @dataclass(frozen=True)
@@ -58,7 +58,7 @@ class SomeRows(RowFile):
     kept: tuple[Row, ...] = field(default=(), compare=False)
 
     @classmethod
-    def of(cls, path: Path, most: int = _MOST_ROWS) -> "SomeRows":
+    def of(cls, path: Path, most: int = _MAX_ROWS) -> "SomeRows":
         """At most so many rows of the file at ``path``, the same ones each time.
 
         Raises:
@@ -92,16 +92,16 @@ def prepare(
     folder = models.folder_of(models.add(source, model_cache), model_cache)
     tokenizer = load_tokenizer(folder)
     document = tomllib.loads(drafts.draft(source, folder, tokenizer, layouts))
-    document["data"]["least_stratum_records"] = 1
+    document["data"]["min_stratum_records"] = 1
     asked, checked = _checked(document["data"], tokenizer, layouts)
     document["data"]["max_tokens"] = asked.max_tokens
     # Of near copies one is taken, so that nothing is tested that was learnt.
     groups = groups_of([text_of(line) for line in checked.lines]) if checked.lines else np.zeros(0)
     taken = np.unique(groups, return_index=True)[1]
-    if len(taken) < LEAST_RECORDS:
+    if len(taken) < MIN_RECORDS:
         raise BadInput(
             f"{path} has {len(taken)} usable records that are not nearly the same, and eight hospitals need "
-            f"{LEAST_RECORDS}; collegium local data check says what is wrong with the others"
+            f"{MIN_RECORDS}; collegium local data check says what is wrong with the others"
         )
     answers = Encoder(tokenizer, asked).answers
     sizes = Sizes.fitting(
@@ -114,17 +114,17 @@ def prepare(
     for name, places_R in files.items():
         make_output_folder((data / name).parent)
         lines = b"".join(checked.lines[taken[place]] + b"\n" for place in places_R)
-        write_whole(data / name, lines, is_private=True)
+        atomic_write(data / name, lines, is_private=True)
     fewest = min(len(places_R) for name, places_R in files.items() if name.endswith(TRAINING_FILE))
-    epochs = sizes.steps * sizes.batch_records // fewest
+    epochs = sizes.steps * sizes.batch_size // fewest
     warning = (
         f". These are few records: a hospital reads each of its {fewest} about {epochs} times in a round. "
         "The model may learn them by heart, and then the voters refuse it"
     )
     return (
         f"{len(taken)} records of {path.name} are dealt to eight hospitals and a test file; so that a laptop "
-        f"can do it, each hospital does {sizes.steps} steps of {sizes.batch_records} records in a round"
-        f"{warning if epochs > _MOST_EPOCHS else ''}"
+        f"can do it, each hospital does {sizes.steps} steps of {sizes.batch_size} records in a round"
+        f"{warning if epochs > _MAX_EPOCHS else ''}"
     )
 
 
@@ -148,15 +148,14 @@ def _fitted(document: dict[str, Any], sizes: Sizes, model: Path) -> dict[str, An
 
     blocks = AutoConfig.from_pretrained(model).get_text_config().num_hidden_layers
     # The upper third, as in the demo: voters compute what is below once for all adapters.
-    adapted = min(blocks, max(_LEAST_BLOCKS, blocks // 3))
+    adapted = min(blocks, max(_MIN_BLOCKS, blocks // 3))
     training = {name: value for name, value in document["training"].items() if name != "schedule"}
     # Smaller batches by the square root rule for Adam (arXiv:2205.10287).
-    rate = training["learning_rate"] * math.sqrt(sizes.batch_records / MOST_BATCH_RECORDS)
+    rate = training["learning_rate"] * math.sqrt(sizes.batch_size / MAX_BATCH_SIZE)
     return document | {
         "name": "trial",
         "adapter": document["adapter"] | {"blocks": list(range(blocks - adapted, blocks))},
-        "training": training
-        | {"steps": sizes.steps, "batch_records": sizes.batch_records, "learning_rate": rate},
+        "training": training | {"steps": sizes.steps, "batch_size": sizes.batch_size, "learning_rate": rate},
     }
 
 

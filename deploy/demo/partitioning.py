@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
-LEAST_RECORDS = 100
+MIN_RECORDS = 100
 _OWN_TENTHS = 7
 """So many tenths of a network's records are from its own part of the strata, the rest from all."""
 
@@ -25,7 +25,7 @@ _LEARNT_TOKENS = 8_000
 _HELDOUT_TOKENS = 3_000
 """Of a hospital; each voter measures five adapters on them."""
 _TEST_TOKENS = 20_000
-_MOST_STEPS, MOST_BATCH_RECORDS = 10, 16
+_MAX_STEPS, MAX_BATCH_SIZE = 10, 16
 _HELDOUT_RECORDS, _TEST_RECORDS = (4, 64), (20, 300)
 """At least and at most."""
 
@@ -35,7 +35,7 @@ class Sizes:
     """How much is learnt by a hospital in a round, held out by it, and tested on."""
 
     steps: int
-    batch_records: int
+    batch_size: int
     heldout_records: int
     test_records: int
 
@@ -44,7 +44,7 @@ class Sizes:
         """What a laptop can do; ``rows_measured`` is how often a record is read to measure it."""
         records_per_token = min(1.0, _PARAMETERS / parameters) / record_tokens
         learnt = max(1, int(_LEARNT_TOKENS * records_per_token))
-        steps = min(_MOST_STEPS, learnt)
+        steps = min(_MAX_STEPS, learnt)
         heldout, test = (
             min(most, max(least, int(tokens * records_per_token / rows_measured)))
             for tokens, (least, most) in (
@@ -52,14 +52,14 @@ class Sizes:
                 (_TEST_TOKENS, _TEST_RECORDS),
             )
         )
-        return cls(steps, min(MOST_BATCH_RECORDS, learnt // steps), heldout, test)
+        return cls(steps, min(MAX_BATCH_SIZE, learnt // steps), heldout, test)
 
 
 def deal(strata_N: NDArray[np.int64], sizes: Sizes, seed: int) -> dict[str, NDArray[np.int64]]:
     """The places (R) of the records in each file, by its name below the folder of all data.
 
     Networks differ as the strata do: each has a part of its own of the records in the order of their
-    strata, and some from everywhere. No file has less than one record if there are ``LEAST_RECORDS``.
+    strata, and some from everywhere. No file has less than one record if there are ``MIN_RECORDS``.
     """
     order_N = np.random.RandomState(seed).permutation(len(strata_N))
 

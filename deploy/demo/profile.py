@@ -10,7 +10,7 @@ TOKEN = 10**18
 """Base units of one token."""
 POOL, COLLATERAL = 3_000 * TOKEN, 1_000 * TOKEN
 """Of a run with money."""
-LEAST_PHASE_S = 10
+MIN_PHASE_S = 10
 
 NETWORK_NAMES = ("oncology", "internal", "senses", "perinatal")
 """The hospital networks of a local run, in the order of the data's specialties."""
@@ -57,7 +57,7 @@ DEMO = Profile(
         "revealing_s": 600,
         "attesting_s": 600,
         # The payout waits for it. A consortium takes days.
-        "appeal_s": LEAST_PHASE_S,
+        "appeal_s": MIN_PHASE_S,
         "notice_s": 0,
         "not_before_unix_s": 0,
     },

@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.api.ledger import FaultName
-from contracts.api.rounds import RoundAnswer, StandingName
+from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import shown
 from deploy.demo.profile import TOKEN, Inner
 from deploy.demo.test_set import TRAINED, Measured, Metric
@@ -115,7 +115,7 @@ class RunReport(_Part):
 
 
 def round_report(
-    resource: RoundAnswer, network_of_node: Mapping[str, str], poisoned_node: str | None, journal: Path
+    resource: RoundResponse, network_of_node: Mapping[str, str], poisoned_node: str | None, journal: Path
 ) -> RoundReport:
     """One round out of the orchestrator's resource and the conductor's journal."""
     stages, traffic = _journal_of_round(journal, resource.task, resource.round)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from collegium.client.api import Client
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from deploy.demo.commands import Commands
 from deploy.demo.layout import Layout
@@ -63,7 +63,7 @@ class TestSet:
         return self._executor.submit(lambda: self._measure(name, adapter, answers)[TRAINED])
 
     def measure_round(
-        self, hub: Client, played: RoundAnswer, *, is_first: bool, answers: int = 0
+        self, hub: Client, played: RoundResponse, *, is_first: bool, answers: int = 0
     ) -> "Future[Mapping[str, Measured]]":
         """Start measuring what a round ended with, and the base model beside it, and record it.
 
@@ -76,7 +76,7 @@ class TestSet:
         self._executor.shutdown(wait=False, cancel_futures=True)
 
     def _measure_round(
-        self, hub: Client, played: RoundAnswer, is_first: bool, answers: int
+        self, hub: Client, played: RoundResponse, is_first: bool, answers: int
     ) -> Mapping[str, Measured]:
         task, round_number, parent = played.task, played.round, played.parent_digest
         digest = played.aggregate_digest or parent

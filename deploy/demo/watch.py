@@ -11,7 +11,7 @@ from rich.live import Live
 from rich.table import Table
 
 from collegium.client.api import Client
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.protocol.phase import Phase
 from deploy.demo.layout import Layout
 from deploy.demo.supervisor import Supervisor
@@ -43,14 +43,14 @@ class RoundWatcher:
     _said: set[object] = field(default_factory=set)
     _phase_since_unix_s: float = 0.0
 
-    def follow(self, task: int, round_number: int, timeout_s: float) -> RoundAnswer:
+    def follow(self, task: int, round_number: int, timeout_s: float) -> RoundResponse:
         """Wait until a round is closed; give its resource.
 
         Raises:
             LauncherError: a daemon died, or the round was not closed in time.
             HubError: the hub refuses, or does not answer.
         """
-        latest: RoundAnswer | None = None
+        latest: RoundResponse | None = None
 
         with Live(console=self.console, transient=True, auto_refresh=False) as live:
 
@@ -66,7 +66,7 @@ class RoundWatcher:
         assert latest is not None
         return latest
 
-    def _show(self, resource: RoundAnswer, live: Live) -> None:
+    def _show(self, resource: RoundResponse, live: Live) -> None:
         number, phase = resource.round, resource.phase.label
         if self._first_time((number, phase)):
             self._phase_since_unix_s = time.time()
@@ -119,7 +119,7 @@ def _sum_of(network: str, parts: Sequence[Progress]) -> InnerProgress:
     return InnerProgress(network, stage, done, total, parts[0].unit)
 
 
-def what_happened(resource: RoundAnswer) -> str:
+def what_happened(resource: RoundResponse) -> str:
     """What there is to say of a round beside its phase."""
     match resource.phase:
         case Phase.TRAINING:
@@ -143,7 +143,7 @@ def what_happened(resource: RoundAnswer) -> str:
     return ""
 
 
-def _counts(resource: RoundAnswer) -> str:
+def _counts(resource: RoundResponse) -> str:
     votes = resource.votes
     came_in = {
         "proposals": len(resource.proposals),

@@ -34,7 +34,7 @@ class Founding(BaseModel):
     members: tuple[str, ...]
     threshold: Annotated[int, Field(ge=1)]
     helper: str | None = None
-    least_phase_s: int = 600
+    min_phase_s: int = 600
     token: str | None = None
     test_token_holder: str | None = None
     collateral: int = 0
@@ -69,7 +69,7 @@ def found(settings: Settings, founding: Founding) -> Deployment:
         founding.members,
         founding.threshold,
         helper=founding.helper or relayer,
-        least_phase_s=founding.least_phase_s,
+        min_phase_s=founding.min_phase_s,
         token=founding.token,
         test_token_holder=founding.test_token_holder,
         collateral=founding.collateral,

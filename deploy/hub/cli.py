@@ -25,7 +25,7 @@ from deploy.hub.parts import COLLEGIUM, Part, addresses, become_part
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import deployment_in
 from orchestrator.cli.server import ConfigOption, record_here, require_schema, settings_or_error
-from orchestrator.common.settings_file import USUAL_FILE, settings_file
+from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
 from orchestrator.settings import Settings
 
 app = Commands(no_args_is_help=True, add_completion=False, help="The hub on this machine (docs/deploy.md).")
@@ -59,7 +59,7 @@ def init(
     ] = None,
     threshold: Annotated[int | None, _contracts("How many members must sign an order.", 1)] = None,
     helper: Annotated[str | None, _contracts("Who may request rounds; else the relayer.")] = None,
-    least_phase_s: Annotated[int, _contracts("No phase may be shorter.", 1, 604_800)] = 600,
+    min_phase_s: Annotated[int, _contracts("No phase may be shorter.", 1, 604_800)] = 600,
     token: Annotated[str | None, _contracts("An ERC-20: with it, there is a treasury.")] = None,
     test_token_holder: Annotated[str | None, _contracts("Or: who gets a new test token.")] = None,
     collateral: Annotated[int, _contracts("Base units, for a seat.", 0, (1 << 96) - 1)] = 0,
@@ -81,7 +81,7 @@ def init(
             members=tuple(member),
             threshold=threshold,
             helper=helper,
-            least_phase_s=least_phase_s,
+            min_phase_s=min_phase_s,
             token=token,
             test_token_holder=test_token_holder,
             collateral=collateral,
@@ -105,8 +105,8 @@ def init(
     chosen |= {name: url for name, url in urls.items() if url is not None}
     config = _config_to_make()
     made = _told(initialise(config, chosen, founding, deployment_in(deployment) if deployment else None))
-    there = "" if config == USUAL_FILE else f" --config '{config}'"
-    by_systemd = f"`systemctl enable --now {TARGET}` or " if config == USUAL_FILE else ""
+    there = "" if config == DEFAULT_FILE else f" --config '{config}'"
+    by_systemd = f"`systemctl enable --now {TARGET}` or " if config == DEFAULT_FILE else ""
     words = f"Next: `collegium hub doctor{there}`, then {by_systemd}`collegium hub start{there}`"
     return Answer({"config": str(config), "made": made}, words if made else f"all was there. {words}")
 
@@ -238,7 +238,7 @@ def _hub() -> tuple[Settings, Path]:
     config = settings_file()
     if config is None:
         raise bad_input(
-            f"there is no {USUAL_FILE}: run `collegium hub init`, or name one with --config", "no_hub"
+            f"there is no {DEFAULT_FILE}: run `collegium hub init`, or name one with --config", "no_hub"
         )
     return settings_or_error(), config
 
@@ -246,11 +246,9 @@ def _hub() -> tuple[Settings, Path]:
 def _config_to_make() -> Path:
     config = settings_file()
     if config is None and os.geteuid() != 0:
-        message = (
-            f"only root can write {USUAL_FILE}: be root, or keep all in one folder with --config DIR/hub.toml"
-        )
+        message = f"only root can write {DEFAULT_FILE}: be root, or keep all in one folder with --config DIR/hub.toml"
         raise bad_input(message, "not_root")
-    return config or USUAL_FILE
+    return config or DEFAULT_FILE
 
 
 def _told(made: Iterable[str]) -> list[str]:

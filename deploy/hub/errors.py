@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from collegium.chain.key_file import ChainKeyError
 from collegium.cli.output import CommandError, ExitCode, bad_input
 from collegium.system.privileges import UnsafePath
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from deploy.system import SystemRefuses
 from orchestrator.chain.ports import CallRefused, ChainError
 from orchestrator.cli.server import database_in_words
@@ -25,7 +25,7 @@ def in_words() -> Iterator[None]:
         raise CommandError(str(error)) from error
     except UnsafePath as error:
         raise bad_input(str(error), error.code) from error
-    except (SettingsError, ContractViolation, ChainKeyError) as error:
+    except (SettingsError, ProtocolError, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error
     except CallRefused as error:
         raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error

@@ -20,7 +20,7 @@ from orchestrator.settings import Settings
 WARNING_S = 30 * DAY_S
 ROUND_GAS = 5_500_000
 """Of a round of eight networks with money, rounded up (``contracts/evm/gas.json``)."""
-_LEAST_ROUNDS = 30
+_MIN_ROUNDS = 30
 _TIMEOUT_S = 10.0
 
 
@@ -78,6 +78,6 @@ def rounds_of_gas(chain: Rpc, account: str) -> int:
 def gas_ending(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> str | None:
     """Whether gas for so many rounds is enough for all that are planned, and for 30 at least."""
     planned = sum(task.terms.rounds - task.rounds_played for task in tasks if not task.is_over)
-    if rounds >= max(_LEAST_ROUNDS, planned):
+    if rounds >= max(_MIN_ROUNDS, planned):
         return None
     return f"the relayer has gas for {rounds} rounds, and none is requested without: pay {relayer}"

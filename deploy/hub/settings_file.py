@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from collegium.system.settings_file import commented, reference
-from orchestrator.common.settings_file import USUAL_FILE
+from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
 AUTHORITY, CERTIFICATE = "tls/authority.pem", "tls/hub.pem"
@@ -35,7 +35,7 @@ one that `--config` names, else `COLLEGIUM_CONFIG`, else `/etc/collegium/hub.tom
 
 def first_settings(config: Path, chosen: dict[str, object]) -> dict[str, object]:
     """What was chosen, and a place for all else: the system's for the usual file, else beside it."""
-    state = Path(str(chosen.get("state_folder", "/var/lib/collegium" if config == USUAL_FILE else ".")))
+    state = Path(str(chosen.get("state_folder", "/var/lib/collegium" if config == DEFAULT_FILE else ".")))
     values: dict[str, object] = {
         "state_folder": state,
         "database_url": f"sqlite:///{state / 'database' / 'hub.sqlite3'}",
@@ -55,7 +55,7 @@ def first_settings(config: Path, chosen: dict[str, object]) -> dict[str, object]
             "certificate_file": CERTIFICATE,
             "certificate_key_file": "tls/hub.key",
         }
-    if config == USUAL_FILE and os.geteuid() == 0:
+    if config == DEFAULT_FILE and os.geteuid() == 0:
         values["user"] = "collegium"
     return values | chosen
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from deploy.hub.folders import proxy_folder, superlink_folder, written_folders
 from deploy.hub.parts import COLLEGIUM, Part
 from deploy.system import SYSTEM_UNITS, WITHOUT_GPU, service_unit
-from orchestrator.common.settings_file import USUAL_FILE
+from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
 TARGET = "collegium-hub.target"
@@ -19,7 +19,7 @@ _CAPABILITIES = {
 
 def unit_folder(config: Path) -> Path:
     """systemd's own for a hub at the usual place, else one beside the settings."""
-    return SYSTEM_UNITS if config == USUAL_FILE else config.parent / "systemd"
+    return SYSTEM_UNITS if config == DEFAULT_FILE else config.parent / "systemd"
 
 
 def units(settings: Settings, config: Path) -> dict[Path, bytes]:

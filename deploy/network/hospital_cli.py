@@ -64,7 +64,7 @@ def init(
 ) -> None:
     """Make hospital.toml, a first policy, a key and its request; what is there stays."""
     from collegium.system.privileges import find_owner, resolve_folder
-    from collegium.system.settings_file import CONFIG_VARIABLE, usual_folder
+    from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from deploy.network import units
     from deploy.network.machine import asked, by_owner_of, let_read, make_folder, owner_of, telling
     from deploy.system import SYSTEM_UNITS
@@ -75,7 +75,7 @@ def init(
 
     is_of_system = folder is None and os.geteuid() == 0
     with telling(as_json):
-        home = resolve_folder(folder or usual_folder("hospital"))
+        home = resolve_folder(folder or default_folder("hospital"))
         file = home / hospitals.SETTINGS_FILE
         # As it was typed: whoever controls a link in it must not choose what root opens to the site.
         text, records = None, data_folder and data_folder.absolute()

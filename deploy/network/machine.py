@@ -17,7 +17,7 @@ from pydantic import ConfigDict, TypeAdapter
 
 from collegium.client.errors import HubRefused, HubUnavailable
 from collegium.system.privileges import become_owner_of, create_folders, find_owner, open_folder
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from deploy.system import SYSTEM_PATH, administer, alone_in, make_user
 from tier_local.cli.output import fail
 from tier_local.errors import ExitCode, InnerRoundError
@@ -43,7 +43,7 @@ def as_failures() -> Iterator[None]:
         yield
     except InnerRoundError as error:
         raise Failure(str(error), error.exit_code) from error
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise Failure(str(error)) from error
     except HubRefused as error:
         raise Failure(f"the hub refuses: {error}", ExitCode.REFUSED) from error

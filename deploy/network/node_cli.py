@@ -39,7 +39,7 @@ def init(
     """Make keys, federation, node.toml and units, and enrol. It asks what is missing; what is there stays."""
     from collegium.http.ca_bundle import CA_VARIABLE
     from collegium.system.privileges import resolve_folder
-    from collegium.system.settings_file import CONFIG_VARIABLE, usual_folder
+    from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from contracts.protocol.invite import InvalidInvite, Invite
     from deploy.network import node_setup, units
     from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, telling
@@ -53,7 +53,7 @@ def init(
     if is_of_system:
         user, server_user = user or "collegium-node", server_user or "collegium-server"
     with telling(as_json):
-        home = resolve_folder(folder or usual_folder("node"))
+        home = resolve_folder(folder or default_folder("node"))
         settings_file = home / SETTINGS_FILE
         letter = new = None
         if invite is not None or not (home / node_setup.ENROLMENT_FILE).exists():
@@ -135,7 +135,7 @@ def certify(
     as_json: JsonOption = False,
 ) -> None:
     """Vouch for a hospital's key. The answer is written beside the request; neither holds a secret."""
-    from collegium.system.files import write_whole
+    from collegium.system.files import atomic_write
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
     from deploy.network.machine import by_owner_of, telling
@@ -147,7 +147,7 @@ def certify(
             file.parent, tuple[bytes, str], lambda: node_setup.certify(file, hospital, asked, fingerprint)
         )
         out = request.with_name(hospital + ANSWER_SUFFIX)
-        write_whole(out, answer)
+        atomic_write(out, answer)
     finish(
         {"answer": str(out), "authority": authority},
         f"send {out} to {hospital}, which puts it beside its hospital.toml",

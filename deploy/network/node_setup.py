@@ -14,7 +14,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from collegium.http.ca_bundle import CA_VARIABLE
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from collegium.system.privileges import find_owner, require_delegated, require_root_only
 from collegium.system.settings_file import commented
 from contracts.digests import ZERO_DIGEST, sha256_digest
@@ -180,10 +180,10 @@ def _authority(settings_file: Path) -> Path:
 def _make_files(folder: Path, invite: Invite, new: NewNode, owner: SigningKey | None) -> None:
     """``node.toml`` comes last: while it is missing, all can be said anew."""
     settings, network = _checked(invite, new)
-    write_whole(folder / "deployment.json", invite.deployment.to_json())
+    atomic_write(folder / "deployment.json", invite.deployment.to_json())
     for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", new.own_ca)):
         if certificates is not None:
-            write_whole(folder / settings[name], certificates.encode())
+            atomic_write(folder / settings[name], certificates.encode())
     if new.own_ca is not None:
         # The node's user may not be able to read the file that it came from.
         os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
@@ -198,7 +198,7 @@ def _make_files(folder: Path, invite: Invite, new: NewNode, owner: SigningKey | 
     text = commented(NodeConfig, settings | {"address": (owner or key).address})
     text += "\n[network]\n\n" + commented(Network, network)
     # Private: the address of a chain's endpoint often has a key in it.
-    write_whole(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)
+    atomic_write(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)
 
 
 def _checked(invite: Invite, new: NewNode) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -253,7 +253,7 @@ def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None
     certificate = before.get("certificate") or _server_fingerprint(config)
     number, check_number = enrol(config, invite, owner or read_key(config.key_file), certificate)
     kept = {"enrolment": number, "check_number": check_number, "invite": digest, "certificate": certificate}
-    write_whole(file, json.dumps(kept).encode())
+    atomic_write(file, json.dumps(kept).encode())
 
 
 def _server_fingerprint(config: NodeConfig) -> str:

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from collegium.system.privileges import create_folders, find_owner, require_delegated
 from deploy.network.machine import owner_of
 from deploy.system import WITHOUT_GPU, paths_line, service_unit
@@ -57,7 +57,7 @@ def write_units(units: Mapping[str, str], folder: Path) -> None:
     create_folders(folder)
     for name, text in units.items():
         if not os.path.lexists(folder / name):
-            write_whole(folder / name, text.encode())
+            atomic_write(folder / name, text.encode())
 
 
 def _unit(

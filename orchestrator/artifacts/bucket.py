@@ -39,7 +39,7 @@ from orchestrator.artifacts.ports import (
 from orchestrator.artifacts.space import Space
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, Unavailable
 
-MOST_BYTES = 5 << 30
+MAX_BYTES = 5 << 30
 """What S3 takes in one request."""
 _CONFIG = Config(
     connect_timeout=5,
@@ -70,7 +70,7 @@ class BucketArtifactStore(ArtifactStore):
     def __init__(self, url: str, space: Space, *, credentials_file: Path | None = None) -> None:
         server, self._bucket = url.rstrip("/").rsplit("/", 1)
         self._name = f"the bucket {self._bucket} at {urlsplit(server).hostname}"
-        self._space = replace(space, limit_bytes=min(space.limit_bytes, MOST_BYTES))
+        self._space = replace(space, limit_bytes=min(space.limit_bytes, MAX_BYTES))
         os.environ.update(direct_to_loopback())
         session = botocore.session.Session()
         if credentials_file is not None:
@@ -118,7 +118,7 @@ class BucketArtifactStore(ArtifactStore):
         with self._file(piece.total_bytes) as file:
             file.seek(at)
             try:
-                receiving.receive(file, chunks, self._space, piece.most_bytes)
+                receiving.receive(file, chunks, self._space, piece.max_bytes)
             finally:
                 # Also what came before its source failed.
                 if at < (reached := file.tell()) < piece.total_bytes:

@@ -6,24 +6,24 @@ from contracts.adapter.manifest import Manifest
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.common.errors import NotFound, Unacceptable
+from orchestrator.common.errors import NotFound, UnprocessableError
 
 
 def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
     """Refuse terms with which no round could be played.
 
     Raises:
-        Unacceptable: the spec or the genesis adapter is not stored, or the terms contradict the spec.
-        ContractViolation: the spec or the genesis adapter is not what it should be.
+        UnprocessableError: the spec or the genesis adapter is not stored, or the terms contradict the spec.
+        ProtocolError: the spec or the genesis adapter is not what it should be.
     """
     spec = stored_spec(artifacts, terms.spec_digest)
     if spec.genesis_digest != terms.genesis_digest:
-        raise Unacceptable(
+        raise UnprocessableError(
             f"the spec's genesis adapter is {spec.genesis_digest}, not {terms.genesis_digest}",
             code="wrong_terms",
         )
-    if (fewest := min(terms.proposers, terms.min_seats)) < (least := spec.aggregation.least_contributions):
-        raise Unacceptable(
+    if (fewest := min(terms.proposers, terms.min_seats)) < (least := spec.aggregation.min_contributions):
+        raise UnprocessableError(
             f"the spec's rule {spec.aggregation.rule} needs {least} contributions, "
             f"a round may have {fewest} proposers; raise proposers and min_seats",
             code="wrong_terms",
@@ -35,18 +35,18 @@ def stored_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
     """A spec from the store.
 
     Raises:
-        Unacceptable: it is not stored, or its bytes are not the canonical ones.
+        UnprocessableError: it is not stored, or its bytes are not the canonical ones.
         InvalidTaskSpec: it is no spec.
     """
     try:
         data = artifacts.read(spec_digest, MAX_SPEC_BYTES)
     except NotFound as error:
-        raise Unacceptable(
+        raise UnprocessableError(
             f"the task's spec {spec_digest} is not stored; upload it first", code="artifact_missing"
         ) from error
     spec = TaskSpec.parse(data)
     if spec.digest != spec_digest:
-        raise Unacceptable(
+        raise UnprocessableError(
             "the stored spec is not in canonical form (RFC 8785), so its digest is not a spec's",
             code="wrong_terms",
         )
@@ -57,13 +57,13 @@ def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: s
     """Refuse a stored adapter that breaks the manifest.
 
     Raises:
-        Unacceptable: it is not stored.
+        UnprocessableError: it is not stored.
         InvalidAdapter: it is not an adapter of this manifest.
     """
     try:
         with closing(artifacts.chunks(digest)) as chunks:
             manifest.check_file(artifacts.size_bytes(digest), chunks, digest=digest)
     except NotFound as error:
-        raise Unacceptable(
+        raise UnprocessableError(
             f"the adapter {digest} is not stored; upload it first", code="artifact_missing"
         ) from error

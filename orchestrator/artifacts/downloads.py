@@ -8,7 +8,7 @@ from contracts.api.identity import Role
 from orchestrator.common.errors import TooManyRequests
 from orchestrator.web.access.principal import Principal
 
-MOST_OF_ONE: dict[Role, int] = {"admin": 512, "conductor": 512, "operator": 32, "auditor": 32}
+MAX_OF_ONE: dict[Role, int] = {"admin": 512, "conductor": 512, "operator": 32, "auditor": 32}
 _LATER_S = 5
 
 
@@ -26,7 +26,7 @@ class Downloads:
         Raises:
             TooManyRequests: The principal has reached its limit of concurrent downloads.
         """
-        account, most = principal.account, MOST_OF_ONE[principal.role]
+        account, most = principal.account, MAX_OF_ONE[principal.role]
         with self._lock:
             if self._of_one[account] >= most:
                 raise TooManyRequests(f"you read {most} artifacts already; wait for one", _LATER_S)

@@ -72,7 +72,7 @@ class FolderArtifactStore(ArtifactStore):
             receiving.require_offset(piece.begins_at, offset_bytes)
             try:
                 receiving.require_room(piece.total_bytes - offset_bytes, self._space)
-                receiving.receive(file, chunks, self._space, piece.most_bytes)
+                receiving.receive(file, chunks, self._space, piece.max_bytes)
                 if file.tell() < piece.total_bytes:
                     return UploadProgress(file.tell(), is_complete=False)
                 file.seek(0)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import delete, select
 
-from contracts.api.rounds import GrantAnswer
+from contracts.api.rounds import GrantResponse
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
@@ -25,7 +25,7 @@ from orchestrator.web.access.principal import GRANT, Principal
 OPERATIONS = ("get_artifact", "get_artifact_size", "put_artifact")
 LASTS_S = 7 * 86_400
 """A node whose grant has ended says so, and gets another."""
-MOST_FILES = 4
+MAX_FILES = 4
 """An adapter and its report; and both again, for a node that trains anew after a reorganisation."""
 
 
@@ -37,7 +37,7 @@ class Grants:
     artifacts: ArtifactStore
     tokens: TokenService
 
-    def give(self, task: int, round_number: int, node: str, by: Principal) -> GrantAnswer:
+    def give(self, task: int, round_number: int, node: str, by: Principal) -> GrantResponse:
         """A grant for an open round, in the place of the node's last one for the task.
 
         A node that was dismissed after the draw gets one too, so that the conductor carries on.
@@ -54,10 +54,10 @@ class Grants:
             raise Conflict(f"round {round_number} of task {task} is closed", code="wrong_phase")
         if node not in state.drawn:
             raise NotAllowed(f"{node} is not drawn in round {round_number} of task {task}", code="not_drawn")
-        most_bytes = 0
+        max_bytes = 0
         if node in state.proposers:
             adapter_bytes = stored_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
-            most_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
+            max_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
         order = TokenOrder(name=GRANT, role="operator", node=node, operations=OPERATIONS, lasts_s=LASTS_S)
         with self.records.write() as unit:
             files = []
@@ -66,8 +66,8 @@ class Grants:
                 files = last.files if last.round == round_number else []
             issuers = collect_issuers(unit, by, self.tokens.clock.now_unix_s())
             token = self.tokens.add(unit, order, issued_by=by.name, issuers=issuers)
-            unit.merge(Grant(task, node, round_number, token.token, most_bytes, files))
-        return GrantAnswer(secret=token.secret)
+            unit.merge(Grant(task, node, round_number, token.token, max_bytes, files))
+        return GrantResponse(secret=token.secret)
 
     def require(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
         """Count a file against a node's grant, before any of it is stored.
@@ -78,11 +78,11 @@ class Grants:
         """
         with self.records.write() as unit:
             grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))
-            if principal.name != GRANT or grant is None or not grant.most_bytes:
+            if principal.name != GRANT or grant is None or not grant.max_bytes:
                 raise NotAllowed("a node stores files only with the grant of a proposer", code="no_grant")
-            if size_bytes is None or size_bytes > grant.most_bytes:
-                raise TooLarge(f"a file of this round says its length, {grant.most_bytes} bytes at most")
+            if size_bytes is None or size_bytes > grant.max_bytes:
+                raise TooLarge(f"a file of this round says its length, {grant.max_bytes} bytes at most")
             if (file := logged_digest(digest)) not in grant.files:
-                if len(grant.files) >= MOST_FILES:
-                    raise NotAllowed(f"a proposer stores {MOST_FILES} files in a round", code="grant_used")
+                if len(grant.files) >= MAX_FILES:
+                    raise NotAllowed(f"a proposer stores {MAX_FILES} files in a round", code="grant_used")
                 grant.files = [*grant.files, file]

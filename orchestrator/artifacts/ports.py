@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Protocol
 
-from orchestrator.common.errors import OrchestratorError, TooLarge, Unacceptable
+from orchestrator.common.errors import OrchestratorError, TooLarge, UnprocessableError
 
 
 class StorageFull(OrchestratorError):
@@ -15,7 +15,7 @@ class StorageFull(OrchestratorError):
     status = HTTPStatus.INSUFFICIENT_STORAGE
 
 
-class WrongPieceLength(Unacceptable):
+class WrongPieceLength(UnprocessableError):
     """The body has not the length that the piece said."""
 
     code = "wrong_piece_length"
@@ -30,7 +30,7 @@ class UploadPiece:
     total_bytes: int
 
     @property
-    def most_bytes(self) -> int:
+    def max_bytes(self) -> int:
         """How many bytes come with it."""
         return 0 if self.begins_at is None else self.ends_before - self.begins_at
 

@@ -5,7 +5,7 @@ import re
 from fastapi import Request
 
 from orchestrator.artifacts.ports import UploadPiece, WrongPieceLength
-from orchestrator.common.errors import Unacceptable
+from orchestrator.common.errors import UnprocessableError
 
 _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 _PIECE = re.compile(r"bytes (?:(\d{1,18})-(\d{1,18})|\*)/(\d{1,18})")
@@ -32,7 +32,7 @@ def sent_piece(request: Request) -> UploadPiece | None:
     """The piece that the body is, by ``Content-Range``; None when it is the whole.
 
     Raises:
-        Unacceptable: it cannot be read.
+        UnprocessableError: it cannot be read.
         WrongPieceLength: ``Content-Length`` says otherwise.
     """
     header = request.headers.get("Content-Range")
@@ -40,7 +40,7 @@ def sent_piece(request: Request) -> UploadPiece | None:
         return None
     match = _PIECE.fullmatch(header.strip())
     if match is None:
-        raise Unacceptable(
+        raise UnprocessableError(
             "Content-Range is `bytes FIRST-LAST/TOTAL`, or `bytes */TOTAL` to ask how far",
             code="invalid_content_range",
         )
@@ -51,11 +51,11 @@ def sent_piece(request: Request) -> UploadPiece | None:
         else UploadPiece(int(match[1]), int(match[2]) + 1, total_bytes)
     )
     if piece.begins_at is not None and not piece.begins_at < piece.ends_before <= total_bytes:
-        raise Unacceptable(
+        raise UnprocessableError(
             "Content-Range names no bytes of an artifact of that size", code="invalid_content_range"
         )
     length_bytes = content_length(request)
-    if length_bytes is not None and length_bytes != piece.most_bytes:
+    if length_bytes is not None and length_bytes != piece.max_bytes:
         raise WrongPieceLength("Content-Length and Content-Range do not agree")
     return piece
 

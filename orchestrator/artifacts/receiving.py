@@ -13,7 +13,7 @@ from orchestrator.artifacts.space import Space
 from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, TooLarge, Unavailable
 
 CHUNK_BYTES = 1 << 20
-MOST_PARTS = 32
+MAX_PARTS = 32
 """Uploads in pieces that one uploader may have begun."""
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
@@ -82,7 +82,7 @@ def require_offset(begins_at: int | None, offset_bytes: int) -> None:
 
 def require_few_uploads(others: int) -> None:
     """Raises Conflict for an uploader who has so many other uploads that are unfinished."""
-    if others >= MOST_PARTS:
+    if others >= MAX_PARTS:
         raise Conflict(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
 
 

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Header, Path, Request, Response
 
-from contracts.api.models import ArtifactAnswer
+from contracts.api.models import ArtifactResponse
 from contracts.digests import Digest
 from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.ports import UploadProgress
@@ -43,9 +43,9 @@ ContentRangeHeader = Annotated[
     operation_id="put_artifact",
     status_code=HTTPStatus.CREATED,
     responses={
-        200: {"model": ArtifactAnswer, "description": "It is stored already."},
+        200: {"model": ArtifactResponse, "description": "It is stored already."},
         507: {},
-        202: {"model": ArtifactAnswer, "description": "The piece is kept; `Upload-Offset` is the next."},
+        202: {"model": ArtifactResponse, "description": "The piece is kept; `Upload-Offset` is the next."},
     },
     openapi_extra={"requestBody": {"content": _CONTENT, "required": True}},
 )
@@ -56,7 +56,7 @@ async def put_artifact(
     services: ServicesOfApp,
     principal: Caller,
     _: ContentRangeHeader = None,
-) -> ArtifactAnswer:
+) -> ArtifactResponse:
     """Store the body under its digest: 201 when it is new, 200 when it is there already.
 
     A large artifact may come in pieces, each with `Content-Range`, in order; an upload that broke off goes on
@@ -73,14 +73,14 @@ async def put_artifact(
         )
         if not is_new:
             response.status_code = HTTPStatus.OK
-        return ArtifactAnswer(digest=digest, complete=True)
+        return ArtifactResponse(digest=digest, complete=True)
     progress: UploadProgress = await uploads.run(
         request, principal, lambda chunks: services[ArtifactService].append(digest, principal, piece, chunks)
     )
     response.headers[OFFSET_HEADER] = str(progress.offset_bytes)
     if not progress.is_complete:
         response.status_code = HTTPStatus.ACCEPTED
-    return ArtifactAnswer(digest=digest, complete=progress.is_complete)
+    return ArtifactResponse(digest=digest, complete=progress.is_complete)
 
 
 @router.head("/{digest}", operation_id="get_artifact_size", response_class=ClosingStream, responses=_BYTES)

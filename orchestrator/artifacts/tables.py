@@ -16,7 +16,7 @@ class Grant(Record):
     node: Mapped[str] = mapped_column(Address, primary_key=True)
     round: Mapped[int]
     token: Mapped[int] = mapped_column(index=True)
-    most_bytes: Mapped[int]
+    max_bytes: Mapped[int]
     """Of one file; 0 for a node that does not propose."""
     files: Mapped[list[str]] = mapped_column(JSON)
     """As ``logged_digest`` gives them: a sealed adapter's digest is secret."""

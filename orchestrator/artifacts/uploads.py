@@ -19,8 +19,8 @@ from orchestrator.web.access.principal import Principal
 PIECE_BYTES = 1 << 16
 CHUNK_BYTES = 1 << 20
 MOST = 16
-MOST_OF_ONE = 12
-MOST_OF_A_NODE = 2
+MAX_OF_ONE = 12
+MAX_OF_A_NODE = 2
 """Beside the others, so that no proposer takes another's place; only proposers get to send a body."""
 PIECE_DEADLINE_S = 20.0
 _LATER_S = 5
@@ -49,7 +49,7 @@ class Uploads:
             ClientDisconnect: the client is gone.
         """
         shares = principal.node is None
-        if self._of_one[principal.account] >= (most := MOST_OF_ONE if shares else MOST_OF_A_NODE):
+        if self._of_one[principal.account] >= (most := MAX_OF_ONE if shares else MAX_OF_A_NODE):
             raise TooManyRequests(f"you send {most} artifacts already; wait for one", _LATER_S)
         if shares and self._shared >= self._most:
             raise Unavailable("too many uploads are under way already; try again later")

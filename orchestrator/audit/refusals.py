@@ -24,12 +24,12 @@ from orchestrator.database import Records, Unit
 WINDOW_S = 3600
 """How long repetitions are counted before a row tells how many there were."""
 
-MOST_TOLD_APART = 100
+MAX_TOLD_APART = 100
 """Refusals of one account in a window whose name, task, round and node are told apart."""
 
 _WRITE_EVERY_S = 1.0
-_MOST_REMEMBERED = 1000
-_MOST_AT_A_TIME = 500
+_MAX_REMEMBERED = 1000
+_MAX_AT_A_TIME = 500
 
 
 @dataclass(frozen=True)
@@ -77,7 +77,7 @@ class RefusalLog:
             else:
                 self._waiting[kind] = replace(known, count=known.count + 1)
             self._kinds[account] += known is None
-            is_told_at_once = known is None and self._kinds[account] <= MOST_TOLD_APART
+            is_told_at_once = known is None and self._kinds[account] <= MAX_TOLD_APART
             if not is_told_at_once and self.monotonic_s() < self._write_again_s:
                 return
         self.flush()
@@ -87,7 +87,7 @@ class RefusalLog:
         with self._lock:
             due = [each for each in self._waiting.values() if each.count]
             now_s = self.monotonic_s()
-            if len(self._waiting) >= _MOST_REMEMBERED or now_s >= self._forget_s:
+            if len(self._waiting) >= _MAX_REMEMBERED or now_s >= self._forget_s:
                 self._waiting.clear()
                 self._kinds.clear()
                 self._forget_s = now_s + WINDOW_S
@@ -107,7 +107,7 @@ def write_counts(records: Records, now_unix_s: int) -> None:
         if unit.scalar(over.limit(1)) is None:
             return
     with records.write() as unit:
-        for counted in unit.scalars(over.limit(_MOST_AT_A_TIME)).all():
+        for counted in unit.scalars(over.limit(_MAX_AT_A_TIME)).all():
             unit.delete(counted)
             if counted.more:
                 first = AuditEntry.model_validate(counted.entry)
@@ -119,7 +119,7 @@ def write_counts(records: Records, now_unix_s: int) -> None:
 def _count(unit: Unit, refused: _Waiting, now_unix_s: int) -> None:
     shared, account = refused.shared, refused.account
     counted = unit.get(RefusalCount, kind_of(shared))
-    if counted is None and unit.count(RefusalCount, RefusalCount.account == account) >= MOST_TOLD_APART:
+    if counted is None and unit.count(RefusalCount, RefusalCount.account == account) >= MAX_TOLD_APART:
         shared = without_subject(shared).model_copy(update={"principal": account})
         counted = unit.get(RefusalCount, kind_of(shared))
     if counted is None:

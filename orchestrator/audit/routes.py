@@ -6,19 +6,19 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
 
-from contracts.api.audit import AuditStateAnswer
+from contracts.api.audit import AuditStateResponse
 from contracts.api.base import ListPage
 from contracts.audit.log import AuditOutcome, AuditRow
 from contracts.protocol.messages import Address
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import page_of_log
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=AuthenticatedRoute)
 
 Text = Annotated[
     Annotated[str, WithoutNull] | None,
@@ -61,13 +61,13 @@ def list_audit_rows(
 
 
 @router.get("/state")
-def get_audit_state(services: ServicesOfApp, _: Caller) -> AuditStateAnswer:
+def get_audit_state(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
     """Whether the log is whole, by the hub's own last check. `collegium audit verify` asks the chain."""
     return services[AuditSelfCheck].state()
 
 
 @router.post("/checks", status_code=HTTPStatus.ACCEPTED)
-def verify_audit_log(services: ServicesOfApp, _: Caller) -> AuditStateAnswer:
+def verify_audit_log(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
     """Have the worker read the whole log again."""
     return services[AuditSelfCheck].begin_anew()
 

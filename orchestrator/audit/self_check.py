@@ -9,7 +9,7 @@ from typing import Literal
 
 from sqlalchemy import delete, select
 
-from contracts.api.audit import AuditStateAnswer
+from contracts.api.audit import AuditStateResponse
 from contracts.audit.hash_chain import next_number, next_previous_hash
 from contracts.audit.integrity import recorded_gaps
 from contracts.audit.log import AuditRow, epoch_root
@@ -49,21 +49,21 @@ class AuditSelfCheck:
                 if _stored(unit) == before:
                     _store(unit, replace(check, checked_unix_s=now_unix_s))
 
-    def begin_anew(self) -> AuditStateAnswer:
+    def begin_anew(self) -> AuditStateResponse:
         """Have the worker begin at the first row."""
         with self.records.write() as unit:
             _store(unit, _anew(_stored(unit), self.clock.now_unix_s()))
             unit.note_change()
         return self.state()
 
-    def state(self) -> AuditStateAnswer:
+    def state(self) -> AuditStateResponse:
         """How long the log is, how much of it is sealed, and what the check has found so far."""
         with self.records.read() as unit:
             check = _stored(unit)
             newest, epoch = unit[AuditRepository].last(), unit[AuditRepository].last_epoch()
             intent = None if epoch is None else unit[OutboxRepository].by_key(anchor_key(epoch))
         is_on_chain = intent is None or intent.is_on_chain
-        return AuditStateAnswer(
+        return AuditStateResponse(
             **asdict(check),
             rows=0 if newest is None else newest.number,
             sealed_rows=0 if epoch is None else epoch.last if is_on_chain else epoch.first - 1,

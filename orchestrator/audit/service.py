@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
-from contracts.audit.hash_chain import MOST_EXACT
+from contracts.audit.hash_chain import MAX_EXACT
 from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.refusals import RefusalLog
-from orchestrator.audit.usage import MOST_CHANGES, UsageRepository, require_changes_within
+from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_changes_within
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pages import Key, Page
@@ -20,7 +20,7 @@ from orchestrator.web.access.permissions import NEVER_REFUSED
 
 logger = logging.getLogger(__name__)
 
-MOST_SEARCHED = 100_000
+MAX_SEARCHED = 100_000
 """Rows that are looked at for a page. The log grows for ever, and what somebody searches may not be in it."""
 
 
@@ -32,7 +32,7 @@ def record_change(unit: Unit, now_unix_s: int) -> None:
     attempt = current_attempt.get()
     if attempt is not None and unit.take_changes():
         entry = attempt.entry("done", now_unix_s)
-        if attempt.role in MOST_CHANGES:
+        if attempt.role in MAX_CHANGES:
             usage = unit[UsageRepository].today(attempt.account, now_unix_s)
             usage.changes += 1
             if entry.operation not in NEVER_REFUSED:
@@ -97,11 +97,11 @@ def page_of_log(unit: Unit, after: Key | None, limit: int, wanted: AuditFilter) 
     last = 0 if newest is None else newest.number
     if wanted.is_newest_first:
         until = last if after is None else min(last, int(after[0]) - 1)
-        begin = max(0, until - MOST_SEARCHED)
+        begin = max(0, until - MAX_SEARCHED)
         rest = (begin + 1,) if begin else None
     else:
         begin = 0 if after is None else int(after[0])
-        until = min(begin + MOST_SEARCHED, MOST_EXACT)
+        until = min(begin + MAX_SEARCHED, MAX_EXACT)
         rest = (until,) if last > until else None
     found = unit[AuditRepository].search(begin, until, limit + 1, wanted)
     page = Page.of(found, limit, lambda row: (row.number,))

@@ -59,7 +59,7 @@ class AuditEpoch(Record):
 
 
 class AuditCheck(Record):
-    """How far the hub's own check of the log has got, as ``AuditStateAnswer`` has it; one row."""
+    """How far the hub's own check of the log has got, as ``AuditStateResponse`` has it; one row."""
 
     __tablename__ = "audit_check"
     is_state = False

@@ -13,7 +13,7 @@ from orchestrator.audit.tables import UsageRow
 from orchestrator.common.errors import TooManyRequests
 from orchestrator.database import Repository
 
-MOST_CHANGES: Mapping[str, int] = {
+MAX_CHANGES: Mapping[str, int] = {
     "operator": 5_000,
     "auditor": 1_000,
     "admin": 100_000,
@@ -48,4 +48,4 @@ def require_within(used: int, most: int | None, what: str, now_unix_s: int) -> N
 
 def require_changes_within(changes: int, role: str, now_unix_s: int) -> None:
     """The same for a role's changes."""
-    require_within(changes, MOST_CHANGES.get(role), "change {} things", now_unix_s)
+    require_within(changes, MAX_CHANGES.get(role), "change {} things", now_unix_s)

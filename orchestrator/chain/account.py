@@ -39,11 +39,11 @@ class SendingAccount:
     """An account with gas; the key stays inside. Every method may raise ChainError."""
 
     def __init__(
-        self, rpc: Rpc, chain_id: int, private_key: str, most_fee_wei: int = OutboxRules.most_fee_wei
+        self, rpc: Rpc, chain_id: int, private_key: str, max_fee_wei: int = OutboxRules.max_fee_wei
     ) -> None:
         self._rpc = rpc
         self._chain_id = chain_id
-        self._most_fee_wei = most_fee_wei
+        self._max_fee_wei = max_fee_wei
         self._account = Account.from_key(private_key)
         self.sender = str(self._account.address)
 
@@ -62,7 +62,7 @@ class SendingAccount:
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         """The same transaction at the same nonce, signed for other fees."""
-        return self._with_signature(repriced(transaction.raw, fees.most_wei, fees.tip_wei), fees)
+        return self._with_signature(repriced(transaction.raw, fees.max_wei, fees.tip_wei), fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:
         """Hand a signed transaction to the chain; handing it twice is harmless.
@@ -119,12 +119,12 @@ class SendingAccount:
         return self._signed(data, estimate, nonce)
 
     def _signed(self, data: CallData, gas: int, nonce: int) -> SignedTransaction:
-        prices, limit = gas_prices(self._rpc), self._most_fee_wei
+        prices, limit = gas_prices(self._rpc), self._max_fee_wei
         base_fee_wei = prices.base_fee_wei or 0
         if limit < base_fee_wei:
             raise ChainError(f"the base fee of {base_fee_wei} wei is above the limit of {limit}")
-        most_wei = min(_BASE_FEE_MULTIPLE * base_fee_wei + prices.tip_wei, limit)
-        fees = Fees(most_wei, min(prices.tip_wei, most_wei))
+        max_wei = min(_BASE_FEE_MULTIPLE * base_fee_wei + prices.tip_wei, limit)
+        fees = Fees(max_wei, min(prices.tip_wei, max_wei))
         fields = {
             "chainId": self._chain_id,
             "nonce": nonce,
@@ -133,9 +133,9 @@ class SendingAccount:
             "gas": choose_gas_limit(gas, prices.block_gas_limit),
         }
         if prices.base_fee_wei is None:
-            return self._with_signature(fields | {"gasPrice": most_wei}, fees)
+            return self._with_signature(fields | {"gasPrice": max_wei}, fees)
         return self._with_signature(
-            fields | {"maxFeePerGas": most_wei, "maxPriorityFeePerGas": fees.tip_wei}, fees
+            fields | {"maxFeePerGas": max_wei, "maxPriorityFeePerGas": fees.tip_wei}, fees
         )
 
     def _with_signature(self, fields: dict[str, Any], fees: Fees) -> SignedTransaction:

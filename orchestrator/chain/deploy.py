@@ -32,7 +32,7 @@ def deploy(
     threshold: int,
     *,
     helper: str,
-    least_phase_s: int = 600,
+    min_phase_s: int = 600,
     token: str | None = None,
     test_token_holder: str | None = None,
     collateral: int = 0,
@@ -67,7 +67,7 @@ def deploy(
     registry = create("Registry", council, helper)
     randomness, settlement = randomness or create("BlockhashRandomness"), create("Settlement")
     rounds_to_be = created_address(deployer.sender, deployer.next_nonce() + 1)
-    tasks = create("Tasks", registry, rounds_to_be, least_phase_s)
+    tasks = create("Tasks", registry, rounds_to_be, min_phase_s)
     rounds = create("Rounds", registry, tasks, randomness, Settlement=settlement)
     if test_token_holder is not None:
         token = create("TestToken", test_token_holder)
@@ -84,7 +84,7 @@ def deploy(
         randomness_code_hash=randomness_code_hash,
         treasury=None if token is None else create("Treasury", rounds, token, collateral),
         block=head + 1,
-        least_phase_s=least_phase_s,
+        min_phase_s=min_phase_s,
     )
 
 

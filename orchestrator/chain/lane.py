@@ -21,7 +21,7 @@ from orchestrator.chain.ports import (
     SignedTransaction,
 )
 
-_MOST_BATCH_BYTES = 120 * 1024
+_MAX_BATCH_BYTES = 120 * 1024
 """Nodes pass on no transaction above 128 KiB: its nonce, and all after it, would wait for ever."""
 _WALLETS, _WALLET_GAS = 8, 100_000
 """One estimate stands for many calls, and a contract wallet may take so much more (``Signatures.sol``).
@@ -32,9 +32,9 @@ class RpcTransactionLane(SendingAccount):
     """The ``TransactionLane`` port over JSON-RPC."""
 
     def __init__(self, rpc: Rpc, deployment: Deployment, private_key: str, rules: OutboxRules) -> None:
-        super().__init__(rpc, deployment.chain_id, private_key, rules.most_fee_wei)
+        super().__init__(rpc, deployment.chain_id, private_key, rules.max_fee_wei)
         self._deployment = deployment
-        self._most_batch_gas = rules.most_batch_gas
+        self._max_batch_gas = rules.max_batch_gas
         self._decoder = EventDecoder(deployment)
 
     def sign(self, call: Call, nonce: int) -> SignedTransaction:
@@ -66,7 +66,7 @@ class RpcTransactionLane(SendingAccount):
                 refused[place] = estimate.reason
                 continue
             after_gas, after_bytes = gas + estimate, size_bytes + messages[place].size_in_batch_bytes
-            if not taken or (after_gas <= self._most_batch_gas and after_bytes <= _MOST_BATCH_BYTES):
+            if not taken or (after_gas <= self._max_batch_gas and after_bytes <= _MAX_BATCH_BYTES):
                 taken.append(place)
                 gas, size_bytes = after_gas, after_bytes
         if not taken:

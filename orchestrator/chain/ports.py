@@ -173,7 +173,7 @@ Call = ExecuteOrder | AnchorEpoch | RequestRound | Advance | TreasuryCall | Node
 class Fees:
     """What a transaction pays for a unit of gas at most (EIP-1559): in all, and to the block's maker."""
 
-    most_wei: int
+    max_wei: int
     tip_wei: int
 
 
@@ -324,7 +324,7 @@ class OutboxRules:
     """Blocks on top of a block that make it final."""
     stuck_after_s: int = 60
     """How long a transaction may wait before it is replaced, if the fees outgrew it."""
-    most_fee_wei: int = 500 * 10**9
+    max_fee_wei: int = 500 * 10**9
     """The most that a transaction offers for a unit of gas."""
-    most_batch_gas: int = 8_000_000
+    max_batch_gas: int = 8_000_000
     """The gas by estimate that the messages in one batch may use."""

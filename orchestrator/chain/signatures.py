@@ -17,9 +17,9 @@ from orchestrator.common.errors import BadSignature, Unavailable
 from orchestrator.web.access.attempts import asker
 from orchestrator.web.access.throttle import Throttle
 
-MOST_AT_A_TIME = 4
+MAX_AT_A_TIME = 4
 """Questions that wait for the chain, and as many of strangers; a slow endpoint must not hold all threads."""
-_MOST_BELIEVED = 10_000
+_MAX_BELIEVED = 10_000
 
 Answer = TypeVar("Answer")
 
@@ -30,8 +30,8 @@ class SignatureService:
 
     contracts: ContractSigners | None
     throttle: Throttle
-    _places: BoundedSemaphore = field(default_factory=lambda: BoundedSemaphore(MOST_AT_A_TIME))
-    _strangers_places: BoundedSemaphore = field(default_factory=lambda: BoundedSemaphore(MOST_AT_A_TIME))
+    _places: BoundedSemaphore = field(default_factory=lambda: BoundedSemaphore(MAX_AT_A_TIME))
+    _strangers_places: BoundedSemaphore = field(default_factory=lambda: BoundedSemaphore(MAX_AT_A_TIME))
     _believed: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
     def settle(self, attempt: Callable[[SignatureClaim | None], Answer]) -> Answer:
@@ -83,5 +83,5 @@ class SignatureService:
 
     def _believe(self, account: str) -> None:
         self._believed[account] = None
-        if len(self._believed) > _MOST_BELIEVED:
+        if len(self._believed) > _MAX_BELIEVED:
             self._believed.popitem(last=False)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.cli.output import Answer, CommandError, Commands, ExitCode, JsonOption, bad_input, listed, say
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from orchestrator.cli import inputs
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import DeploymentOption, Paying
@@ -38,7 +38,7 @@ def key(out: OutOption) -> Answer:
     if not out.exists():
         with inputs.file_errors(out):
             out.parent.mkdir(parents=True, exist_ok=True)
-            write_whole(out, f"{new_private_key()}\n".encode(), is_private=True)
+            atomic_write(out, f"{new_private_key()}\n".encode(), is_private=True)
     address = address_of(inputs.key_in(out))
     return Answer({"address": address}, f"{out} holds the key of {address}")
 
@@ -57,7 +57,7 @@ def draft(
     where, now_unix_s = inputs.deployment_in(deployment), int(time.time())
     action = parse_action(kind, dict(map(_field, fields)))
     if isinstance(action, CreateTask):
-        action.terms.require_creatable(least_phase_s=where.least_phase_s, now_unix_s=now_unix_s)
+        action.terms.require_creatable(min_phase_s=where.min_phase_s, now_unix_s=now_unix_s)
     order = Order.draft(action, where, expiry_unix_s=now_unix_s + lasts_h * 3600)
     return _written(out, OrderFile(order=order))
 
@@ -206,6 +206,6 @@ def _words(file: "OrderFile") -> str:
 
 def _written(out: Path, file: "OrderFile") -> Answer:
     with inputs.file_errors(out):
-        write_whole(out, file.to_json())
+        atomic_write(out, file.to_json())
     facts = {"order": file.order.digest, "file": str(out), "signed": list(file.signatures)}
     return Answer(facts, f"{out} holds order {file.order.digest}; signatures: {len(file.signatures)}")

@@ -11,7 +11,7 @@ from orchestrator.cli.client import TokenFileOption, UrlOption, open_hub, own_hu
 from orchestrator.cli.server import ConfigOption, as_hub, settings_or_error
 
 if TYPE_CHECKING:
-    from contracts.api.identity import TicketAnswer
+    from contracts.api.identity import TicketResponse
 
 
 @answering
@@ -36,7 +36,7 @@ def dashboard_link(
     return Answer({"url": link, "lasts_s": ticket.lasts_s}, link)
 
 
-def _ticket_for(person: str, is_new_admin: bool) -> "TicketAnswer":
+def _ticket_for(person: str, is_new_admin: bool) -> "TicketResponse":
     from orchestrator.audit.service import AuditedRecords
     from orchestrator.common.clock import SystemClock
     from orchestrator.common.errors import Conflict, NotFound

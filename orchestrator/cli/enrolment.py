@@ -13,7 +13,7 @@ from orchestrator.cli.tokens import write_secret
 from orchestrator.cli.waiting import Wait, answer_of_order
 
 if TYPE_CHECKING:
-    from contracts.api.enrolment import EnrolmentAnswer
+    from contracts.api.enrolment import EnrolmentResponse
 
 enrolment = Commands(no_args_is_help=True, help="Networks on their way in.")
 
@@ -87,7 +87,7 @@ def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> Answer:
     return answer_of_order(api, api.order(order), wait_s)
 
 
-def _line(each: "EnrolmentAnswer") -> str:
+def _line(each: "EnrolmentResponse") -> str:
     said = each.statement
     flower = "with" if said.flower_key else "no"
     words = f"{each.id}  {said.network}  account {said.node}, signing key {said.signer}"

@@ -36,12 +36,12 @@ def file_errors(file: Path) -> Iterator[None]:
         raise bad_input(str(error), error.code) from error
 
 
-def read_file(file: Path, most_bytes: int = 1 << 20) -> bytes:
+def read_file(file: Path, max_bytes: int = 1 << 20) -> bytes:
     """A small text file's bytes, as UTF-8. Raises CommandError."""
     with file_errors(file):
         # The command line's own check does not see a path within a field, such as terms=FILE.
         require_root_only(file)
-        return read_text(file, most_bytes).encode()
+        return read_text(file, max_bytes).encode()
 
 
 def object_in(file: Path) -> dict[str, object]:

@@ -11,7 +11,7 @@ from orchestrator.cli.client import Hub
 from orchestrator.cli.task_folder import make_task, spec_in, upload_task
 
 if TYPE_CHECKING:
-    from contracts.api.drafts import OfferAnswer
+    from contracts.api.drafts import OfferResponse
 
 models = Commands(no_args_is_help=True, help="The adapters that final rounds ended with, and base models.")
 
@@ -67,6 +67,6 @@ def withdraw(api: Hub, digest: Annotated[str, typer.Argument(help="As `offers` l
     return Answer({"offer": digest}, f"{digest} is offered no more")
 
 
-def _line(made: "OfferAnswer") -> str:
+def _line(made: "OfferResponse") -> str:
     rank = f" of rank {made.rank}" if made.rank else ""
     return f"{made.offer}  {made.base_model}, {made.method}{rank}, at most {made.max_tokens} tokens"

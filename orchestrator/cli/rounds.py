@@ -11,8 +11,8 @@ from orchestrator.cli.waiting import timed_out
 
 if TYPE_CHECKING:
     from collegium.client.api import Client
-    from contracts.api.ledger import FaultAnswer, PointsAnswer
-    from contracts.api.rounds import RoundAnswer
+    from contracts.api.ledger import FaultResponse, PointsResponse
+    from contracts.api.rounds import RoundResponse
 
 rounds = Commands(no_args_is_help=True, help="Rounds of a task.")
 
@@ -26,7 +26,7 @@ def points(api: Hub, task: TaskFilter = None) -> Answer:
     return listed(api.points(task=task), _points_line, "nobody has points yet")
 
 
-def _points_line(each: "PointsAnswer") -> str:
+def _points_line(each: "PointsResponse") -> str:
     from contracts.protocol.settlement import UNITS_PER_POINT
 
     earned = f"{each.points / UNITS_PER_POINT:+.1f} points{', voided' if each.is_voided else ''}"
@@ -39,7 +39,7 @@ def faults(api: Hub, task: TaskFilter = None) -> Answer:
     return listed(api.faults(task=task), _fault_line, "nobody has a fault")
 
 
-def _fault_line(each: "FaultAnswer") -> str:
+def _fault_line(each: "FaultResponse") -> str:
     fine = each.fine
     fined = "" if fine is None else f", fined {fine.amount}{' and waived' if fine.is_waived else ''}"
     return f"task {each.task}  round {each.round}  {each.node}  {each.fault}{fined}"
@@ -71,7 +71,7 @@ def watch(
 
 def _closed_rounds(
     api: "Client", task: int, round_number: int | None, timeout_s: float
-) -> "list[RoundAnswer]":
+) -> "list[RoundResponse]":
     """The rounds, once they are closed; looks whenever the hub says that something happened to the task."""
     said: dict[int, Phase] = {}
     for events in api.follow(for_s=timeout_s):
@@ -90,7 +90,7 @@ def _closed_rounds(
     raise timed_out("watching", timeout_s)
 
 
-def _line(each: "RoundAnswer") -> str:
+def _line(each: "RoundResponse") -> str:
     line = f"round {each.round}: {each.phase.label}"
     match each.phase:
         case Phase.TRAINING:

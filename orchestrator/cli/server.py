@@ -55,14 +55,14 @@ def serve(_config: ConfigOption = None) -> None:
     import uvicorn
 
     from orchestrator.app import create_app_from_environment
-    from orchestrator.web.connections import IDLE_S, MOST_CONNECTIONS, Connections
+    from orchestrator.web.connections import IDLE_S, MAX_CONNECTIONS, Connections
 
     settings = become_hub()
     require_strength(settings)
     checked(settings.deployment)
     checked(settings.app_options)
     require_schema(settings)
-    most = min(MOST_CONNECTIONS, _allow_many_connections() - _OTHER_FILES)
+    most = min(MAX_CONNECTIONS, _allow_many_connections() - _OTHER_FILES)
     proxies = checked(settings.proxies)
     app = create_app_from_environment()
     uvicorn.run(
@@ -165,11 +165,11 @@ def require_strength(settings: "Settings") -> None:
 
 def require_schema(settings: "Settings") -> None:
     """Raises CommandError unless there is a hub's database with the schema of this version."""
-    from orchestrator.common.settings_file import USUAL_FILE, settings_file
+    from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
     from orchestrator.migrations.revision import is_migrated
 
     if settings_file() is None and "database_url" not in settings.model_fields_set:
-        message = f"this machine has no {USUAL_FILE}: name the hub's settings with --config FILE"
+        message = f"this machine has no {DEFAULT_FILE}: name the hub's settings with --config FILE"
         raise bad_input(message, "no_settings")
     with database_in_words():
         has_schema = is_migrated(settings.database_url)
@@ -205,10 +205,10 @@ def database_in_words() -> Iterator[None]:
 def checked(work: Callable[[], Result]) -> Result:
     """Do some work whose errors are the operator's settings."""
     from collegium.chain.key_file import ChainKeyError
-    from contracts.errors import ContractViolation
+    from contracts.errors import ProtocolError
     from orchestrator.settings import SettingsError
 
     try:
         return work()
-    except (SettingsError, ContractViolation, ChainKeyError) as error:
+    except (SettingsError, ProtocolError, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error

@@ -8,7 +8,7 @@ from collegium.cli.output import Answer, Commands, listed
 from orchestrator.cli.client import Hub
 
 if TYPE_CHECKING:
-    from contracts.api.identity import SessionAnswer
+    from contracts.api.identity import SessionResponse
 
 sessions = Commands(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
 
@@ -29,7 +29,7 @@ def end(
     return Answer({"session": number}, f"session {number} is ended")
 
 
-def _line(each: "SessionAnswer") -> str:
+def _line(each: "SessionResponse") -> str:
     from datetime import UTC, datetime
 
     ends = datetime.fromtimestamp(each.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

@@ -30,9 +30,9 @@ def create(
     wait_s: Wait = None,
 ) -> Answer:
     """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
-    from contracts.protocol.terms import USUAL_TERMS, Terms, terms_in_words
+    from contracts.protocol.terms import DEFAULT_TERMS, Terms, terms_in_words
 
-    chosen = USUAL_TERMS | (object_in(terms) if terms else {}) | terms_in_words(term or ())
+    chosen = DEFAULT_TERMS | (object_in(terms) if terms else {}) | terms_in_words(term or ())
     if draft is not None:
         make_task("genesis", "--draft", draft, "--model-cache", model_cache, "--out", folder)
     spec = spec_in(folder)

@@ -12,9 +12,9 @@ from orchestrator.cli.inputs import file_errors
 from orchestrator.common.private_files import private_file
 
 if TYPE_CHECKING:
-    from contracts.api.enrolment import InviteAnswer
+    from contracts.api.enrolment import InviteResponse
     from contracts.api.events import WebhookMade
-    from contracts.api.identity import TokenAnswer, TokenSecretAnswer
+    from contracts.api.identity import TokenResponse, TokenSecretResponse
 
 tokens = Commands(no_args_is_help=True, help="API tokens: make, list, replace and revoke them.")
 
@@ -71,7 +71,7 @@ def revoke(number: NumberOption, api: Hub) -> Answer:
 
 
 def write_secret(
-    make: "Callable[[], TokenSecretAnswer | WebhookMade | InviteAnswer]",
+    make: "Callable[[], TokenSecretResponse | WebhookMade | InviteResponse]",
     out: Path,
     text: Callable[[str], str] = str,
 ) -> dict[str, Any]:
@@ -83,7 +83,7 @@ def write_secret(
     return {**made.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
 
 
-def _line(token: "TokenAnswer") -> str:
+def _line(token: "TokenResponse") -> str:
     from datetime import UTC, datetime
 
     ends = datetime.fromtimestamp(token.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

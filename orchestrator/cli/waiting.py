@@ -9,7 +9,7 @@ from collegium.cli.output import Answer, CommandError, ExitCode, say
 
 if TYPE_CHECKING:
     from collegium.client.api import Client
-    from contracts.api.council import OrderAnswer
+    from contracts.api.council import OrderResponse
 
 _POLL_S = 0.25
 
@@ -30,7 +30,7 @@ def timed_out(what: str, timeout_s: float) -> CommandError:
     return CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
-def order_line(answer: "OrderAnswer") -> str:
+def order_line(answer: "OrderResponse") -> str:
     """Where an order stands, and what it does; digest and words are made here, not by the hub."""
     from contracts.sanitize import shown
 
@@ -43,7 +43,7 @@ def order_line(answer: "OrderAnswer") -> str:
     return f"{order.digest}  {answer.status}{more.get(answer.status, '')}: {order.sentences()[0]}"
 
 
-def answer_of_order(api: "Client", order: "OrderAnswer", wait_s: float | None) -> Answer:
+def answer_of_order(api: "Client", order: "OrderResponse", wait_s: float | None) -> Answer:
     """A command's answer: the order as it is, or with ``wait_s`` once it is executed.
 
     Raises:

@@ -11,7 +11,7 @@ from orchestrator.cli.client import Hub
 from orchestrator.cli.tokens import write_secret
 
 if TYPE_CHECKING:
-    from contracts.api.events import DeliveryAnswer
+    from contracts.api.events import DeliveryResponse
 
 webhooks = Commands(no_args_is_help=True, help="Webhooks: receivers that are told of what happens.")
 
@@ -70,6 +70,6 @@ def replay(
     return Answer(again.model_dump(mode="json"), f"delivery {delivery} will be tried again")
 
 
-def _line(each: "DeliveryAnswer") -> str:
+def _line(each: "DeliveryResponse") -> str:
     said = f"delivery {each.id}  event {each.event}  {each.status} after {each.attempts} attempts"
     return said if each.error is None else f"{said}: {each.error}"

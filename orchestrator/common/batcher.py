@@ -35,10 +35,10 @@ class Batcher(Generic[Asked, Answer]):
     """
 
     def __init__(
-        self, work: Callable[[Sequence[Asked]], Sequence[Answer | Exception]], most_at_a_time: int
+        self, work: Callable[[Sequence[Asked]], Sequence[Answer | Exception]], max_at_a_time: int
     ) -> None:
         self._work = work
-        self._most = most_at_a_time
+        self._most = max_at_a_time
         self._lock = threading.Lock()
         self._waiting: deque[_Place[Asked, Answer]] = deque()
         self._is_at_work = False

@@ -46,26 +46,26 @@ class Conflict(OrchestratorError):
     status = HTTPStatus.CONFLICT
 
 
-class Unacceptable(OrchestratorError):
+class UnprocessableError(OrchestratorError):
     """The request is well formed, and what it says is wrong."""
 
     code = "unacceptable"
     status = HTTPStatus.UNPROCESSABLE_ENTITY
 
 
-class BadSignature(Unacceptable):
+class BadSignature(UnprocessableError):
     """The signature is not by the key that must sign such a message."""
 
     code = "bad_signature"
 
 
-class ArtifactDigestMismatch(Unacceptable):
+class ArtifactDigestMismatch(UnprocessableError):
     """The bytes do not have the digest they were sent under."""
 
     code = "digest_mismatch"
 
 
-class WebhookRefused(Unacceptable):
+class WebhookRefused(UnprocessableError):
     """A webhook may not go to that address."""
 
     code = "webhook_refused"

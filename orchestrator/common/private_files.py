@@ -11,7 +11,7 @@ from typing import TextIO
 from collegium.system.files import written_whole
 from collegium.system.text_file import text_of
 
-_MOST_BYTES = 1 << 16
+_MAX_BYTES = 1 << 16
 
 
 class PrivateFileError(Exception):
@@ -27,7 +27,7 @@ def read_private(path: Path) -> str:
     try:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            text = text_of(file.read(_MOST_BYTES)).strip()
+            text = text_of(file.read(_MAX_BYTES)).strip()
     except OSError as error:
         raise PrivateFileError(f"{path} cannot be read: {error.strerror}") from error
     if mode & (stat.S_IRWXG | stat.S_IRWXO):

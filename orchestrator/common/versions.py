@@ -3,7 +3,7 @@
 from hashlib import sha256
 from http import HTTPStatus
 
-from contracts.api.tasks import TaskAnswer
+from contracts.api.tasks import TaskResponse
 from orchestrator.common.errors import OrchestratorError
 
 _VERSION_CHARACTERS = 32
@@ -16,7 +16,7 @@ class PreconditionFailed(OrchestratorError):
     status = HTTPStatus.PRECONDITION_FAILED
 
 
-def version_of_task(view: TaskAnswer) -> str:
+def version_of_task(view: TaskResponse) -> str:
     """A text that is another one when anything that is shown of the task is."""
     return sha256(view.model_dump_json().encode()).hexdigest()[:_VERSION_CHARACTERS]
 

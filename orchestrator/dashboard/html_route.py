@@ -19,7 +19,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from orchestrator.common.errors import (
     NotAllowed,
     NotFound,
@@ -42,9 +42,9 @@ from orchestrator.web.waiting import in_turn
 
 COOKIE = "collegium_session"
 BACK_COOKIE = "collegium_back"
-MOST_FORM_BYTES = 1 << 16
-MOST_SIGN_IN_BYTES = 1 << 13
-_MOST_FIELDS = 400
+MAX_FORM_BYTES = 1 << 16
+MAX_SIGN_IN_BYTES = 1 << 13
+_MAX_FIELDS = 400
 _OWN_ADDRESS = re.compile(r"/(?!login)[a-z][\w/\-]{0,200}(\?[\w=&%.\-]{0,300})?", re.ASCII)
 _READING = ("GET", "HEAD")
 _CONTENT_SECURITY_POLICY = (
@@ -66,7 +66,7 @@ class Problem:
     """Of a check number, those that differ."""
 
     @classmethod
-    def of(cls, error: OrchestratorError | ContractViolation | ValidationError) -> Self:
+    def of(cls, error: OrchestratorError | ProtocolError | ValidationError) -> Self:
         """What is said of an error."""
         if isinstance(error, ValidationError):
             first = error.errors()[0]
@@ -126,9 +126,9 @@ async def _form(request: Request) -> QueryParams:
     if request.method in _READING:
         return QueryParams()
     is_sign_in = request.url.path.startswith("/log")
-    body = await read_body(request, MOST_SIGN_IN_BYTES if is_sign_in else MOST_FORM_BYTES)
-    if body.count(b"&") >= _MOST_FIELDS:
-        raise TooLarge(f"a form has at most {_MOST_FIELDS} fields")
+    body = await read_body(request, MAX_SIGN_IN_BYTES if is_sign_in else MAX_FORM_BYTES)
+    if body.count(b"&") >= _MAX_FIELDS:
+        raise TooLarge(f"a form has at most {_MAX_FIELDS} fields")
     return QueryParams(body.decode("utf-8", "replace"))
 
 

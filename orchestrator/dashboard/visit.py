@@ -14,14 +14,14 @@ from fastapi.responses import RedirectResponse, Response
 from pydantic import BaseModel, ValidationError
 from starlette.datastructures import QueryParams
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from orchestrator.common.errors import (
     Conflict,
     NotFound,
     OrchestratorError,
-    Unacceptable,
     Unauthenticated,
     Unavailable,
+    UnprocessableError,
 )
 from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
@@ -82,7 +82,7 @@ class Visit:
             return self.page(template, **values)
         try:
             done = do()
-        except (Unacceptable, NotFound, Conflict, Unavailable, ContractViolation, ValidationError) as error:
+        except (UnprocessableError, NotFound, Conflict, Unavailable, ProtocolError, ValidationError) as error:
             problem = Problem.of(error)
             note_refusal(problem.code)
             status = error.status if isinstance(error, OrchestratorError) else 422

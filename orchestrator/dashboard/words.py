@@ -22,7 +22,7 @@ TOKEN = 10**18
 """Base units in one token: the pages take it to have 18 decimals."""
 # It refuses a value of more than 2,500 characters, against texts that strangers write. These are ours.
 resolver.MAX_PART_LENGTH = 1 << 20
-_MOST_LISTED = 4
+_MAX_LISTED = 4
 _LAST_UNIX_S = 253_402_300_799
 _SEPARATORS = {"en": {}, "de": str.maketrans(",.", ".,")}
 _WISH = re.compile(r"\s*([a-z]{2})(?:-\w+)*\s*(?:;\s*q=([01](?:\.\d{0,3})?))?\s*")
@@ -117,8 +117,8 @@ class Words:
     def listed(self, items: Iterable[object]) -> Markup:
         """``A, B and C``; of many, the first and a count."""
         shown = [escape(item) for item in items]
-        if len(shown) > _MOST_LISTED + 1:
-            shown[_MOST_LISTED:] = [self("list-more", n=len(shown) - _MOST_LISTED)]
+        if len(shown) > _MAX_LISTED + 1:
+            shown[_MAX_LISTED:] = [self("list-more", n=len(shown) - _MAX_LISTED)]
         if len(shown) < 2:
             return shown[0] if shown else self("list-none")
         return self("list-and", first=Markup(", ").join(shown[:-1]), last=shown[-1])

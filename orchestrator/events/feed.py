@@ -32,8 +32,8 @@ PROMPT_BATCHES = 2000
 BATCH_PAUSE_S = 0.02
 _NEWEST = 1000
 _LATER_S = 10
-MOST_FOLLOWERS = 4000
-MOST_OF_ONE: dict[Role, int] = {"admin": 1500, "conductor": 1500, "operator": 50, "auditor": 50}
+MAX_FOLLOWERS = 4000
+MAX_OF_ONE: dict[Role, int] = {"admin": 1500, "conductor": 1500, "operator": 50, "auditor": 50}
 """Streams of one principal. Whatever follows for all of the consortium has a token of the hub's own."""
 
 Batch = tuple[StreamEvent, ...]
@@ -49,12 +49,12 @@ class EventFeed:
         records: The database.
         filter_valid: Returns those of some principals whose credentials are still valid. It is called after
             events are read and before they are handed out, so none that follows a revocation is delivered.
-        most_followers: Limit on the streams of all principals together.
+        max_followers: Limit on the streams of all principals together.
     """
 
     records: Records
     filter_valid: Callable[[Collection[Principal]], Collection[Principal]]
-    most_followers: int = MOST_FOLLOWERS
+    max_followers: int = MAX_FOLLOWERS
     _followers: int = 0
     _of_one: Counter[str] = field(default_factory=Counter)
     _streams: Counter[Principal] = field(default_factory=Counter)
@@ -85,10 +85,10 @@ class EventFeed:
             return unit[StreamRepository].last_id()
 
     def _require_room(self, principal: Principal) -> None:
-        most = MOST_OF_ONE[principal.role]
+        most = MAX_OF_ONE[principal.role]
         if self._of_one[principal.account] >= most:
             raise TooManyRequests(f"you follow the events {most} times already; end one first", _LATER_S)
-        if self._followers >= self.most_followers:
+        if self._followers >= self.max_followers:
             raise Unavailable("too many programs follow the events already; try again later")
 
     async def follow(self, after_id: int, principal: Principal) -> AsyncGenerator[Batch]:

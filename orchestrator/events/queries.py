@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 
 from sqlalchemy import delete, func, or_, select
 
-from contracts.api.events import EventAnswer
+from contracts.api.events import EventResponse
 from orchestrator.database import Repository
 from orchestrator.events.rules import PUBLIC_PREFIXES, UNRESTRICTED_ROLES, Announcement, StreamEvent
 from orchestrator.events.tables import StreamRow
@@ -34,7 +34,7 @@ class StreamRepository(Repository):
         task: int | None = None,
         round_number: int | None = None,
         kinds: Collection[str] = (),
-    ) -> list[EventAnswer]:
+    ) -> list[EventResponse]:
         """Return the newest events that a reader may see, newest first; filtered by task, round and kinds."""
         about = {
             name: is_so for name, is_so in (("task", task), ("round", round_number)) if is_so is not None
@@ -44,7 +44,7 @@ class StreamRepository(Repository):
         if reader.role not in UNRESTRICTED_ROLES:
             is_public = StreamRow.node.is_(None) & or_(*map(StreamRow.kind.startswith, PUBLIC_PREFIXES))
             query = query.where(is_public | StreamRow.node.in_([reader.node] if reader.node else []))
-        return list(map(EventAnswer.of, self._session.scalars(query)))
+        return list(map(EventResponse.of, self._session.scalars(query)))
 
     def last_id(self) -> int:
         """The newest line's number; 0 without any."""

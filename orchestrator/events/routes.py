@@ -8,12 +8,12 @@ from fastapi import APIRouter, Header, Query
 from fastapi.concurrency import run_in_threadpool
 
 from contracts.api.base import ListPage
-from contracts.api.events import EventAnswer
+from contracts.api.events import EventResponse
 from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.services import Services, ServicesOfApp
 
@@ -38,12 +38,12 @@ _ONE_EVENT = {
         "data": {
             "type": "string",
             "contentMediaType": "application/json",
-            "contentSchema": {"$ref": "#/components/schemas/EventAnswer"},
+            "contentSchema": {"$ref": "#/components/schemas/EventResponse"},
         },
     },
 }
 
-router = APIRouter(prefix="/v1/events", tags=["events"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/events", tags=["events"], route_class=AuthenticatedRoute)
 
 EventNumber = Annotated[int | None, Query(ge=0, lt=1 << 63, description="begin after this event")]
 LastEventId = Annotated[
@@ -79,7 +79,7 @@ def list_events(
     caller: Caller,
     task: Annotated[int | None, Query(ge=1, lt=1 << 63, description="only events of this task")] = None,
     number: Annotated[int | None, Query(alias="round", ge=1, lt=1 << 32, description="and round")] = None,
-) -> ListPage[EventAnswer]:
+) -> ListPage[EventResponse]:
     """The newest 200 events that the caller may see, newest first, on one page."""
     with services.records.read() as unit:
         return ListPage(
@@ -97,5 +97,5 @@ async def _lines(services: Services, caller: Principal, after: int) -> AsyncGene
 
 
 def _line(event: StreamEvent) -> str:
-    data = EventAnswer.of(event.announcement, created_unix_s=event.created_unix_s).model_dump_json()
+    data = EventResponse.of(event.announcement, created_unix_s=event.created_unix_s).model_dump_json()
     return f"id: {event.id}\nevent: {event.announcement.kind}\ndata: {data}\n\n"

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from functools import cached_property
 
-from contracts.api.identity import TokenSecretAnswer
+from contracts.api.identity import TokenSecretResponse
 from contracts.digests import digest_text
 from contracts.errors import InvalidMessage
 from contracts.protocol.deployment import Deployment
@@ -52,7 +52,7 @@ class NodeSignInService:
             node, signer, new_nonce(self._key, Challenge(node, expires_unix_s)), expires_unix_s
         )
 
-    def redeem(self, nonce: str, signature: str) -> TokenSecretAnswer:
+    def redeem(self, nonce: str, signature: str) -> TokenSecretResponse:
         """A token for the signed challenge of that nonce, which is used up by it.
 
         Raises:

@@ -24,7 +24,7 @@ from orchestrator.common.errors import Unauthenticated, Unavailable
 from orchestrator.identity.single_sign_on import Attempt, Person
 
 _TIMEOUT_S = 10.0
-_MOST_TOKEN_CHARACTERS = 16_384
+_MAX_TOKEN_CHARACTERS = 16_384
 _ALGORITHMS = ("RS256", "PS256", "ES256", "EdDSA")
 _SCOPES = "openid profile email"
 
@@ -84,7 +84,7 @@ class OidcProvider:
         )
 
     def _claims(self, id_token: str, found: _Discovery, nonce: str) -> Mapping[str, Any]:
-        if len(id_token) > _MOST_TOKEN_CHARACTERS:
+        if len(id_token) > _MAX_TOKEN_CHARACTERS:
             raise Unauthenticated("the identity provider's token is too long")
         try:
             keys = KeySet.import_key_set(self._ask(found.jwks_uri))

@@ -26,7 +26,7 @@ from webauthn.helpers import (
 from webauthn.helpers.exceptions import WebAuthnException
 
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotAllowed, Unacceptable, Unauthenticated
+from orchestrator.common.errors import Conflict, NotAllowed, Unauthenticated, UnprocessableError
 from orchestrator.database import Records, Unit
 from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import collect_issuers
@@ -36,8 +36,8 @@ from orchestrator.web.access.attempts import identify
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300
-MOST_PASSKEYS = 10
-_MOST_ID_BYTES = 1023
+MAX_PASSKEYS = 10
+_MAX_ID_BYTES = 1023
 _ANYBODY = 0
 # The library lets these through for JSON, CBOR and keys that are malformed.
 _MALFORMED = (WebAuthnException, ValueError, TypeError, LookupError, AttributeError, RecursionError)
@@ -81,19 +81,19 @@ class PasskeyService:
         return json.loads(webauthn.options_to_json(options))
 
     def add(self, session: Principal, answer: str, name: str) -> None:
-        """Keep the passkey that a browser has made. Raises NotAllowed, Unacceptable, Conflict."""
+        """Keep the passkey that a browser has made. Raises NotAllowed, UnprocessableError, Conflict."""
         try:
             credential = parse_registration_credential_json(answer)
             challenge = self._met(credential.response.client_data_json, session.person or _ANYBODY)
             made = webauthn.verify_registration_response(credential=credential, **self._expected(challenge))
         except _MALFORMED as error:
-            raise Unacceptable(
+            raise UnprocessableError(
                 "the browser's answer is no passkey for this hub", code="bad_passkey"
             ) from error
         with self.records.write() as unit:
             person = self._owner(unit, session)
-            if len(person.passkeys) >= MOST_PASSKEYS or len(made.credential_id) > _MOST_ID_BYTES:
-                raise Conflict(f"you have {MOST_PASSKEYS} passkeys, or this one's id is too long")
+            if len(person.passkeys) >= MAX_PASSKEYS or len(made.credential_id) > _MAX_ID_BYTES:
+                raise Conflict(f"you have {MAX_PASSKEYS} passkeys, or this one's id is too long")
             self._use_up(unit, challenge, session)
             key, now_unix_s = made.credential_public_key, self.clock.now_unix_s()
             issuers = collect_issuers(unit, session, now_unix_s)

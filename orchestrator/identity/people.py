@@ -7,11 +7,11 @@ from typing import Annotated, Literal
 from pydantic import Field
 from sqlalchemy import delete, select
 
-from contracts.api.identity import PersonAnswer, TicketAnswer
+from contracts.api.identity import PersonResponse, TicketResponse
 from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable
+from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.identity import revocation
@@ -23,7 +23,7 @@ from orchestrator.web.access.attempts import identify
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body
 
-MOST_PEOPLE = 1_000
+MAX_PEOPLE = 1_000
 """With passkeys. The identity provider's are as many as it lets in."""
 _LETTERS = "A-Za-z0-9À-ÖØ-öø-ž"
 PersonName = Annotated[str, Field(pattern=rf"^[{_LETTERS}][{_LETTERS} ._'\-]{{0,79}}$")]
@@ -45,29 +45,29 @@ class PeopleService:
     records: Records
     clock: Clock
 
-    def add(self, caller: Principal, order: PersonOrder) -> PersonAnswer:
-        """A new person without a passkey. Raises NotAllowed, Unacceptable, NotFound, Conflict."""
+    def add(self, caller: Principal, order: PersonOrder) -> PersonResponse:
+        """A new person without a passkey. Raises NotAllowed, UnprocessableError, NotFound, Conflict."""
         self._require_trust(caller)
         if (order.role == "operator") != (order.node is not None):
-            raise Unacceptable("an operator names a node, and nobody else names one")
+            raise UnprocessableError("an operator names a node, and nobody else names one")
         with self.records.write() as unit:
             if order.node is not None:
                 node_of_unit(unit, order.node)
             if _named(unit, order.name) is not None:
                 raise Conflict(f"somebody is named {order.name!r} already", code="name_taken")
-            if unit.count(PersonRecord, PersonRecord.way == "passkey") >= MOST_PEOPLE:
-                raise Conflict(f"the hub keeps {MOST_PEOPLE} people; remove some, or use single sign-on")
+            if unit.count(PersonRecord, PersonRecord.way == "passkey") >= MAX_PEOPLE:
+                raise Conflict(f"the hub keeps {MAX_PEOPLE} people; remove some, or use single sign-on")
             unit.add(record := PersonRecord("passkey", order.name, order.name, order.role, order.node))
             unit.flush()
             unit.refresh(record)
             return _answer(record)
 
-    def list(self, after: Key | None, limit: int) -> Page[PersonAnswer]:
+    def list(self, after: Key | None, limit: int) -> Page[PersonResponse]:
         """Everybody, oldest first."""
         with self.records.read() as unit:
             return unit.page(select(PersonRecord), PersonRecord.id, after, limit).shown_as(_answer)
 
-    def get(self, person: int) -> PersonAnswer:
+    def get(self, person: int) -> PersonResponse:
         """One person. Raises NotFound."""
         with self.records.read() as unit:
             return _answer(_person(unit, person))
@@ -102,7 +102,7 @@ class PeopleService:
             sessions = delete(SessionRecord).filter_by(person=person)
             unit.execute(sessions if own is None else sessions.where(SessionRecord.id != own.id))
 
-    def link(self, caller: Principal, person: int) -> TicketAnswer:
+    def link(self, caller: Principal, person: int) -> TicketResponse:
         """Create a link that signs a person in once, to register a passkey.
 
         The caller sees the link and could use it, so the session and the passkey are derived from the caller.
@@ -120,7 +120,7 @@ class PeopleService:
             issuers = revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
             return self._link(unit, record, caller.token, issuers)
 
-    def link_from_here(self, name: str, *, is_new_admin: bool) -> TicketAnswer:
+    def link_from_here(self, name: str, *, is_new_admin: bool) -> TicketResponse:
         """The same for whoever holds the database itself. Raises NotFound, Conflict."""
         with self.records.write() as unit:
             record = _named(unit, name)
@@ -164,7 +164,7 @@ class PeopleService:
 
     def _link(
         self, unit: Unit, record: PersonRecord, token: int | None, issuers: Sequence[str]
-    ) -> TicketAnswer:
+    ) -> TicketResponse:
         """It ends with the token that asked for it, and so does its session."""
         now_unix_s = self.clock.now_unix_s()
         holder = replace(record.holder("link", now_unix_s + SESSION_S), token=token)
@@ -181,6 +181,6 @@ def _person(unit: Unit, person: int) -> PersonRecord:
     return record
 
 
-def _answer(record: PersonRecord) -> PersonAnswer:
+def _answer(record: PersonRecord) -> PersonResponse:
     passkeys = [{"passkey": each.id, **vars(each)} for each in record.passkeys]
-    return PersonAnswer.of(record, person=record.id, passkeys=passkeys)
+    return PersonResponse.of(record, person=record.id, passkeys=passkeys)

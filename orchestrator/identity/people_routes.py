@@ -6,33 +6,33 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 
 from contracts.api.base import ListPage
-from contracts.api.identity import PersonAnswer, TicketAnswer
+from contracts.api.identity import PersonResponse, TicketResponse
 from orchestrator.identity.people import PeopleService, PersonOrder
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/people", tags=["people"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/people", tags=["people"], route_class=AuthenticatedRoute)
 
 _PEOPLE = Listing("people", (int,))
 Number = Annotated[int, Path(ge=1, lt=1 << 63, description="its number, as listed")]
 
 
 @router.get("")
-def list_people(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[PersonAnswer]:
+def list_people(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[PersonResponse]:
     """Who may sign in with a passkey, and who has come by the identity provider; oldest first."""
     return _PEOPLE.answer(services[PeopleService].list(paging.after(_PEOPLE), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, responses={404: {}})
-def add_person(order: PersonOrder, services: ServicesOfApp, caller: Caller) -> PersonAnswer:
+def add_person(order: PersonOrder, services: ServicesOfApp, caller: Caller) -> PersonResponse:
     """Add somebody who is to sign in with a passkey. They need a link to make it."""
     return services[PeopleService].add(caller, order)
 
 
 @router.post("/{person}/links", status_code=HTTPStatus.CREATED, dependencies=[Depends(holds_a_secret)])
-def create_person_link(person: Number, services: ServicesOfApp, caller: Caller) -> TicketAnswer:
+def create_person_link(person: Number, services: ServicesOfApp, caller: Caller) -> TicketResponse:
     """Make a single-use link that signs somebody in, so that they can make a passkey."""
     return services[PeopleService].link(caller, person)
 

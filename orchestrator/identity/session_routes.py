@@ -6,14 +6,14 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 
 from contracts.api.base import ListPage
-from contracts.api.identity import SessionAnswer, TicketAnswer
+from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.identity.sessions import SessionService
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(tags=["sessions"], route_class=TokenFirst)
+router = APIRouter(tags=["sessions"], route_class=AuthenticatedRoute)
 
 _SESSIONS = Listing("sessions", (int,))
 
@@ -21,7 +21,7 @@ SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's
 
 
 @router.get("/v1/sessions")
-def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[SessionAnswer]:
+def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[SessionResponse]:
     """The browsers that are signed in, by number; a session that a token opened names it."""
     return _SESSIONS.answer(services[SessionService].list(paging.after(_SESSIONS), paging.limit))
 
@@ -38,6 +38,6 @@ def end_session(session: SessionInPath, services: ServicesOfApp, _: Caller) -> N
     status_code=HTTPStatus.CREATED,
     dependencies=[Depends(holds_a_secret)],
 )
-def create_ticket(services: ServicesOfApp, caller: Caller) -> TicketAnswer:
+def create_ticket(services: ServicesOfApp, caller: Caller) -> TicketResponse:
     """Make a single-use link that signs a browser in to the dashboard."""
     return services[SessionService].link(caller)

@@ -11,7 +11,7 @@ from hashlib import sha256
 
 from sqlalchemy import delete, select
 
-from contracts.api.identity import SessionAnswer, TicketAnswer
+from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unauthenticated
 from orchestrator.common.pages import Key, Page
@@ -46,7 +46,7 @@ class SessionService:
             keep_session(unit, "session", secret, holder, now_unix_s, issuers)
         return secret
 
-    def link(self, caller: Principal) -> TicketAnswer:
+    def link(self, caller: Principal) -> TicketResponse:
         """Create a sign-in link for the caller. Raises Unauthenticated."""
         now_unix_s = self.clock.now_unix_s()
         with self.records.write() as unit:
@@ -103,13 +103,13 @@ class SessionService:
         )
         return _holder(session) if has_token and revocation.is_live(session, node, now_unix_s) else None
 
-    def list(self, after: Key | None, limit: int) -> Page[SessionAnswer]:
+    def list(self, after: Key | None, limit: int) -> Page[SessionResponse]:
         """The open sessions, by number."""
         is_open = SessionRecord.expires_unix_s > self.clock.now_unix_s()
         query = select(SessionRecord).filter_by(kind="session").where(is_open)
         with self.records.read() as unit:
             page = unit.page(query, SessionRecord.id, after, limit)
-        return page.shown_as(lambda record: SessionAnswer.of(record, session=record.id))
+        return page.shown_as(lambda record: SessionResponse.of(record, session=record.id))
 
     def end(self, session: int) -> None:
         """Revoke a session and every credential that was created in it. Raises NotFound."""
@@ -125,7 +125,7 @@ class SessionService:
             unit.execute(delete(SessionRecord).filter_by(secret_hash=_hash("session", secret)))
 
 
-def add_link(unit: Unit, holder: Principal, now_unix_s: int, issuers: Sequence[str]) -> TicketAnswer:
+def add_link(unit: Unit, holder: Principal, now_unix_s: int, issuers: Sequence[str]) -> TicketResponse:
     """Store a ticket that opens one session within 15 minutes, and return the link that carries it.
 
     Raises:
@@ -135,7 +135,7 @@ def add_link(unit: Unit, holder: Principal, now_unix_s: int, issuers: Sequence[s
     ticket = secrets.token_urlsafe(32)
     # Kept until the end of the session that it may open: that end is bound to the token's own.
     keep_session(unit, "ticket", ticket, holder, now_unix_s, issuers)
-    return TicketAnswer(url=f"/login?ticket={ticket}", lasts_s=TICKET_S)
+    return TicketResponse(url=f"/login?ticket={ticket}", lasts_s=TICKET_S)
 
 
 def keep_session(

@@ -6,7 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
-from contracts.api.identity import ChallengeAnswer, TokenSecretAnswer
+from contracts.api.identity import ChallengeResponse, TokenSecretResponse
 from contracts.protocol.messages import Address, Signature
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.web.authorization import OpenRoute
@@ -30,12 +30,12 @@ class SignInRequest(Body):
 
 
 @router.post("/challenges", status_code=HTTPStatus.CREATED, responses={403: {}, 404: {}})
-def create_challenge(order: ChallengeRequest, services: ServicesOfApp) -> ChallengeAnswer:
+def create_challenge(order: ChallengeRequest, services: ServicesOfApp) -> ChallengeResponse:
     """Ask for a text that the node's signing key has to sign within five minutes."""
-    return ChallengeAnswer.model_validate(services[NodeSignInService].challenge(order.node))
+    return ChallengeResponse.model_validate(services[NodeSignInService].challenge(order.node))
 
 
 @router.post("/tokens", status_code=HTTPStatus.CREATED, responses={403: {}})
-def sign_in_node(answer: SignInRequest, services: ServicesOfApp) -> TokenSecretAnswer:
+def sign_in_node(answer: SignInRequest, services: ServicesOfApp) -> TokenSecretResponse:
     """Exchange a signed challenge for an operator's token that lasts an hour. A challenge works once."""
     return services[NodeSignInService].redeem(answer.nonce, answer.signature)

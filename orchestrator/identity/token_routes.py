@@ -6,14 +6,14 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 
 from contracts.api.base import ListPage
-from contracts.api.identity import TokenAnswer, TokenSecretAnswer
+from contracts.api.identity import TokenResponse, TokenSecretResponse
 from orchestrator.identity.tokens import TokenOrder, TokenService
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/tokens", tags=["tokens"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tokens", tags=["tokens"], route_class=AuthenticatedRoute)
 
 _TOKENS = Listing("tokens", (int,))
 _SECRET = [Depends(holds_a_secret)]
@@ -22,19 +22,19 @@ TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's num
 
 
 @router.get("")
-def list_tokens(services: ServicesOfApp, caller: Caller, paging: PagingOfRequest) -> ListPage[TokenAnswer]:
+def list_tokens(services: ServicesOfApp, caller: Caller, paging: PagingOfRequest) -> ListPage[TokenResponse]:
     """All tokens that have not been revoked, oldest first; an operator sees those of its own node."""
     return _TOKENS.answer(services[TokenService].list(caller, paging.after(_TOKENS), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def create_token(order: TokenOrder, services: ServicesOfApp, caller: Caller) -> TokenSecretAnswer:
+def create_token(order: TokenOrder, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
     """Make a token. It cannot have more rights than the one that asks for it."""
     return services[TokenService].create(caller, order)
 
 
 @router.get("/current")
-def get_current_token(services: ServicesOfApp, caller: Caller) -> TokenAnswer:
+def get_current_token(services: ServicesOfApp, caller: Caller) -> TokenResponse:
     """The token that this request shows."""
     return services[TokenService].current(caller)
 
@@ -46,7 +46,7 @@ def revoke_current_token(services: ServicesOfApp, caller: Caller) -> None:
 
 
 @router.post("/{token}/rotation", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def rotate_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> TokenSecretAnswer:
+def rotate_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
     """Give a token a new secret, for as long again; the old secret is worthless at once."""
     return services[TokenService].rotate(caller, token)
 

@@ -18,11 +18,11 @@ from sqlalchemy import delete, select
 
 from collegium.system.files import written_whole
 from contracts.api.base import Integer, Name
-from contracts.api.identity import Role, TokenAnswer, TokenSecretAnswer
+from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotAllowed, NotFound, Unacceptable
+from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.identity import revocation
@@ -36,14 +36,14 @@ DEFAULT_LIFETIME_S = 90 * 86_400
 LONGEST_LIFETIME_S = 366 * 86_400
 _PREFIX = "collegium_"
 _TOKEN_BYTES = 32
-MOST_TOKENS_OF_A_NODE = 100
+MAX_TOKENS_OF_A_NODE = 100
 """Of those that its operators made, and of those that came from signing in."""
 BY_KEY = "sign-in by key"
-_MOST_AT_A_TIME = 100
+_MAX_AT_A_TIME = 100
 """Tokens that are looked up together."""
 
 
-_MOST_OPERATIONS = 200
+_MAX_OPERATIONS = 200
 
 OperationId = Annotated[str, Field(max_length=80)]
 
@@ -65,9 +65,9 @@ class TokenOrder(Body):
     name: Name
     role: Role
     node: Address | None = Field(default=None, description="the node of an operator; nobody else has one")
-    operations: (
-        Annotated[tuple[OperationId, ...], Field(min_length=1, max_length=_MOST_OPERATIONS)] | None
-    ) = None
+    operations: Annotated[tuple[OperationId, ...], Field(min_length=1, max_length=_MAX_OPERATIONS)] | None = (
+        None
+    )
     lasts_s: Annotated[Integer, Field(ge=60, le=LONGEST_LIFETIME_S)] = DEFAULT_LIFETIME_S
 
 
@@ -80,7 +80,7 @@ class TokenService:
 
     @cached_property
     def _shown(self) -> Batcher[str, Principal | None]:
-        return Batcher(self._authenticate_all, _MOST_AT_A_TIME)
+        return Batcher(self._authenticate_all, _MAX_AT_A_TIME)
 
     def issue(self, role: Role, name: str, expires_unix_s: int | None = None, node: str | None = None) -> str:
         """A new token's secret, for whoever holds the database itself."""
@@ -90,13 +90,13 @@ class TokenService:
         with self.records.write() as unit:
             return self.add(unit, request, issued_by="the hub").secret
 
-    def create(self, caller: Principal, request: TokenOrder) -> TokenSecretAnswer:
+    def create(self, caller: Principal, request: TokenOrder) -> TokenSecretResponse:
         """A new token in the name of ``caller``.
 
         Raises:
             NotAllowed: it would have more rights than the caller, outlive an operator's own token, or belong
                 to a dismissed network.
-            Unacceptable: an operation does not exist or is not its role's; the node does not fit the role.
+            UnprocessableError: an operation does not exist or is not its role's; the node does not fit the role.
             Unauthenticated: the caller's own token was revoked or replaced meanwhile.
             Conflict: the node has as many tokens as it may.
         """
@@ -111,13 +111,13 @@ class TokenService:
             signer = None if caller.node is None else unit.get_one(TokenRecord, caller.token).signer
             remove_expired(unit, TokenRecord, self.clock.now_unix_s())
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
-            if len(made) >= MOST_TOKENS_OF_A_NODE:
+            if len(made) >= MAX_TOKENS_OF_A_NODE:
                 raise Conflict(f"your node has {len(made)} tokens already; revoke one first")
             return self.add(unit, request, issued_by=caller.name, signer=signer, issuers=issuers)
 
     def list(
         self, caller: Principal, after: Key | None, limit: int, *, only_made: bool = False
-    ) -> Page[TokenAnswer]:
+    ) -> Page[TokenResponse]:
         """The tokens, oldest first; an operator's are those of its node.
 
         ``only_made`` leaves out those that nodes get by themselves, for an hour or a round.
@@ -130,12 +130,12 @@ class TokenService:
         with self.records.read() as unit:
             return unit.page(query, TokenRecord.id, after, limit).shown_as(_answer)
 
-    def current(self, caller: Principal) -> TokenAnswer:
+    def current(self, caller: Principal) -> TokenResponse:
         """The token that the caller showed. Raises NotFound when it was none."""
         with self.records.read() as unit:
             return _answer(_owned(unit, caller, caller.token))
 
-    def rotate(self, caller: Principal, token: int) -> TokenSecretAnswer:
+    def rotate(self, caller: Principal, token: int) -> TokenSecretResponse:
         """A new secret for a token, for as long again; the old one is worthless from now on.
 
         Its sessions end; other credentials derived from it stay. The caller learns the new secret, so from
@@ -164,7 +164,7 @@ class TokenService:
             record.secret_hash = _hash(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))
-        return TokenSecretAnswer.of(_answer(record), secret=secret)
+        return TokenSecretResponse.of(_answer(record), secret=secret)
 
     def revoke(self, caller: Principal, token: int) -> None:
         """Revoke a token and every credential derived from it. Raises NotFound, Unauthenticated."""
@@ -204,14 +204,14 @@ class TokenService:
             raise NotAllowed("in the dashboard only an admin changes tokens; use `collegium tokens`")
         return revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
 
-    def issue_to_signer(self, node: str, signer: str, lasts_s: int) -> TokenSecretAnswer:
+    def issue_to_signer(self, node: str, signer: str, lasts_s: int) -> TokenSecretResponse:
         """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
         request = TokenOrder(name=f"operator of {node}", role="operator", node=node, lasts_s=lasts_s)
         with self.records.write() as unit:
             revocation.require_not_dismissed(unit, node)
             issued = self.add(unit, request, issued_by=BY_KEY, signer=signer)
             # The oldest make room: whoever has the key always gets in.
-            for token in _of_node(unit, node, by_key=True)[:-MOST_TOKENS_OF_A_NODE]:
+            for token in _of_node(unit, node, by_key=True)[:-MAX_TOKENS_OF_A_NODE]:
                 unit.delete(token)
             return issued
 
@@ -234,7 +234,7 @@ class TokenService:
         issued_by: str,
         signer: str | None = None,
         issuers: Sequence[str] = (),
-    ) -> TokenSecretAnswer:
+    ) -> TokenSecretResponse:
         """A new token, within a unit of whoever has checked that it may be given."""
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
         new = TokenRecord(
@@ -252,13 +252,13 @@ class TokenService:
         remove_expired(unit, TokenRecord, now_unix_s)
         unit.add(new)
         unit.flush()
-        return TokenSecretAnswer.of(_answer(new), secret=secret)
+        return TokenSecretResponse.of(_answer(new), secret=secret)
 
 
 def _of_node(unit: Unit, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
     """A node's tokens that came from signing in, or the others, oldest first."""
     query = select(TokenRecord).filter_by(node=node).where(TokenRecord.name != GRANT).order_by(TokenRecord.id)
-    found = unit.scalars(query.limit(3 * MOST_TOKENS_OF_A_NODE))
+    found = unit.scalars(query.limit(3 * MAX_TOKENS_OF_A_NODE))
     return [token for token in found if (token.issued_by == BY_KEY) is by_key]
 
 
@@ -272,8 +272,8 @@ def _owned(unit: Unit, caller: Principal, token: int | None) -> TokenRecord:
     raise NotFound(f"there is no token {token}")
 
 
-def _answer(record: TokenRecord) -> TokenAnswer:
-    return TokenAnswer.of(record, token=record.id)
+def _answer(record: TokenRecord) -> TokenResponse:
+    return TokenResponse.of(record, token=record.id)
 
 
 def _require_within(
@@ -299,16 +299,16 @@ def _require_no_longer(caller: Principal, ends_unix_s: int) -> None:
 
 def _require_sense(request: TokenOrder) -> None:
     if request.name in (BY_KEY, GRANT):
-        raise Unacceptable(f"no token may be named {request.name!r}")
+        raise UnprocessableError(f"no token may be named {request.name!r}")
     if (request.role == "operator") != (request.node is not None):
-        raise Unacceptable("an operator's token names its node, and no other token names one")
+        raise UnprocessableError("an operator's token names its node, and no other token names one")
     if request.lasts_s > LONGEST_LIFETIME_S:
-        raise Unacceptable(f"a token lasts at most {LONGEST_LIFETIME_S} s")
+        raise UnprocessableError(f"a token lasts at most {LONGEST_LIFETIME_S} s")
     if request.operations is not None:
         unknown = set(request.operations) - permissions.operations_of(request.role)
         if unknown or not request.operations:
             named = ", ".join(sorted(unknown)) or "none at all"
-            raise Unacceptable(f"operations that the role {request.role} does not have: {named}")
+            raise UnprocessableError(f"operations that the role {request.role} does not have: {named}")
 
 
 def _new_secret() -> str:

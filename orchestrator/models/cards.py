@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from contracts.api.models import AccuracyAnswer, Limit, ModelCardAnswer
+from contracts.api.models import AccuracyResponse, Limit, ModelCardResponse
 
 LIMITS: dict[Limit, str] = {
     "reports_unchecked": "The figures of a report are the network's own word; no other party can check them.",
@@ -17,7 +17,7 @@ LIMITS: dict[Limit, str] = {
 _ACCURACY = ("accuracy", "95 % interval", "records")
 
 
-def as_markdown(card: ModelCardAnswer) -> str:
+def as_markdown(card: ModelCardResponse) -> str:
     """The card."""
     model = card.model
     facts = (
@@ -73,7 +73,7 @@ def as_markdown(card: ModelCardAnswer) -> str:
     return "\n\n".join(paragraphs)
 
 
-def _accuracy(each: AccuracyAnswer) -> tuple[object, ...]:
+def _accuracy(each: AccuracyResponse) -> tuple[object, ...]:
     if each.correct is None:
         return "none", "none", each.records
     return f"{each.accuracy:.4f}", f"{each.interval_low:.4f} to {each.interval_high:.4f}", each.records

@@ -7,21 +7,21 @@ from fastapi import APIRouter
 from pydantic import Field, model_validator
 
 from contracts.api.base import Integer, ListPage, Name, Whole
-from contracts.api.models import EvaluationAnswer, ResultsAnswer
+from contracts.api.models import EvaluationResponse, ResultsResponse
 from contracts.digests import Digest
 from orchestrator.common.pages import Page
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, Float, WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/tasks", tags=["models"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tasks", tags=["models"], route_class=AuthenticatedRoute)
 
-MOST_STRATA = 1000
+MAX_STRATA = 1000
 """As many as a task's spec may have."""
 
 _Records = Annotated[Integer, Field(ge=1, lt=1 << 63)]
@@ -48,7 +48,7 @@ class EvaluationRequest(Body):
     records: _Records
     correct: Whole | None = None
     loss_nats: Annotated[Float, Field(ge=0)]
-    strata: Annotated[tuple[StratumRequest, ...], Field(max_length=MOST_STRATA)] = ()
+    strata: Annotated[tuple[StratumRequest, ...], Field(max_length=MAX_STRATA)] = ()
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
@@ -70,21 +70,21 @@ def record_evaluation(
     request: EvaluationRequest,
     services: ServicesOfApp,
     _: Caller,
-) -> ResultsAnswer:
+) -> ResultsResponse:
     """Keep an evaluation, in place of an earlier one of the same name."""
     record = services[EvaluationService].record(
         EvaluationRecord(task, round_number, **request.model_dump(mode="json"))
     )
-    return ResultsAnswer.model_validate(record)
+    return ResultsResponse.model_validate(record)
 
 
 @router.get("/{task}/evaluations")
 def list_task_evaluations(
     task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> ListPage[EvaluationAnswer]:
+) -> ListPage[EvaluationResponse]:
     """A task's evaluations, by round and name; their strata are in a model's card."""
     listing = Listing(f"evaluations of {task}", (int, str))
     with services.records.read() as unit:
         found = unit[EvaluationRepository].of_task(task, paging.after(listing), paging.limit + 1)
     page = Page.of(found, paging.limit, lambda record: (record.round, record.name))
-    return listing.answer(page.shown_as(EvaluationAnswer.model_validate))
+    return listing.answer(page.shown_as(EvaluationResponse.model_validate))

@@ -6,8 +6,8 @@ from typing import Any
 from sqlalchemy import Select, func, select, tuple_
 from sqlalchemy.orm import undefer
 
-from contracts.api.models import EvaluationAnswer, ResultsAnswer
-from contracts.api.tasks import TaskAnswer
+from contracts.api.models import EvaluationResponse, ResultsResponse
+from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.tables import LABELS
 from orchestrator.common.pages import Key
@@ -15,7 +15,7 @@ from orchestrator.database import Repository
 from orchestrator.database.base import by_bytes
 from orchestrator.models.tables import EvaluationRecord
 
-MOST_RESULTS = 20
+MAX_RESULTS = 20
 
 
 class EvaluationRepository(Repository):
@@ -33,15 +33,15 @@ class EvaluationRepository(Repository):
         """A round's evaluations, in no order."""
         return list(self._session.scalars(select(EvaluationRecord).filter_by(task=task, round=round_number)))
 
-    def largest_of(self, digests: Collection[str]) -> dict[str, EvaluationAnswer]:
+    def largest_of(self, digests: Collection[str]) -> dict[str, EvaluationResponse]:
         """Of some adapters, the evaluation on the most records; by digest."""
         found = self._session.scalars(self._largest_first(digests)).all()
         largest = {each.digest: each for each in reversed(found)}
-        return {digest: EvaluationAnswer.model_validate(each) for digest, each in largest.items()}
+        return {digest: EvaluationResponse.model_validate(each) for digest, each in largest.items()}
 
     def curves(
-        self, tasks: Sequence[TaskAnswer], *, only_ends: bool = False
-    ) -> dict[int, dict[int, EvaluationAnswer]]:
+        self, tasks: Sequence[TaskResponse], *, only_ends: bool = False
+    ) -> dict[int, dict[int, EvaluationResponse]]:
         """By task and round, how a task's own models did on the test set of the newest with an accuracy.
 
         With ``only_ends``, that one and the first adapter. One statement.
@@ -69,15 +69,17 @@ class EvaluationRepository(Repository):
             found[each.task].append(each)
         return {
             task: {
-                each.round: EvaluationAnswer.of(each) for each in own if _test_set(each) == _test_set(own[-1])
+                each.round: EvaluationResponse.of(each)
+                for each in own
+                if _test_set(each) == _test_set(own[-1])
             }
             for task, own in found.items()
         }
 
-    def results_of(self, digest: str) -> tuple[ResultsAnswer, ...]:
+    def results_of(self, digest: str) -> tuple[ResultsResponse, ...]:
         """An adapter's evaluations on the most records, with their strata."""
-        query = self._largest_first([digest]).options(undefer(EvaluationRecord.strata)).limit(MOST_RESULTS)
-        return tuple(map(ResultsAnswer.model_validate, self._session.scalars(query)))
+        query = self._largest_first([digest]).options(undefer(EvaluationRecord.strata)).limit(MAX_RESULTS)
+        return tuple(map(ResultsResponse.model_validate, self._session.scalars(query)))
 
     def _largest_first(self, digests: Collection[str]) -> Select[Any]:
         record, name = EvaluationRecord, by_bytes(self._session, EvaluationRecord.name)

@@ -6,17 +6,17 @@ from fastapi import APIRouter, Path, Query
 from fastapi.responses import PlainTextResponse
 
 from contracts.api.base import ListPage
-from contracts.api.comparison import ComparisonAnswer
-from contracts.api.models import ModelAnswer, ModelCardAnswer
+from contracts.api.comparison import ComparisonResponse
+from contracts.api.models import ModelCardResponse, ModelResponse
 from contracts.digests import Digest
 from orchestrator.models.cards import as_markdown
 from orchestrator.models.service import ModelService, compare_models, newest_models
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 _MARKDOWN = "text/markdown"
-router = APIRouter(prefix="/v1/models", tags=["models"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/models", tags=["models"], route_class=AuthenticatedRoute)
 
 ModelInPath = Annotated[Digest, Path(alias="digest", description="the adapter's digest")]
 Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only models of this task")]
@@ -26,7 +26,7 @@ Compared = Annotated[Digest, Query(description="an adapter's digest; a genesis a
 @router.get("")
 def list_models(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest, task: Task = None
-) -> ListPage[ModelAnswer]:
+) -> ListPage[ModelResponse]:
     """The models of final rounds, newest first; their bytes are artifacts."""
     listing = Listing(f"models of {task}", (int, int))
     with services.records.read() as unit:
@@ -34,14 +34,14 @@ def list_models(
 
 
 @router.get("/compare")
-def get_model_comparison(a: Compared, b: Compared, services: ServicesOfApp, _: Caller) -> ComparisonAnswer:
+def get_model_comparison(a: Compared, b: Compared, services: ServicesOfApp, _: Caller) -> ComparisonResponse:
     """The results of b less those of a, overall and by stratum, and whether that is more than chance."""
     with services.records.read() as unit:
         return compare_models(unit, a, b)
 
 
 @router.get("/{digest}", responses={422: {}})
-def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelCardAnswer:
+def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelCardResponse:
     """One model, with all that is known of it: base model, lineage, what each network added, results."""
     return services[ModelService].card(digest)
 

@@ -4,17 +4,17 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from contracts.api.comparison import ComparisonAnswer
+from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import (
-    AncestorAnswer,
-    ContributionAnswer,
-    ContributorAnswer,
-    EvaluationAnswer,
+    AncestorResponse,
+    ContributionResponse,
+    ContributorResponse,
+    EvaluationResponse,
     Limit,
-    ModelAnswer,
-    ModelCardAnswer,
-    NetworkAnswer,
-    ResultsAnswer,
+    ModelCardResponse,
+    ModelResponse,
+    NetworkResponse,
+    ResultsResponse,
 )
 from contracts.protocol.settlement import Standing
 from contracts.task.adapter import Lora
@@ -39,19 +39,19 @@ class ModelService:
     records: Records
     artifacts: ArtifactStore
 
-    def card(self, digest: str) -> ModelCardAnswer:
+    def card(self, digest: str) -> ModelCardResponse:
         """As ``model_card``."""
         with self.records.read() as unit:
             return model_card(unit, self.artifacts, digest)
 
 
-def newest_models(unit: Unit, task: int | None, after: Key | None, limit: int) -> Page[ModelAnswer]:
+def newest_models(unit: Unit, task: int | None, after: Key | None, limit: int) -> Page[ModelResponse]:
     """The models of all tasks or of one, newest first; a page's key is (task, round)."""
     found = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
     return Page.of(_model_views(unit, found), limit, lambda model: (model.task, model.round))
 
 
-def models_of(unit: Unit, digests: Collection[str]) -> list[ModelAnswer]:
+def models_of(unit: Unit, digests: Collection[str]) -> list[ModelResponse]:
     """Some models, oldest first; a statement for each. Raises NotFound."""
     states = sorted(
         (_final_round(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
@@ -59,22 +59,22 @@ def models_of(unit: Unit, digests: Collection[str]) -> list[ModelAnswer]:
     return _model_views(unit, states)
 
 
-def compare_models(unit: Unit, a: str, b: str) -> ComparisonAnswer:
+def compare_models(unit: Unit, a: str, b: str) -> ComparisonResponse:
     """The results of two adapters, on the largest test set that they share."""
     evaluations = unit[EvaluationRepository]
-    return ComparisonAnswer.between(evaluations.results_of(a), evaluations.results_of(b))
+    return ComparisonResponse.between(evaluations.results_of(a), evaluations.results_of(b))
 
 
-def model_card(unit: Unit, artifacts: ArtifactStore, digest: str) -> ModelCardAnswer:
-    """A model's card; it reads one report of each network. Raises NotFound, Unacceptable without the spec."""
+def model_card(unit: Unit, artifacts: ArtifactStore, digest: str) -> ModelCardResponse:
+    """A model's card; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
     state = _final_round(unit, digest)
     terms, names = task_of_unit(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
     spec, results = stored_spec(artifacts, terms.spec_digest), evaluations.results_of(digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
-    return ModelCardAnswer(
-        model=_model_views(unit, [state], {each.digest: EvaluationAnswer.of(each) for each in results[:1]})[
+    return ModelCardResponse(
+        model=_model_views(unit, [state], {each.digest: EvaluationResponse.of(each) for each in results[:1]})[
             0
         ],
         spec_digest=terms.spec_digest,
@@ -87,9 +87,9 @@ def model_card(unit: Unit, artifacts: ArtifactStore, digest: str) -> ModelCardAn
         rule=spec.aggregation.rule,
         outer_optimiser=spec.outer_optimiser.name,
         lineage=(
-            AncestorAnswer(round=0, digest=terms.genesis_digest, proposed=0, accepted=0),
+            AncestorResponse(round=0, digest=terms.genesis_digest, proposed=0, accepted=0),
             *(
-                AncestorAnswer(
+                AncestorResponse(
                     round=each.round,
                     digest=each.aggregate_digest or "",
                     proposed=len(each.proposals),
@@ -99,13 +99,13 @@ def model_card(unit: Unit, artifacts: ArtifactStore, digest: str) -> ModelCardAn
             ),
         ),
         contributions=tuple(
-            ContributionAnswer.of(proposal, round=each.round, node_name=names.get(proposal.node))
+            ContributionResponse.of(proposal, round=each.round, node_name=names.get(proposal.node))
             for each in ancestors
             for proposal in _accepted(each)
         ),
         networks=networks,
         evaluations=tuple(
-            EvaluationAnswer.model_validate(each)
+            EvaluationResponse.model_validate(each)
             for each in evaluations.of_task(state.task)
             if each.round <= state.round
         ),
@@ -122,7 +122,7 @@ def _final_round(unit: Unit, digest: str) -> RoundState:
 
 def _contributors(
     rounds: Sequence[RoundState], names: dict[str, str], artifacts: ArtifactStore
-) -> Iterator[ContributorAnswer]:
+) -> Iterator[ContributorResponse]:
     by_node: defaultdict[str, dict[int, ProposalState]] = defaultdict(dict)
     for state in rounds:
         for proposal in state.proposals:
@@ -130,7 +130,7 @@ def _contributors(
     for node in sorted(by_node, key=str.lower):
         accepted = {n: each for n, each in by_node[node].items() if each.standing is Standing.ACCEPTED}
         last = max(accepted, default=None)
-        yield ContributorAnswer(
+        yield ContributorResponse(
             node=node,
             node_name=names.get(node),
             rounds_proposed=len(by_node[node]),
@@ -141,7 +141,7 @@ def _contributors(
         )
 
 
-def _limits(networks: Sequence[ContributorAnswer], results: Sequence[ResultsAnswer]) -> Iterator[Limit]:
+def _limits(networks: Sequence[ContributorResponse], results: Sequence[ResultsResponse]) -> Iterator[Limit]:
     yield "reports_unchecked"
     if results:
         yield "evaluated_by_admin"
@@ -157,8 +157,8 @@ def _accepted(state: RoundState) -> list[ProposalState]:
 
 
 def _model_views(
-    unit: Unit, states: Sequence[RoundState], evaluations: dict[str, EvaluationAnswer] | None = None
-) -> list[ModelAnswer]:
+    unit: Unit, states: Sequence[RoundState], evaluations: dict[str, EvaluationResponse] | None = None
+) -> list[ModelResponse]:
     tasks = unit[ProjectionRepository].tasks_of({state.task for state in states})
     nodes = {proposal.node for state in states for proposal in state.proposals}
     names = unit[NameRepository].of_subjects(nodes | {task.terms.spec_digest for task in tasks.values()})
@@ -167,13 +167,15 @@ def _model_views(
             {state.aggregate_digest or "" for state in states}
         )
     return [
-        ModelAnswer.of(
+        ModelResponse.of(
             state,
             digest=state.aggregate_digest,
             task_name=names.get(tasks[state.task].terms.spec_digest),
             finished_unix_s=state.closed_unix_s,
             is_latest=tasks[state.task].parent_digest == state.aggregate_digest,
-            trained_by=[NetworkAnswer.of(each, node_name=names.get(each.node)) for each in _accepted(state)],
+            trained_by=[
+                NetworkResponse.of(each, node_name=names.get(each.node)) for each in _accepted(state)
+            ],
             evaluation=evaluations.get(state.aggregate_digest or ""),
         )
         for state in states

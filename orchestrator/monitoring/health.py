@@ -5,7 +5,7 @@ from typing import Any
 
 from fastapi import APIRouter, Response
 
-from contracts.api.health import HealthAnswer, ReadyAnswer
+from contracts.api.health import HealthResponse, ReadyResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.tables import last_verdicts
 from orchestrator.chain.rpc_health.verdicts import sentences
@@ -19,18 +19,18 @@ open_router = APIRouter(tags=["health"], route_class=OpenRoute)
 
 
 @router.get("/healthz", operation_id="health")
-async def health() -> HealthAnswer:
+async def health() -> HealthResponse:
     """Always 200 while the process answers."""
-    return HealthAnswer(status="ok")
+    return HealthResponse(status="ok")
 
 
 _NOT_READY: dict[int | str, dict[str, Any]] = {
-    503: {"model": ReadyAnswer, "description": "What is not ready."}
+    503: {"model": ReadyResponse, "description": "What is not ready."}
 }
 
 
 @open_router.get("/readyz", operation_id="readiness", responses=_NOT_READY)
-def readiness(services: ServicesOfApp, response: Response) -> ReadyAnswer:
+def readiness(services: ServicesOfApp, response: Response) -> ReadyResponse:
     """200 when requests can be served; 503 names what is not ready."""
     try:
         with services.records.read() as unit:
@@ -43,4 +43,4 @@ def readiness(services: ServicesOfApp, response: Response) -> ReadyAnswer:
         warnings = ()
     if not_ready:
         response.status_code = HTTPStatus.SERVICE_UNAVAILABLE
-    return ReadyAnswer(not_ready=not_ready, warnings=warnings)
+    return ReadyResponse(not_ready=not_ready, warnings=warnings)

@@ -27,7 +27,7 @@ from orchestrator.database.alerts.tables import SUBJECTS, notices
 from orchestrator.events.feed import EventFeed
 from orchestrator.tasks.responses import task_status
 from orchestrator.web.access.concurrency_limiter import THREADS
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.webhooks.tables import Delivery
 
 _LATENCY_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
@@ -158,7 +158,7 @@ def _labelled(name: str, text: str, label: str, values: dict[str, int]) -> Gauge
     return family
 
 
-router = APIRouter(tags=["health"], route_class=TokenFirst)
+router = APIRouter(tags=["health"], route_class=AuthenticatedRoute)
 
 
 @router.get("/metrics", operation_id="get_metrics", response_class=Response)

@@ -16,7 +16,7 @@ from orchestrator.web.authorization import operation_of
 _READS = ("GET", "HEAD", "OPTIONS")
 _METHODS = (*_READS, "POST", "PUT", "PATCH", "DELETE")
 
-MOST_STRANGERS_LINES = 600
+MAX_STRANGERS_LINES = 600
 """In a minute, by one process."""
 _MINUTE_S = 60.0
 
@@ -77,8 +77,8 @@ class ObservationMiddleware:
         """Whether another stranger's request has a line; the first of a minute tells of those without."""
         now_s = monotonic()
         if now_s >= self._minute_ends_s:
-            if self._strangers > MOST_STRANGERS_LINES:
-                facts["without_a_line"] = self._strangers - MOST_STRANGERS_LINES
+            if self._strangers > MAX_STRANGERS_LINES:
+                facts["without_a_line"] = self._strangers - MAX_STRANGERS_LINES
             self._strangers, self._minute_ends_s = 0, now_s + _MINUTE_S
         self._strangers += 1
-        return self._strangers <= MOST_STRANGERS_LINES
+        return self._strangers <= MAX_STRANGERS_LINES

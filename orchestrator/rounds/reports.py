@@ -2,20 +2,20 @@
 
 from pydantic import ValidationError
 
-from contracts.api.models import NetworkReportAnswer, ReportAnswer
+from contracts.api.models import NetworkReportResponse, ReportResponse
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.errors import NotFound, TooLarge
 
-_MOST_REPORT_BYTES = 1 << 16
+_MAX_REPORT_BYTES = 1 << 16
 
 
 def reports_of(
     state: RoundState, names: dict[str, str], artifacts: ArtifactStore
-) -> tuple[ReportAnswer, ...]:
+) -> tuple[ReportResponse, ...]:
     """The reports of a round's proposals."""
     return tuple(
-        ReportAnswer.of(
+        ReportResponse.of(
             proposal,
             node_name=names.get(proposal.node),
             report=read_report(artifacts, proposal.report_digest),
@@ -24,9 +24,9 @@ def reports_of(
     )
 
 
-def read_report(artifacts: ArtifactStore, digest: str) -> NetworkReportAnswer | None:
+def read_report(artifacts: ArtifactStore, digest: str) -> NetworkReportResponse | None:
     """A report; None where it is not stored, or is none."""
     try:
-        return NetworkReportAnswer.model_validate_json(artifacts.read(digest, _MOST_REPORT_BYTES))
+        return NetworkReportResponse.model_validate_json(artifacts.read(digest, _MAX_REPORT_BYTES))
     except (NotFound, TooLarge, ValidationError):
         return None

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from contracts.api.ledger import FaultAnswer
-from contracts.api.rounds import ProposalAnswer, RoundAnswer, VoteAnswer
+from contracts.api.ledger import FaultResponse
+from contracts.api.rounds import ProposalResponse, RoundResponse, VoteResponse
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.lookups import chain_time_unix_s
@@ -13,7 +13,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Unit
 
 
-def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tuple[RoundAnswer, ...]:
+def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tuple[RoundResponse, ...]:
     """What may be shown of some rounds of one task, given by number."""
     if not states:
         return ()
@@ -22,21 +22,21 @@ def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tu
     return tuple(round_view(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
 
 
-def fault_view(unit: Unit, result: ResultState) -> FaultAnswer:
+def fault_view(unit: Unit, result: ResultState) -> FaultResponse:
     """What may be shown of a result that has a fault."""
-    return FaultAnswer.of(
+    return FaultResponse.of(
         result, final=unit[ProjectionRepository].is_final(result), fault=result.fault.name.lower()
     )
 
 
-def round_view(unit: Unit, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundAnswer:
+def round_view(unit: Unit, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundResponse:
     """What may be shown of a round; without a statement."""
-    return RoundAnswer.of(
+    return RoundResponse.of(
         state,
         final=unit[ProjectionRepository].is_final(state),
         sealed=sorted(state.seals, key=str.lower),
         proposals=[
-            ProposalAnswer.of(each, standing=each.standing.name.lower() if each.standing else None)
+            ProposalResponse.of(each, standing=each.standing.name.lower() if each.standing else None)
             for each in state.proposals
         ],
         votes=[_vote_view(voter, state.vote_of(voter)) for voter in state.voters],
@@ -47,8 +47,8 @@ def round_view(unit: Unit, state: RoundState, gas: dict[str, int], now_unix_s: i
     )
 
 
-def _vote_view(voter: str, vote: VoteState | None) -> VoteAnswer:
+def _vote_view(voter: str, vote: VoteState | None) -> VoteResponse:
     if vote is None:
-        return VoteAnswer(node=voter, committed=False, revealed=False, scores_micronats=None)
+        return VoteResponse(node=voter, committed=False, revealed=False, scores_micronats=None)
     revealed = vote.scores_micronats is not None
-    return VoteAnswer(node=voter, committed=True, revealed=revealed, scores_micronats=vote.scores_micronats)
+    return VoteResponse(node=voter, committed=True, revealed=revealed, scores_micronats=vote.scores_micronats)

@@ -5,17 +5,17 @@ from functools import partial
 from fastapi import APIRouter
 
 from contracts.api.base import ListPage
-from contracts.api.ledger import FaultAnswer, PointsAnswer
+from contracts.api.ledger import FaultResponse, PointsResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
 from orchestrator.common.pages import Key, Page
 from orchestrator.rounds.responses import fault_view
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1", tags=["ledger"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1", tags=["ledger"], route_class=AuthenticatedRoute)
 
 
 @router.get("/points", operation_id="list_points")
@@ -25,14 +25,14 @@ def list_points(
     paging: PagingOfRequest,
     task: TaskInQuery = None,
     node: NodeInQuery = None,
-) -> ListPage[PointsAnswer]:
+) -> ListPage[PointsResponse]:
     """Points in units, 1,000 to a point, by task, round and node; of one task or one node, if wanted."""
     listing = Listing(f"points of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.records.read() as unit:
         found = unit[ProjectionRepository].results(
             "points", paging.after(listing) or (), paging.limit + 1, task, node
         )
-    return listing.answer(Page.of(found, paging.limit, _place).shown_as(PointsAnswer.of))
+    return listing.answer(Page.of(found, paging.limit, _place).shown_as(PointsResponse.of))
 
 
 @router.get("/faults", operation_id="list_faults")
@@ -42,7 +42,7 @@ def list_faults(
     paging: PagingOfRequest,
     task: TaskInQuery = None,
     node: NodeInQuery = None,
-) -> ListPage[FaultAnswer]:
+) -> ListPage[FaultResponse]:
     """Faults and their fines, by task, round and node; of one task or one node, if wanted."""
     listing = Listing(f"faults of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.records.read() as unit:

@@ -5,8 +5,8 @@ from http import HTTPStatus
 from fastapi import APIRouter, Depends, Response
 
 from contracts.api.base import ListPage
-from contracts.api.models import ReportAnswer
-from contracts.api.rounds import GrantAnswer, RoundAnswer
+from contracts.api.models import ReportResponse
+from contracts.api.rounds import GrantResponse, RoundResponse
 from contracts.protocol.messages import Address
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
@@ -15,7 +15,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
 from orchestrator.rounds.reports import reports_of
 from orchestrator.rounds.responses import rounds_of_unit
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.media_types import json_answer
@@ -23,18 +23,18 @@ from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
-MOST_ROUNDS = 20
+MAX_ROUNDS = 20
 """On one page: a large round has hundreds of seats and a thousand scores."""
 
 
 @router.get("", operation_id="list_rounds")
 def list_rounds(
     task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> ListPage[RoundAnswer]:
+) -> ListPage[RoundResponse]:
     """A task's rounds, by number."""
-    listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MOST_ROUNDS)
+    listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MAX_ROUNDS)
     with services.records.read() as unit:
         found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
         task_of_unit(unit, task)
@@ -42,7 +42,7 @@ def list_rounds(
         return listing.answer(Page(rounds_of_unit(unit, page.items, services.clock), page.next_key))
 
 
-@router.get("/{round_number}", operation_id="get_round", response_model=RoundAnswer)
+@router.get("/{round_number}", operation_id="get_round", response_model=RoundResponse)
 def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
     """One round."""
     with services.records.read() as unit:
@@ -53,7 +53,7 @@ def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfA
 @router.get("/{round_number}/reports", operation_id="list_reports")
 def list_reports(
     task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> ListPage[ReportAnswer]:
+) -> ListPage[ReportResponse]:
     """What the networks say of their opened proposals, by node."""
     listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.records.read() as unit:
@@ -77,6 +77,6 @@ class GrantOrder(Body):
 )
 def give_grant(
     task: TaskInPath, round_number: RoundInPath, order: GrantOrder, services: ServicesOfApp, caller: Caller
-) -> GrantAnswer:
+) -> GrantResponse:
     """A token with which a drawn node moves the round's files; its last one for the task ends."""
     return services[ArtifactService].grants.give(task, round_number, order.node, caller)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import func, select
 
-from contracts.api.drafts import OfferAnswer
+from contracts.api.drafts import OfferResponse
 from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
 from orchestrator.database.base import DigestText
@@ -59,10 +59,10 @@ class SpecRepository(Repository):
         query = select(SpecNote.spec_digest, SpecNote.source_digest)
         return {spec: source for spec, source in self._session.execute(query) if source is not None}
 
-    def offers(self) -> list[OfferAnswer]:
+    def offers(self) -> list[OfferResponse]:
         """All offers, by base model and size."""
         found = self._session.scalars(select(SpecNote.offer).where(SpecNote.offer.is_not(None)))
-        offers = map(OfferAnswer.model_validate, found)
+        offers = map(OfferResponse.model_validate, found)
         return sorted(offers, key=lambda offer: (offer.base_model, offer.adapter_bytes, offer.offer))
 
     def names_digest(self, digest: str) -> bool:

@@ -5,8 +5,8 @@ from http import HTTPStatus
 from fastapi import APIRouter, Response
 
 from contracts.api.base import ListPage
-from contracts.api.ledger import IntentAnswer
-from contracts.api.tasks import ApprovalAnswer, TaskAnswer
+from contracts.api.ledger import IntentResponse
+from contracts.api.tasks import ApprovalResponse, TaskResponse
 from orchestrator.chain.outbox.rules import intent_view
 from orchestrator.chain.ports import RelayApproval, RelayRevocation
 from orchestrator.chain.projection.lookups import task_of_unit
@@ -17,19 +17,19 @@ from orchestrator.common.versions import version_of_task
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.tasks.responses import task_view, task_views
 from orchestrator.web.access import permissions
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.preconditions import entity_tag
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)
 
 _TASKS = Listing("tasks", (int,))
 
 
 @router.get("", operation_id="list_tasks")
-def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[TaskAnswer]:
+def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[TaskResponse]:
     """All tasks on chain, by number."""
     with services.records.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
@@ -38,7 +38,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 
 
 @router.get("/{task}", operation_id="get_task")
-def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskAnswer:
+def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskResponse:
     """One task. Its ``ETag`` is what ``If-Match`` of an edit takes."""
     with services.records.read() as unit:
         view = task_view(unit, task_of_unit(unit, task))
@@ -49,7 +49,7 @@ def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Res
 @router.get("/{task}/approvals", operation_id="list_approvals")
 def list_approvals(
     task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> ListPage[ApprovalAnswer]:
+) -> ListPage[ApprovalResponse]:
     """The approvals of a task that stand on chain, by node."""
     listing = Listing(f"approvals of {task}", (str,))
     with services.records.read() as unit:
@@ -57,7 +57,7 @@ def list_approvals(
         newest = unit[ProjectionRepository].approvals(task)
     digest = state.terms.digest
     views = (
-        ApprovalAnswer.of(
+        ApprovalResponse.of(
             each, name=names.get(each.node), terms_digest=digest, block_number=each.changed_block
         )
         for each in (newest[node] for node in state.approved)
@@ -69,7 +69,7 @@ def list_approvals(
 @router.post("/{task}/approvals", operation_id="approve_task", status_code=HTTPStatus.ACCEPTED)
 def approve_task(
     task: TaskInPath, call: RelayApproval, services: ServicesOfApp, caller: Caller
-) -> IntentAnswer:
+) -> IntentResponse:
     """Relay a node's approval; what it signs is proof enough, whoever hands it in."""
     permissions.require_node(caller, call.message.node)
     return intent_view(services[MessageService].relay_of_task(task, call))
@@ -78,7 +78,7 @@ def approve_task(
 @router.post("/{task}/revocations", operation_id="revoke_task", status_code=HTTPStatus.ACCEPTED)
 def revoke_task(
     task: TaskInPath, call: RelayRevocation, services: ServicesOfApp, caller: Caller
-) -> IntentAnswer:
+) -> IntentResponse:
     """Relay a node's revocation of its approval, from the next round on."""
     permissions.require_node(caller, call.message.node)
     return intent_view(services[MessageService].relay_of_task(task, call))

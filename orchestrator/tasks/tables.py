@@ -9,7 +9,7 @@ from orchestrator.database.base import DigestText, Record
 
 
 class SpecNote(Record):
-    """A spec's purpose, and whom the pages ask; ``offer`` is its ``OfferAnswer`` while it is offered."""
+    """A spec's purpose, and whom the pages ask; ``offer`` is its ``OfferResponse`` while it is offered."""
 
     __tablename__ = "spec_notes"
 

@@ -52,7 +52,7 @@ class OpenRoute(JsonRoute):
         return handle_in_turn
 
 
-class TokenFirst(JsonRoute):
+class AuthenticatedRoute(JsonRoute):
     """A route that looks at the token and its role, by ``permissions``, before the body is read.
 
     A POST that carries an ``Idempotency-Key`` is done once; reads carry an ``ETag``.
@@ -89,7 +89,7 @@ class TokenFirst(JsonRoute):
         return handle_behind_token
 
 
-class StreamedFirst(TokenFirst):
+class StreamedFirst(AuthenticatedRoute):
     """Such a route whose body is read by whoever handles it, piece by piece."""
 
     streams_body = True
@@ -118,7 +118,7 @@ async def _authenticated(request: Request, services: Services) -> Principal:
 async def _caller(
     request: Request, _: Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
 ) -> Principal:
-    """Who asks; only routes that are ``TokenFirst`` know. The bearer is there for the API's description."""
+    """Who asks; only routes that are ``AuthenticatedRoute`` know. The bearer is there for the API's description."""
     found: Principal = request.state.principal
     return found
 

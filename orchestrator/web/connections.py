@@ -25,8 +25,8 @@ from uvicorn.server import ServerState
 from contracts.api.identity import Role
 from orchestrator.web.access.addresses import network_of
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.headers import USUAL_HEADERS
-from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, URL_LIMIT_BYTES
+from orchestrator.web.headers import DEFAULT_HEADERS
+from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MAX_HEADERS, URL_LIMIT_BYTES
 from orchestrator.web.problems import problem_response
 from orchestrator.web.waiting import CONNECTION
 
@@ -34,14 +34,14 @@ HEAD_DEADLINE_S = 10.0
 """From a request's first byte to the end of its head; also how long somebody may say nothing at first."""
 IDLE_S = 15
 """How long a connection is kept after an answer, and how long the end of one may lie there unread."""
-MOST_PIPELINED = 16
-MOST_CONNECTIONS = 8192
-MOST_OF_ONE_STRANGER = 128
-MOST_OF_ONE: dict[Role, int] = {"admin": 2048, "conductor": 2048, "operator": 256, "auditor": 256}
+MAX_PIPELINED = 16
+MAX_CONNECTIONS = 8192
+MAX_OF_ONE_STRANGER = 128
+MAX_OF_ONE: dict[Role, int] = {"admin": 2048, "conductor": 2048, "operator": 256, "auditor": 256}
 _HEAD_LIMIT_BYTES = HEADERS_LIMIT_BYTES + URL_LIMIT_BYTES
 _LOOK_EVERY_S = 1.0
 _BEHIND_A_PROXY = "behind a proxy"
-_TOO_LARGE = f"a request has at most {MOST_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
+_TOO_LARGE = f"a request has at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
 _errors = logging.getLogger("uvicorn.error.connections")
 _errors.setLevel(logging.ERROR)
 
@@ -50,7 +50,7 @@ class Connections:
     """The connections of one process. How many one address has is its proxy's business, if there is one."""
 
     def __init__(
-        self, most: int = MOST_CONNECTIONS, trusted_proxies: Iterable[IPv4Network | IPv6Network] = ()
+        self, most: int = MAX_CONNECTIONS, trusted_proxies: Iterable[IPv4Network | IPv6Network] = ()
     ) -> None:
         self._most = most
         self._proxies = tuple(trusted_proxies)
@@ -81,8 +81,8 @@ class Connections:
         connection.is_of_a_proxy = self._is_proxy(address)
         network = _BEHIND_A_PROXY if connection.is_of_a_proxy else network_of(address)
         # Each takes two places of the proxy, which has twice as many: so it always has some for who comes.
-        most_alike = self._most // 2 if connection.is_of_a_proxy else MOST_OF_ONE_STRANGER
-        if len(self._owned.get(network, ())) >= most_alike:
+        max_alike = self._most // 2 if connection.is_of_a_proxy else MAX_OF_ONE_STRANGER
+        if len(self._owned.get(network, ())) >= max_alike:
             self._end(next(iter(self._owned[network])))
         elif self._count >= self._most:
             self._end(self._first_to_go())
@@ -102,7 +102,7 @@ class Connections:
             return
         self._take(connection)
         owned = self._owned.get(principal.account, ())
-        if len(owned) >= MOST_OF_ONE[principal.role]:
+        if len(owned) >= MAX_OF_ONE[principal.role]:
             self._end(next(iter(owned)))
         self._give(connection, principal.account)
 
@@ -213,14 +213,14 @@ class Connection(HttpToolsProtocol):
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """A header, or a trailer behind the body."""
-        if len(self.headers) > MOST_HEADERS:
+        if len(self.headers) > MAX_HEADERS:
             self._is_too_large = True
             raise ValueError("too many headers")
         super().on_header(name, value)
 
     def on_headers_complete(self) -> None:
         """A request that can be answered."""
-        if len(self.pipeline) >= MOST_PIPELINED:
+        if len(self.pipeline) >= MAX_PIPELINED:
             raise ValueError("too many requests before the first was answered")
         self._due_s, self._unread_bytes = None, 0
         super().on_headers_complete()
@@ -266,7 +266,7 @@ class Connection(HttpToolsProtocol):
         if self.transport.is_closing() or (self.cycle is not None and not self.cycle.response_complete):
             self.transport.abort()
             return
-        answer = problem_response(status, code, detail, {**USUAL_HEADERS, "Connection": "close"})
+        answer = problem_response(status, code, detail, {**DEFAULT_HEADERS, "Connection": "close"})
         lines = [f"HTTP/1.1 {status.value} {status.phrase}".encode()]
         lines += [name + b": " + value for name, value in answer.raw_headers]
         self.transport.write(b"\r\n".join((*lines, b"", bytes(answer.body))))

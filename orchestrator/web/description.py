@@ -1,6 +1,6 @@
 """The API's description (OpenAPI 3.1): what FastAPI finds, and what holds for all operations alike.
 
-Each operation gets a summary, the errors that its shape can bring, the headers that ``TokenFirst`` handles,
+Each operation gets a summary, the errors that its shape can bring, the headers that ``AuthenticatedRoute`` handles,
 and complete examples, put together from the schemas by the names of the fields.
 """
 
@@ -11,7 +11,7 @@ from typing import Any
 from fastapi.openapi.utils import get_openapi
 from starlette.routing import BaseRoute
 
-from contracts.api.events import EventAnswer
+from contracts.api.events import EventResponse
 from orchestrator.web.idempotency.handler import KEY_HEADER, KEY_PATTERN
 from orchestrator.web.problems import PROBLEM_MEDIA_TYPE, Problem, problem_of
 from orchestrator.web.schema_examples import Examples
@@ -75,7 +75,7 @@ def describe(routes: Sequence[BaseRoute]) -> Json:
         schemas.pop(unused, None)
     schemas["Problem"] = Problem.model_json_schema()
     description["components"]["responses"] = {str(status): _problem(status) for status in _PROBLEMS}
-    schemas["EventAnswer"] = EventAnswer.model_json_schema()
+    schemas["EventResponse"] = EventResponse.model_json_schema()
     examples = Examples(schemas)
     for path, operations in description["paths"].items():
         for method, operation in operations.items():

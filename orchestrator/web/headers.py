@@ -10,7 +10,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from orchestrator.common.correlation import LONGEST, begin, new_correlation_id
 
-USUAL_HEADERS = {
+DEFAULT_HEADERS = {
     # For what is no page: nothing may be loaded by it, and nothing may frame it. Pages have their own policy.
     "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'",
     "X-Content-Type-Options": "nosniff",
@@ -31,7 +31,9 @@ class HeadersMiddleware:
 
     def __init__(self, app: ASGIApp, is_https: bool) -> None:
         self._app = app
-        self._headers = USUAL_HEADERS | ({"Strict-Transport-Security": _STRICT_TRANSPORT} if is_https else {})
+        self._headers = DEFAULT_HEADERS | (
+            {"Strict-Transport-Security": _STRICT_TRANSPORT} if is_https else {}
+        )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""

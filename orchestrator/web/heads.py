@@ -7,9 +7,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from orchestrator.web.problems import problem_response
 
 URL_LIMIT_BYTES = 1 << 13
-MOST_PARAMETERS = 64
+MAX_PARAMETERS = 64
 HEADERS_LIMIT_BYTES = 1 << 14
-MOST_HEADERS = 100
+MAX_HEADERS = 100
 
 
 class HeadLimitMiddleware:
@@ -33,8 +33,8 @@ def _refused(scope: Scope) -> tuple[HTTPStatus, str] | None:
     query, headers = scope["query_string"], scope["headers"]
     if len(scope["path"]) + len(query) > URL_LIMIT_BYTES:
         return HTTPStatus.REQUEST_URI_TOO_LONG, f"an address has at most {URL_LIMIT_BYTES} bytes"
-    if query.count(b"&") >= MOST_PARAMETERS:
-        return HTTPStatus.REQUEST_URI_TOO_LONG, f"an address has at most {MOST_PARAMETERS} parameters"
+    if query.count(b"&") >= MAX_PARAMETERS:
+        return HTTPStatus.REQUEST_URI_TOO_LONG, f"an address has at most {MAX_PARAMETERS} parameters"
     size_bytes = 0
     for place, (name, value) in enumerate(headers):
         size_bytes += len(name) + len(value)
@@ -42,7 +42,7 @@ def _refused(scope: Scope) -> tuple[HTTPStatus, str] | None:
             # Python undoes quoting in a time that grows with the square of their number: seconds for one.
             # No cookie of ours has any.
             headers[place] = (name, value.replace(b"\\", b""))
-    if size_bytes > HEADERS_LIMIT_BYTES or len(headers) > MOST_HEADERS:
-        most = f"at most {MOST_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
+    if size_bytes > HEADERS_LIMIT_BYTES or len(headers) > MAX_HEADERS:
+        most = f"at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
         return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request has {most}"
     return None

@@ -12,7 +12,7 @@ BODY_LIMIT_BYTES = 1 << 20
 STRANGERS_BODY_LIMIT_BYTES = 1 << 14
 """For who has no token yet: a signed statement has some hundred bytes."""
 BODY_DEADLINE_S = 20.0
-MOST_VALUES = 10_000
+MAX_VALUES = 10_000
 """In a body's JSON. Each that an operation does not know is an error of its own, which takes its time."""
 
 
@@ -36,8 +36,8 @@ async def read_body(request: Request, limit_bytes: int) -> bytes:
                     raise _too_large(limit_bytes)
     except TimeoutError as error:
         raise TooSlow(f"the body did not come within {BODY_DEADLINE_S:.0f} s") from error
-    if body.count(b",") >= MOST_VALUES:
-        raise TooLarge(f"a body has at most {MOST_VALUES} values")
+    if body.count(b",") >= MAX_VALUES:
+        raise TooLarge(f"a body has at most {MAX_VALUES} values")
     return bytes(body)
 
 

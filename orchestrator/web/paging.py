@@ -14,13 +14,13 @@ from fastapi import Depends, Query
 from pydantic_core import from_json
 
 from contracts.api.base import Item, ListPage
-from orchestrator.common.errors import Unacceptable
+from orchestrator.common.errors import UnprocessableError
 from orchestrator.common.pages import Key, Page
 
-MOST_ITEMS = 200
-_USUAL_ITEMS = 50
-_MOST_CURSOR_CHARACTERS = 400
-_MOST_KEY_CHARACTERS = 100
+MAX_ITEMS = 200
+_DEFAULT_ITEMS = 50
+_MAX_CURSOR_CHARACTERS = 400
+_MAX_KEY_CHARACTERS = 100
 
 
 @dataclass(frozen=True)
@@ -42,14 +42,14 @@ class Listing:
         return base64.urlsafe_b64encode(text.encode()).rstrip(b"=").decode()
 
     def key(self, cursor: str) -> Key:
-        """The key in a cursor. Raises Unacceptable."""
+        """The key in a cursor. Raises UnprocessableError."""
         found = _decoded(cursor)
         if isinstance(found, list) and found[:1] == [self.name]:
             key = tuple(found[1:])
             # Only one text stands for a key, so that an altered cursor is noticed.
             if self._fits(key) and self.cursor(key) == cursor:
                 return key
-        raise Unacceptable(
+        raise UnprocessableError(
             "the cursor is not one that this list has given; begin without a cursor", code="invalid_cursor"
         )
 
@@ -67,7 +67,7 @@ class Paging:
     cursor: str | None
 
     def after(self, listing: Listing) -> Key | None:
-        """The key that the page begins after; None for the first page. Raises Unacceptable."""
+        """The key that the page begins after; None for the first page. Raises UnprocessableError."""
         return None if self.cursor is None else listing.key(self.cursor)
 
     def number(self, listing: Listing, beginning: int = 0) -> int:
@@ -77,11 +77,11 @@ class Paging:
 
 def _paging(
     limit: Annotated[
-        int, Query(ge=1, le=MOST_ITEMS, description="how many items at most", examples=[_USUAL_ITEMS])
-    ] = _USUAL_ITEMS,
+        int, Query(ge=1, le=MAX_ITEMS, description="how many items at most", examples=[_DEFAULT_ITEMS])
+    ] = _DEFAULT_ITEMS,
     cursor: Annotated[
         str | None,
-        Query(max_length=_MOST_CURSOR_CHARACTERS, description="`next_cursor` of the page before this one"),
+        Query(max_length=_MAX_CURSOR_CHARACTERS, description="`next_cursor` of the page before this one"),
     ] = None,
 ) -> Paging:
     return Paging(limit, cursor)
@@ -99,5 +99,5 @@ def _decoded(cursor: str) -> Any:
 
 def _is_harmless(part: int | str) -> bool:
     if isinstance(part, str):
-        return len(part) <= _MOST_KEY_CHARACTERS and part.isprintable()
+        return len(part) <= _MAX_KEY_CHARACTERS and part.isprintable()
     return 0 <= part < 1 << 63

@@ -7,11 +7,11 @@ from typing import Annotated
 
 from fastapi import Depends, Header, Request, Response
 
-from orchestrator.common.errors import Unacceptable
+from orchestrator.common.errors import UnprocessableError
 
 _TAG = re.compile(r'(W/)?"([\x21\x23-\x7e]{0,100})"')
 _TAG_CHARACTERS = 32
-_MOST_HEADER_CHARACTERS = 2_000
+_MAX_HEADER_CHARACTERS = 2_000
 
 
 def entity_tag(version: str) -> str:
@@ -23,7 +23,7 @@ def conditional(request: Request, response: Response) -> Response:
     """The answer to a read, with an ``ETag``; 304 without a body where the caller has it already.
 
     Raises:
-        Unacceptable: ``If-None-Match`` cannot be read.
+        UnprocessableError: ``If-None-Match`` cannot be read.
     """
     if request.method != "GET" or response.status_code != HTTPStatus.OK:
         return response
@@ -38,7 +38,7 @@ def conditional(request: Request, response: Response) -> Response:
 
 
 def is_known(request: Request, tag: str) -> bool:
-    """Whether ``If-None-Match`` names the tag. Raises Unacceptable."""
+    """Whether ``If-None-Match`` names the tag. Raises UnprocessableError."""
     given = request.headers.get("If-None-Match")
     if given is None:
         return False
@@ -51,7 +51,7 @@ def _expected(
         str | None,
         Header(
             alias="If-Match",
-            max_length=_MOST_HEADER_CHARACTERS,
+            max_length=_MAX_HEADER_CHARACTERS,
             description="`ETag` of what you read; 412 when it was changed since",
         ),
     ] = None,
@@ -69,10 +69,10 @@ def _tags(header: str, value: str) -> list[tuple[bool, str]] | None:
     """The tags as (weak, version); None for ``*``, which stands for any."""
     if value.strip() == "*":
         return None
-    found = [_TAG.fullmatch(part.strip()) for part in value[:_MOST_HEADER_CHARACTERS].split(",")]
+    found = [_TAG.fullmatch(part.strip()) for part in value[:_MAX_HEADER_CHARACTERS].split(",")]
     tags = [(match[1] is not None, match[2]) for match in found if match is not None]
     if len(tags) < len(found):
-        raise Unacceptable(
+        raise UnprocessableError(
             f'{header} holds entity tags, "…", separated by commas, or *', code="invalid_entity_tag"
         )
     return tags

@@ -12,12 +12,12 @@ from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 from starlette.routing import Match, Route
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.sanitize import shown
 from orchestrator.common.correlation import correlation_id
 from orchestrator.common.errors import OrchestratorError, TooManyRequests
 from orchestrator.web.access.attempts import note_refusal
-from orchestrator.web.headers import USUAL_HEADERS
+from orchestrator.web.headers import DEFAULT_HEADERS
 
 PROBLEM_MEDIA_TYPE = "application/problem+json"
 
@@ -61,7 +61,7 @@ def problem_response(
 
 def install(app: FastAPI) -> None:
     """Answer every error of the app with a problem document."""
-    for kind in (OrchestratorError, ContractViolation, RequestValidationError, HTTPException):
+    for kind in (OrchestratorError, ProtocolError, RequestValidationError, HTTPException):
         app.add_exception_handler(kind, _on_known_error)
     app.add_exception_handler(ClientDisconnect, _on_disconnect)
     app.add_exception_handler(Exception, _on_any_error)
@@ -73,7 +73,7 @@ def as_problem(error: Exception) -> JSONResponse | None:
         case OrchestratorError() if error.status is not HTTPStatus.INTERNAL_SERVER_ERROR:
             retry = {"Retry-After": str(error.retry_after_s)} if isinstance(error, TooManyRequests) else None
             return problem_response(error.status, error.code, str(error), retry)
-        case ContractViolation():
+        case ProtocolError():
             return problem_response(HTTPStatus.UNPROCESSABLE_ENTITY, error.code, str(error))
         case RequestValidationError():
             return _of_validation_error(error)
@@ -120,5 +120,5 @@ def _on_any_error(_: Request, error: Exception) -> JSONResponse:
         "internal",
         "the hub met an unexpected error; its log has the details under the correlation id",
         # Sent from outside the middleware that adds them to everything else.
-        USUAL_HEADERS,
+        DEFAULT_HEADERS,
     )

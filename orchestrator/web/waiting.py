@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeVar
 from starlette.requests import ClientDisconnect
 from starlette.types import Scope
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from orchestrator.common.errors import OrchestratorError
 
 logger = logging.getLogger(__name__)
@@ -96,7 +96,7 @@ async def in_turn(
 def _log_error(task: Task[Any]) -> None:
     """Tell the log what went wrong when nobody waited any more; a refusal is nothing wrong."""
     error = None if task.cancelled() else task.exception()
-    if error is not None and not isinstance(error, (OrchestratorError, ContractViolation, ClientDisconnect)):
+    if error is not None and not isinstance(error, (OrchestratorError, ProtocolError, ClientDisconnect)):
         logger.error("unexpected error, after the request's deadline", exc_info=error)
 
 

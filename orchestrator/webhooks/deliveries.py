@@ -25,14 +25,14 @@ from orchestrator.database.lease.service import LeaseLost
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
 from orchestrator.webhooks.ports import WebhookFailed, WebhookReceivers
-from orchestrator.webhooks.service import MOST_SUBSCRIPTIONS, WebhookKey
+from orchestrator.webhooks.service import MAX_SUBSCRIPTIONS, WebhookKey
 from orchestrator.webhooks.tables import LONGEST_ERROR, TRIED, Delivery, Subscription
 
-MOST_ATTEMPTS = 10
+MAX_ATTEMPTS = 10
 _FIRST_PAUSE_S = 5
 _LONGEST_PAUSE_S = 6 * 3600
 _EVENTS_AT_ONCE = 200
-_MOST_OF_ONE = 4
+_MAX_OF_ONE = 4
 """Deliveries of a subscription at a time; none waits for the receiver of another subscription."""
 DELIVERIES_KEPT_S = 30 * 24 * 3600
 CLAIM_S = 120
@@ -56,7 +56,7 @@ class WebhookDeliveries:
     key: WebhookKey
     clock: Clock
     _threads: ThreadPoolExecutor = field(
-        default_factory=lambda: ThreadPoolExecutor(_MOST_OF_ONE * MOST_SUBSCRIPTIONS, "webhook")
+        default_factory=lambda: ThreadPoolExecutor(_MAX_OF_ONE * MAX_SUBSCRIPTIONS, "webhook")
     )
     _busy: dict[Future[None], int] = field(default_factory=dict)
     """The subscription of each delivery that is under way."""
@@ -142,7 +142,7 @@ class WebhookDeliveries:
             tried.error = None if error is None else error[:LONGEST_ERROR]
             if error is None:
                 tried.status = DeliveryStatus.DELIVERED
-            elif tried.attempts >= MOST_ATTEMPTS:
+            elif tried.attempts >= MAX_ATTEMPTS:
                 tried.status = DeliveryStatus.DEAD
                 logger.warning("webhook %d: %s is dead: %s", subscription.id, tried.message_id, error)
             else:
@@ -174,7 +174,7 @@ class WebhookDeliveries:
 
 def _next_due(unit: Unit, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:
     """The pending delivery whose time came first, of a subscription that has a place for it."""
-    full = [subscription for subscription, count in under_way.items() if count >= _MOST_OF_ONE]
+    full = [subscription for subscription, count in under_way.items() if count >= _MAX_OF_ONE]
     pending = select(Delivery).filter_by(status=DeliveryStatus.PENDING)
     due = pending.where(Delivery.next_unix_s <= now_unix_s, Delivery.subscription.not_in(full))
     return unit.scalar(due.order_by(Delivery.next_unix_s, Delivery.id).limit(1))

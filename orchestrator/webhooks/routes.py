@@ -7,15 +7,15 @@ from fastapi import APIRouter, Depends, Path
 from pydantic import ConfigDict, Field
 
 from contracts.api.base import ListPage
-from contracts.api.events import DeliveryAnswer, WebhookAnswer, WebhookMade
-from orchestrator.web.authorization import Caller, TokenFirst
+from contracts.api.events import DeliveryResponse, WebhookMade, WebhookResponse
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 from orchestrator.webhooks.service import WebhookService
 
-router = APIRouter(prefix="/v1/webhooks", tags=["webhooks"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/webhooks", tags=["webhooks"], route_class=AuthenticatedRoute)
 
 WebhookInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the webhook's number")]
 DeliveryInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the delivery's number")]
@@ -42,10 +42,10 @@ def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Cal
 
 
 @router.get("")
-def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[WebhookAnswer]:
+def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[WebhookResponse]:
     """All webhooks, by number."""
     page = services[WebhookService].list(paging.after(_WEBHOOKS), paging.limit)
-    return _WEBHOOKS.answer(page.shown_as(WebhookAnswer.model_validate))
+    return _WEBHOOKS.answer(page.shown_as(WebhookResponse.model_validate))
 
 
 @router.delete("/{webhook}", status_code=HTTPStatus.NO_CONTENT)
@@ -63,16 +63,16 @@ def try_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> N
 @router.get("/{webhook}/deliveries")
 def list_deliveries(
     webhook: WebhookInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> ListPage[DeliveryAnswer]:
+) -> ListPage[DeliveryResponse]:
     """A webhook's deliveries, newest first."""
     listing = Listing(f"deliveries of {webhook}", (int,))
     page = services[WebhookService].deliveries(webhook, paging.after(listing), paging.limit)
-    return listing.answer(page.shown_as(DeliveryAnswer.model_validate))
+    return listing.answer(page.shown_as(DeliveryResponse.model_validate))
 
 
 @router.post("/{webhook}/deliveries/{delivery}/replay", status_code=HTTPStatus.ACCEPTED)
 def replay_delivery(
     webhook: WebhookInPath, delivery: DeliveryInPath, services: ServicesOfApp, _: Caller
-) -> DeliveryAnswer:
+) -> DeliveryResponse:
     """Deliver once more, under the same message id."""
-    return DeliveryAnswer.model_validate(services[WebhookService].replay(webhook, delivery))
+    return DeliveryResponse.model_validate(services[WebhookService].replay(webhook, delivery))

@@ -16,7 +16,7 @@ from sqlalchemy import func, select
 
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound, Unacceptable, Unavailable
+from orchestrator.common.errors import NotFound, Unavailable, UnprocessableError
 from orchestrator.common.pages import NEWEST, Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
@@ -27,7 +27,7 @@ from orchestrator.webhooks.ports import WebhookReceivers
 from orchestrator.webhooks.tables import TRIED, Delivery, Subscription
 
 _SALT_BYTES = 16
-MOST_SUBSCRIPTIONS = 50
+MAX_SUBSCRIPTIONS = 50
 _PATTERN = re.compile(r"[a-z_]{1,40}(?:\.(?:[a-z_]{1,40}|\*))?")
 
 
@@ -60,18 +60,20 @@ class WebhookService:
         Raises:
             Unavailable: this hub has no key for webhooks.
             WebhookRefused: the address is not a public one over HTTPS.
-            Unacceptable: a kind is none, or there are too many webhooks.
+            UnprocessableError: a kind is none, or there are too many webhooks.
         """
         if self.key is None:
             raise Unavailable("webhooks are off: the hub's webhook_key_file is not set")
         for kind in kinds:
             if not is_kind_pattern(kind):
-                raise Unacceptable(f"{kind[:80]!r} is no kind of events, such as round.final or round.*")
+                raise UnprocessableError(
+                    f"{kind[:80]!r} is no kind of events, such as round.final or round.*"
+                )
         self.receivers.check(url)
         salt = secrets.token_bytes(_SALT_BYTES)
         with self.records.write() as unit:
-            if unit.count(Subscription) >= MOST_SUBSCRIPTIONS:
-                raise Unacceptable(f"there are {MOST_SUBSCRIPTIONS} webhooks already; remove one first")
+            if unit.count(Subscription) >= MAX_SUBSCRIPTIONS:
+                raise UnprocessableError(f"there are {MAX_SUBSCRIPTIONS} webhooks already; remove one first")
             made = Subscription(
                 url, [*kinds], salt, unit[StreamRepository].last_id(), self.clock.now_unix_s()
             )

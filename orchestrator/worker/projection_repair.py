@@ -14,7 +14,7 @@ from orchestrator.database import Records
 from orchestrator.database.lease.service import LeasedRecords, WorkerLease
 from orchestrator.worker.indexer import Indexer
 
-_MOST_LOOKS = 20
+_MAX_LOOKS = 20
 
 
 class Replica(Indexer):
@@ -51,7 +51,7 @@ class ProjectionRepair:
             ChainError: the chain does not answer, or moved while it was read.
             Conflict: it never stood still for long enough.
         """
-        for _ in range(_MOST_LOOKS):
+        for _ in range(_MAX_LOOKS):
             last = _last_block(self.records)
             until = self.replica.reader.head() if last is None else self.replica.block_at(last.number)
             if last is not None and (until is None or until.hash != last.hash):

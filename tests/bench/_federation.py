@@ -60,14 +60,14 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
     ]
 
 
-def _spec(steps: int, batch_records: int, rounds: int) -> TaskSpec:
+def _spec(steps: int, batch_size: int, rounds: int) -> TaskSpec:
     return task_spec(
         adapter={"method": "lora", "rank": 16, "alpha": 32, "blocks": list(range(20, 30))},
         data={"kind": "chat", "max_tokens": MAX_TOKENS, "too_long": "cut"},
         training={
             "steps": steps,
-            "batch_records": batch_records,
-            "micro_batch_records": BATCH_RECORDS,
+            "batch_size": batch_size,
+            "micro_batch_size": BATCH_RECORDS,
             "learning_rate": 1e-3,
             "schedule": {"warmup_steps": 2, "shape": "cosine", "rounds": rounds},
             "seed": 1,

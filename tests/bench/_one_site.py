@@ -34,13 +34,13 @@ STEPS, BATCH_RECORDS = 4, 8
 TURNS = 2
 THREADS = 2
 RECORDS = 256
-TRAINING = {"steps": STEPS, "batch_records": BATCH_RECORDS, "learning_rate": 2e-4, "seed": 1}
+TRAINING = {"steps": STEPS, "batch_size": BATCH_RECORDS, "learning_rate": 2e-4, "seed": 1}
 SPEC = task_spec(
     adapter={"method": "lora", "rank": 16, "alpha": 32},
     data={"kind": "chat", "max_tokens": 512},
     training=TRAINING,
 )
-SAVING_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_records": 1, "checkpointing": True})
+SAVING_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "checkpointing": True})
 """The same steps in little memory."""
 
 

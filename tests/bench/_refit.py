@@ -4,7 +4,7 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
-from tests.bench._timing import least_times
+from tests.bench._timing import min_times
 
 REPETITIONS = 10
 
@@ -13,7 +13,7 @@ def rows() -> list[Row]:
     """``training.refit_vs_mean``."""
     contributions = [Contribution(f"0x{n + 1:040x}", f"digest {n}", adapter(n)) for n in range(ADAPTERS)]
     parent = adapter(ADAPTERS)
-    times = least_times(
+    times = min_times(
         {
             "refit": lambda: aggregate(Mean(rule="mean", space="updates"), contributions, parent=parent),
             "mean": lambda: aggregate(Mean(rule="mean"), contributions, parent=parent),

@@ -17,7 +17,7 @@ class Least:
         return f"{self.wall_s:.3f} s (processor {self.processor_s:.3f} s)"
 
 
-def least_times(works: Mapping[str, Callable[[], object]], repetitions: int) -> dict[str, Least]:
+def min_times(works: Mapping[str, Callable[[], object]], repetitions: int) -> dict[str, Least]:
     """The least times of each work over interleaved repetitions, after one that is not counted.
 
     Wall time is what targets are about; on a machine with other work on it, processor time tells whether

@@ -19,7 +19,7 @@ from contracts.aggregation import spec as rules
 from contracts.aggregation.spec import AggregationRule
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
-from tests.bench._timing import Least, least_times
+from tests.bench._timing import Least, min_times
 
 FAST_REPETITIONS = 15
 SLOW_REPETITIONS = 2
@@ -48,7 +48,7 @@ def run() -> list[Row]:
     arrays = [{name: Array(tensor) for name, tensor in each.tensors.items()} for each in contributions]
     copies = [{name: tensor.copy() for name, tensor in each.tensors.items()} for each in contributions]
     mean, _, median, trimmed, _, krum, _, _ = (ours(rule, contributions) for rule in ALL_RULES)
-    fast = least_times(
+    fast = min_times(
         {
             "mean": mean,
             "copy": lambda: [tensor.copy() for each in contributions for tensor in each.tensors.values()],
@@ -57,7 +57,7 @@ def run() -> list[Row]:
         },
         FAST_REPETITIONS,
     )
-    slow = least_times(
+    slow = min_times(
         {
             "median": median,
             "FedMedian": lambda: theirs(FedMedian(), arrays),

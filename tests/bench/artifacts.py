@@ -22,8 +22,8 @@ SIZE_BYTES = 4 * 10**9
 PIECE_BYTES = 1 << 20
 MEGABYTE = 1_000_000
 TIMEOUT_S = 600.0
-MOST_GROWTH_MB = 64.0
-LEAST_RATIO = 0.5
+MAX_GROWTH_MB = 64.0
+MIN_RATIO = 0.5
 
 
 def run() -> list[Row]:
@@ -50,8 +50,8 @@ def measure(size_bytes: int) -> list[Row]:
     )
     ratio = by_hand_s / max(up_s, down_s)
     return [
-        Row.at_most("artifacts.growth_mb", growth_mb, "MB", MOST_GROWTH_MB, "peak resident above idle"),
-        Row.at_least("artifacts.vs_cp_and_hash", ratio, "ratio", LEAST_RATIO, how),
+        Row.at_most("artifacts.growth_mb", growth_mb, "MB", MAX_GROWTH_MB, "peak resident above idle"),
+        Row.at_least("artifacts.vs_cp_and_hash", ratio, "ratio", MIN_RATIO, how),
     ]
 
 

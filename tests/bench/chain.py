@@ -54,7 +54,7 @@ CLIENTS = 64
 UPLOADS = 8
 """Fewer at a time than the hub takes."""
 PHASE_S = 3_600
-LEAST_PER_S = 60.0
+MIN_PER_S = 60.0
 DEADLINE_S = 1_800.0
 POLL_S = 0.02
 BLOCK_S = 0.25
@@ -196,7 +196,7 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
     )
     found = f"{lost} lost, {doubled} doubled of {len(consortium.said)}, counted in the chain's events"
     return [
-        Row.at_least("chain.actions_per_s", rate, "1/s", LEAST_PER_S, how),
+        Row.at_least("chain.actions_per_s", rate, "1/s", MIN_PER_S, how),
         Row.at_most("chain.lost_or_doubled", lost + doubled, "", 0, found),
     ]
 

@@ -16,14 +16,14 @@ from numpy.typing import NDArray
 
 from contracts.protocol import settlement
 from contracts.protocol.phase import Phase
-from contracts.protocol.terms import USUAL_TERMS
+from contracts.protocol.terms import DEFAULT_TERMS
 from tests.bench._rows import Row
 from tests.support.protocol_examples import address
 from tier_global.rounds.scoring import improvement_micronats
 
 NODES = tuple(address(number) for number in range(1, 5))
 DEVIATOR, RIVAL = NODES[:2]
-TOLERANCE_MICRONATS = cast("int", USUAL_TERMS["tolerance_micronats"])
+TOLERANCE_MICRONATS = cast("int", DEFAULT_TERMS["tolerance_micronats"])
 MAX_PAY_RATIO = 1.5
 SEEDS = range(30)
 ROUNDS = 3

@@ -32,10 +32,10 @@ from tests.support.local_world import run as run_command
 from tier_local.runners.participant import running_process
 from tier_local.training import model_cache
 
-MOST_OVERHEAD_S = 15.0
-MOST_MODEL_LOAD_S = 2.0
-MOST_ADAPTERS = 3.0
-MOST_OVER_DEADLINE_S = 5.0
+MAX_OVERHEAD_S = 15.0
+MAX_MODEL_LOAD_S = 2.0
+MAX_ADAPTERS = 3.0
+MAX_OVER_DEADLINE_S = 5.0
 
 ROUNDS = 3
 MEMORY_SITES = 16
@@ -74,20 +74,18 @@ def _overhead(folder: Path) -> list[Row]:
     said = ", ".join(f"{each.wall_s:.1f}" for each in rounds)
     how = (
         f"least of {ROUNDS} rounds of the demo's task (SmolLM2-135M, {training.steps} steps of "
-        f"{training.batch_records} records) at two deployed sites of one thread each, {least.wall_s:.1f} s, "
+        f"{training.batch_size} records) at two deployed sites of one thread each, {least.wall_s:.1f} s, "
         f"less the lesser of both sites' steps in one process with two threads, {steps_s:.1f} s (least of "
         f"{ROUNDS}), and of the steps of that round's slowest "
         f"site, {least.steps_s:.1f} s; all rounds {said} s; of the least, in s: {parts}"
     )
     return [
-        Row.at_most(
-            "inner.overhead_s", least.wall_s - min(steps_s, least.steps_s), "s", MOST_OVERHEAD_S, how
-        ),
+        Row.at_most("inner.overhead_s", least.wall_s - min(steps_s, least.steps_s), "s", MAX_OVERHEAD_S, how),
         Row.at_most(
             "inner.model_load_s",
             model_s,
             "s",
-            MOST_MODEL_LOAD_S,
+            MAX_MODEL_LOAD_S,
             f"SmolLM2-135M from the cache, with tokenizer and adapter, ready to train, least of {ROUNDS} new "
             f"processes; the imports before it {min(each.imports_s for each in bare):.1f} s",
         ),
@@ -166,7 +164,7 @@ def _frozen_site(folder: Path) -> list[Row]:
     over_s: dict[str, float] = {}
     with _running(world, sites) as federation:
         network = federation.network_file(
-            "patient.json", least_sites=FROZEN_OF - 1, answer_seconds=ANSWER_SECONDS
+            "patient.json", min_sites=FROZEN_OF - 1, answer_seconds=ANSWER_SECONDS
         )
 
         def measure(what: str, site: str, act: Callable[[], object] | None) -> None:
@@ -197,7 +195,7 @@ def _frozen_site(folder: Path) -> list[Row]:
         "site is back, a round has all"
     )
     return [
-        Row.at_most("inner.frozen_site_over_deadline_s", max(over_s.values()), "s", MOST_OVER_DEADLINE_S, how)
+        Row.at_most("inner.frozen_site_over_deadline_s", max(over_s.values()), "s", MAX_OVER_DEADLINE_S, how)
     ]
 
 
@@ -235,7 +233,7 @@ def _server_memory(folder: Path) -> list[Row]:
         f"{MEMORY_SITES} deployed sites over TLS answer at the same moment with prepared adapters, without a "
         "model; these go the real way through NVFlare, controller and disk"
     )
-    return [Row.at_most("inner.server_memory_adapters", adapters, "", MOST_ADAPTERS, how)]
+    return [Row.at_most("inner.server_memory_adapters", adapters, "", MAX_ADAPTERS, how)]
 
 
 def _set_adapter(world: LocalWorld, adapter: dict[str, FloatArray]) -> None:

@@ -30,7 +30,7 @@ from tests.support.databases import statements
 NETWORKS, ROUNDS, AUDIT_ROWS = 40, 200, 100_000
 PROPOSERS, VOTERS = 4, 8
 REQUESTS = 9
-MOST_STATEMENTS, MOST_MS = 15, 100
+MAX_STATEMENTS, MAX_MS = 15, 100
 AT_SCALE = (
     Shown("newest model", f"/models/{digest(f'aggregate {ROUNDS}')}"),
     Shown("newest round", f"/tasks/1/rounds/{ROUNDS}"),
@@ -64,10 +64,10 @@ def run() -> list[Row]:
             "pages.statements",
             counts[dearest],
             "",
-            MOST_STATEMENTS,
+            MAX_STATEMENTS,
             f"most of {len(counts)} pages: {dearest}",
         ),
-        Row.at_most("pages.server_ms", max(times_ms.values()), "ms", MOST_MS, f"the slowest: {slowest}"),
+        Row.at_most("pages.server_ms", max(times_ms.values()), "ms", MAX_MS, f"the slowest: {slowest}"),
     ]
 
 

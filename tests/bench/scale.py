@@ -42,7 +42,7 @@ from tests.support.task_specs import task_spec
 from tier_global.flower.bundle import installed_bundle
 
 PROPOSERS, VOTERS = 4, 8
-MOST_MEMORY_MB = 300
+MAX_MEMORY_MB = 300
 DEADLINE_S = 1_800.0
 RANK, BLOCKS = 32, 32
 WIDTHS = {
@@ -112,14 +112,14 @@ def run() -> list[Row]:
             "scale.hub_memory_mb",
             sum(above_mb.values()),
             "MB",
-            MOST_MEMORY_MB,
+            MAX_MEMORY_MB,
             "peaks above idle, added: " + ", ".join(f"{name} {mb:.0f}" for name, mb in above_mb.items()),
         ),
         Row.at_most(
             "scale.superlink_memory_mb",
             link_bytes / _MB,
             "MB",
-            MOST_MEMORY_MB,
+            MAX_MEMORY_MB,
             f"its peak; idle {idle_link_bytes / _MB:.0f}; through it {_traffic(*to_link.values())}",
         ),
         Row.at_most(

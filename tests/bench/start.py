@@ -16,7 +16,7 @@ from tests.bench._rows import Row
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
 STARTS = 5
-MOST_S = 2.0
+MAX_S = 2.0
 WITHOUT = "import sys; sys.modules.update(torch=None, flwr=None); "
 SERVE = WITHOUT + "sys.argv = ['collegium', 'serve']; from orchestrator.cli.main import main; main()"
 IMPORT = WITHOUT + "import orchestrator.app"
@@ -37,7 +37,7 @@ def run() -> list[Row]:
         f"least of {STARTS} starts to /readyz without torch and flwr; "
         f"the import alone {import_s:.2f} s (processor {processor_s:.2f} s)"
     )
-    return [Row.at_most("start.ready_s", ready_s, "s", MOST_S, how)]
+    return [Row.at_most("start.ready_s", ready_s, "s", MAX_S, how)]
 
 
 def _start(folder: Path) -> float:

@@ -19,7 +19,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import next_parent, read_parent
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
-from tests.bench._timing import least_times
+from tests.bench._timing import min_times
 from tests.support.task_specs import task_spec
 
 REPETITIONS = 5
@@ -64,7 +64,7 @@ def _measure(folder: Path) -> Row:
             with _path(folder, digest).open("rb") as file:
                 assert "0x" + hashlib.file_digest(file, "sha256").hexdigest() == digest
 
-    times = least_times({"verify": verify, "hash": hash_once}, REPETITIONS)
+    times = min_times({"verify": verify, "hash": hash_once}, REPETITIONS)
     how = (
         f"checks of {ADAPTERS} proposals and their aggregate {times['verify']}, "
         f"hashing the proposals once {times['hash']}; wall times, least of {REPETITIONS} interleaved"

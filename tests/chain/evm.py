@@ -20,7 +20,7 @@ MINTED = 10**27 // 2
 HELPER = "0x" + "73" * 20
 YES_WALLET = "0x" + "74" * 20
 """A contract that takes any signature for its own (ERC-1271)."""
-LEAST_PHASE_S = 60
+MIN_PHASE_S = 60
 _DEPLOYER = "0x" + "70" * 20
 # Returns the four bytes of isValidSignature, left-aligned in a word.
 _YES_CODE = bytes.fromhex("7f1626ba7e" + "00" * 28 + "60005260206000f3")
@@ -45,7 +45,7 @@ class EvmChain:
         registry = self._deploy("Registry", council, HELPER)
         # RLP of the deployer and a nonce from 1 to 127.
         future_rounds = keccak(hexstr=f"d694{_DEPLOYER[2:]}{self._deployed + 1:02x}")[12:]
-        tasks = self._deploy("Tasks", registry, future_rounds, LEAST_PHASE_S)
+        tasks = self._deploy("Tasks", registry, future_rounds, MIN_PHASE_S)
         rounds = self._deploy("Rounds", registry, tasks, randomness, Settlement=settlement)
         self.deployment = Deployment(
             chain_id=1,

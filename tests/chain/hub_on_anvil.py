@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 from fastapi.testclient import TestClient
 
-from contracts.api.council import OrderAnswer
+from contracts.api.council import OrderResponse
 from contracts.protocol.governance_actions import OrderFile
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
@@ -63,9 +63,9 @@ class Hub:
         answer = self.ask("POST", "/v1/orders", file.model_dump(mode="json"), role)
         return str(answer.json()["status" if answer.is_success else "code"])
 
-    def order(self, file: OrderFile) -> OrderAnswer:
+    def order(self, file: OrderFile) -> OrderResponse:
         """An order as the hub has it."""
-        return OrderAnswer.model_validate(self.ask("GET", f"/v1/orders/{file.order.digest}").json())
+        return OrderResponse.model_validate(self.ask("GET", f"/v1/orders/{file.order.digest}").json())
 
     def turn(self) -> None:
         """Some seconds pass, a block is made, and the worker works."""
@@ -73,7 +73,7 @@ class Hub:
         self.world.anvil.mine()
         self.worker.run_once()
 
-    def until(self, file: OrderFile, status: str) -> OrderAnswer:
+    def until(self, file: OrderFile, status: str) -> OrderResponse:
         """Work until an order has a status."""
 
         def has_it() -> bool:

@@ -32,8 +32,8 @@ class AnswerWithError(Exception):
 class Habits:
     """What a provider always does."""
 
-    most_log_blocks: float = math.inf
-    most_in_a_batch: float = math.inf
+    max_log_blocks: float = math.inf
+    max_in_a_batch: float = math.inf
     refuses_batches_by: Literal["one error", "the first", "each", "status"] = "one error"
     lacks: tuple[str, ...] = ()
     """Methods."""
@@ -53,8 +53,8 @@ class Habits:
 
 
 AWKWARD = Habits(
-    most_log_blocks=10,
-    most_in_a_batch=3,
+    max_log_blocks=10,
+    max_in_a_batch=3,
     lacks=("eth_maxPriorityFeePerGas",),
     knows_pending=False,
     block_hash_filter="refused",
@@ -124,7 +124,7 @@ class Provider:
         self.exchanges += 1
         if habits.wants_key and KEY not in path:
             return _Reply(self._error({}, -32000, f"invalid project id in {path}"), 401)
-        if is_batch and len(requests) > habits.most_in_a_batch:
+        if is_batch and len(requests) > habits.max_in_a_batch:
             return self._refusal_of_batch(requests)
         if self._is_over_quota(len(requests)):
             return _Reply(self._error({}, -32005, "request count exceeded"), 429, habits.retry_after)
@@ -214,8 +214,8 @@ class Provider:
         if habits.logs_need_an_address and "address" not in wanted:
             raise AnswerWithError("Please specify an address in your request")
         if "blockHash" not in wanted:
-            if int(wanted["toBlock"], 16) - int(wanted["fromBlock"], 16) >= habits.most_log_blocks:
-                raise AnswerWithError(f"the range exceeds the limit of {habits.most_log_blocks}")
+            if int(wanted["toBlock"], 16) - int(wanted["fromBlock"], 16) >= habits.max_log_blocks:
+                raise AnswerWithError(f"the range exceeds the limit of {habits.max_log_blocks}")
         elif habits.block_hash_filter == "refused":
             raise AnswerWithError("invalid filter")
         elif habits.block_hash_filter == "ignored":

@@ -17,7 +17,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, ProposalTally, Result, Standing, ascending
 from contracts.protocol.signatures import recover_signer
 from contracts.protocol.terms import IDLE_S, InvalidTerms, Terms
-from tests.chain.evm import FUNDERS, HELPER, LEAST_PHASE_S, MINTED, YES_WALLET, EvmChain, Refused
+from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, MINTED, YES_WALLET, EvmChain, Refused
 
 RoundMessage = messages.Proposal | messages.Opening | messages.Commit | messages.Reveal | messages.Attestation
 GroupMessage = messages.GroupConsent | messages.PayeeChange | messages.OwnerChange
@@ -309,7 +309,7 @@ class Reference:
 
     def create_task(self, terms: Terms) -> None:
         try:
-            Terms.parse(dict(terms)).require_creatable(least_phase_s=LEAST_PHASE_S, now_unix_s=self.now)
+            Terms.parse(dict(terms)).require_creatable(min_phase_s=MIN_PHASE_S, now_unix_s=self.now)
         except InvalidTerms as error:
             raise Refused("InvalidTerms") from error
         number = len(self.tasks) + 1

@@ -11,7 +11,7 @@ from eth_account import Account
 from typer.testing import CliRunner, Result
 
 from collegium.client.api import Client
-from contracts.api.council import OrderAnswer
+from contracts.api.council import OrderResponse
 from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
 from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S, Terms
@@ -123,9 +123,7 @@ def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> N
 def test_a_wrong_draft_says_what_there_is(world: World) -> None:
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json())
     done("council draft create_task terms=terms --out order")
-    Path("deployment.json").write_bytes(
-        world.deployment.model_copy(update={"least_phase_s": 2_000}).to_json()
-    )
+    Path("deployment.json").write_bytes(world.deployment.model_copy(update={"min_phase_s": 2_000}).to_json())
     for given, words in (
         ("create_task terms=terms", "at least 2000 seconds"),
         ("stop task=1", "pause, unpause"),
@@ -161,7 +159,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         assert ": active, 0 of 7 rounds" in typed("task list").stderr
         assert done("models list")["items"] == []
         fails("task unpause --task 1 --token-file admin", 3, "not paused")
-        cancel = OrderAnswer.model_validate(done("task cancel --task 1 --token-file admin"))
+        cancel = OrderResponse.model_validate(done("task cancel --task 1 --token-file admin"))
         assert cancel.file.order.action == Cancel(task=1)
         done(f"council discard {cancel.order} --token-file admin")
         assert len(done("council list")["items"]) == 1
@@ -212,7 +210,7 @@ def test_the_document_can_be_pasted(world: World) -> None:
     page = (REPOSITORY / "docs" / "council.md").read_text()
     digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "genesis_digest"})
     terms = Terms.parse(json.loads(page.split("```json")[1].split("```")[0]) | digests)
-    terms.require_creatable(least_phase_s=600, now_unix_s=0)
+    terms.require_creatable(min_phase_s=600, now_unix_s=0)
     task = world.create_task()
     for name, there in (("a", "member.key"), ("b", "other-member.key"), ("payer", "payer.key")):
         Path(name).rename(there)

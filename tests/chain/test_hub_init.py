@@ -50,7 +50,7 @@ def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) ->
     (amount,) = re.findall(rf"pay {relayer} at least (\S+) ", said)
     hub.anvil.ask("anvil_setBalance", relayer, hex(int(float(amount) * 1.01e18)))
     assert len(hub.done(*INIT)["made"]) == 1
-    assert hub.settings.deployment().least_phase_s == 600
+    assert hub.settings.deployment().min_phase_s == 600
     before = files_of(hub)
     assert hub.done(*INIT, *options)["made"] == []
     assert "another rpc_url" in hub.refused(2, *INIT, "--rpc-url=http://elsewhere")

@@ -82,9 +82,9 @@ def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.touch(mode=0o600)
     key.write_text("0x" + "13" * 32)
-    for most_batch_gas, count in ((1, 1), (170_000, 2), (8_000_000, len(signed))):
+    for max_batch_gas, count in ((1, 1), (170_000, 2), (8_000_000, len(signed))):
         lane = open_lane(
-            world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(most_batch_gas=most_batch_gas)
+            world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(max_batch_gas=max_batch_gas)
         )
         batch = lane.sign_batch(signed, 0)
         assert (batch.taken, batch.refused) == (tuple(range(count)), {})
@@ -110,7 +110,7 @@ def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining
     nonce = lane.next_nonce()
     first = lane.sign(ExecuteOrder(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
     lane.broadcast(first)
-    anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.most_wei))
+    anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.max_wei))
     paused_mining()
     assert lane.receipt(first.hash) is None
     fees = replacement_fees(first.fees, lane.market(), 10**15)
@@ -139,14 +139,14 @@ def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path)
     world.anvil.mine(2)
     base_fee_wei = world.lane.market().base_fee_wei
 
-    def lane_up_to(most_fee_wei: int) -> TransactionLane:
+    def lane_up_to(max_fee_wei: int) -> TransactionLane:
         return open_lane(
-            world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(most_fee_wei=most_fee_wei)
+            world.anvil.rpc_url, world.deployment, key, rules=OutboxRules(max_fee_wei=max_fee_wei)
         )
 
     with pytest.raises(ChainError, match="above the limit"):
         lane_up_to(base_fee_wei - 1).sign(Advance(task), 0)
-    assert lane_up_to(base_fee_wei + 5).sign(Advance(task), 0).fees.most_wei == base_fee_wei + 5
+    assert lane_up_to(base_fee_wei + 5).sign(Advance(task), 0).fees.max_wei == base_fee_wei + 5
 
 
 def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from contracts.api.council import OrderAnswer
+from contracts.api.council import OrderResponse
 from contracts.protocol.governance_actions import (
     Admit,
     Cancel,
@@ -53,7 +53,7 @@ def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
 def drafted(hub: Hub, **changes: object) -> OrderFile:
     answer = hub.ask("POST", "/v1/nodes", REQUEST | changes)
     assert answer.status_code == 202, answer.text
-    return OrderAnswer.model_validate(answer.json()).file
+    return OrderResponse.model_validate(answer.json()).file
 
 
 def waiting(hub: Hub) -> list[str]:
@@ -233,7 +233,7 @@ def test_a_refused_pause_strikes_later_only_if_an_admin_asks(hub: Hub, world: Wo
 def test_orders_are_bounded_and_a_member_leaves_room_for_the_admin(
     hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(orders, "MOST_ORDERS", 4)
+    monkeypatch.setattr(orders, "MAX_ORDERS", 4)
     files = [world.signed(ADMIT, [A]) for _ in range(5)]
     assert [hub.submit(file) for file in files[:3]] == ["waiting", "waiting", "conflict"]
     assert [hub.submit(file, "admin") for file in files[2:]] == ["waiting", "waiting", "conflict"]

@@ -20,7 +20,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing, ascending
 from contracts.protocol.signatures import address_of, sign
 from contracts.protocol.terms import DAY_S, Terms
-from tests.chain.evm import FUNDERS, HELPER, LEAST_PHASE_S, YES_WALLET
+from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, YES_WALLET
 from tests.chain.reference import Task
 from tests.chain.twins import Twins
 from tests.support.protocol_examples import digest, terms_with
@@ -155,7 +155,7 @@ class Players:
             self.order(governance_actions.VoidRound(task=task.number, round=max(1, task.closed)))
 
     def any_terms(self) -> Terms:
-        appeal_s = self.pick(LEAST_PHASE_S, 900)
+        appeal_s = self.pick(MIN_PHASE_S, 900)
         return terms_with(
             rounds=self.pick(1, 3, 9, 1_000),
             proposers=self.pick(2, 3, 16),
@@ -464,13 +464,13 @@ def test_they_agree_that_a_lost_seed_pauses_a_task_at_once() -> None:
 def test_they_agree_on_the_bounds_of_the_terms() -> None:
     players = Players(0)
     phases = ("training_s", "committing_s", "revealing_s", "attesting_s")
-    bounds = dict.fromkeys(phases, (LEAST_PHASE_S, 7 * DAY_S)) | {
+    bounds = dict.fromkeys(phases, (MIN_PHASE_S, 7 * DAY_S)) | {
         "rounds": (1, 1_000),
         "proposers": (2, 16),
         "voters": (3, 64),
         "min_seats": (2, 256),
         "tolerance_micronats": (0, 2_000_000),
-        "appeal_s": (LEAST_PHASE_S, 30 * DAY_S),
+        "appeal_s": (MIN_PHASE_S, 30 * DAY_S),
         "notice_s": (DAY_S, 30 * DAY_S),
         "not_before_unix_s": (0, players.chain.now_unix_s + 90 * DAY_S),
     }

@@ -28,10 +28,10 @@ from tier_global.rounds.chain_view import JsonRpcChainView
 
 HABITS = {
     "many at once": replace(AWKWARD, requests_a_second=10_000),
-    "no batches": Habits(most_in_a_batch=0, refuses_batches_by="status", system_log="last"),
-    "as geth": Habits(most_in_a_batch=10, refuses_batches_by="the first", reverts_as="without data"),
+    "no batches": Habits(max_in_a_batch=0, refuses_batches_by="status", system_log="last"),
+    "as geth": Habits(max_in_a_batch=10, refuses_batches_by="the first", reverts_as="without data"),
     "as a free plan": Habits(
-        most_in_a_batch=3, refuses_batches_by="each", block_hash_filter="ignored", system_log="first"
+        max_in_a_batch=3, refuses_batches_by="each", block_hash_filter="ignored", system_log="first"
     ),
 }
 
@@ -90,7 +90,7 @@ def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp
         assert lane.replacement(first, first.fees) == first
         played.anvil.ask("evm_setAutomine", False)
         lane.broadcast(first)
-        second = lane.replacement(first, Fees(2 * first.fees.most_wei, 2 * first.fees.tip_wei))
+        second = lane.replacement(first, Fees(2 * first.fees.max_wei, 2 * first.fees.tip_wei))
         lane.broadcast(second)
         played.anvil.mine()
         receipt = lane.receipt(second.hash)
@@ -99,7 +99,7 @@ def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp
 
 
 def test_what_was_learned_is_kept_for_a_while(played: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    with running_provider(played.anvil.rpc_url, Habits(most_in_a_batch=2)) as provider:
+    with running_provider(played.anvil.rpc_url, Habits(max_in_a_batch=2)) as provider:
         for kept_s, exchanges in ((600, 2), (0, 3)):
             monkeypatch.setattr(endpoint, "LEARNED_FOR_S", kept_s)
             rpc = Rpc(provider.url)

@@ -169,7 +169,7 @@ def test_a_hostile_zip_is_refused(scene: Scene, monkeypatch: pytest.MonkeyPatch)
     ):
         code, said = scene.verify(data)
         assert (code, words in said) == (2, True), said
-    monkeypatch.setattr(verifying, "MOST_READ_BYTES", 200)
+    monkeypatch.setattr(verifying, "MAX_READ_BYTES", 200)
     assert "list of files has more than 200 bytes" in scene.verify(scene.bundle)[1]
 
 

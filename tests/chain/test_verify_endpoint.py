@@ -25,7 +25,7 @@ from tests.chain.stage import GIVER, Stage
 from tests.chain.story import Story
 
 OTHER_HASH = "0x" + "77" * 32
-MOST_LOGS = 30
+MAX_LOGS = 30
 CONTRACTS: tuple[abi.ContractName, ...] = ("Council", "Registry", "Tasks", "Rounds", "Lens", "Treasury")
 
 
@@ -401,8 +401,8 @@ def test_a_chain_that_is_replaced_while_it_is_read_is_no_verdict(story: Story) -
 
 def test_an_endpoint_that_gives_few_logs_at_a_time_will_do(story: Story) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
-        if request["method"] == "eth_getLogs" and len(result) > MOST_LOGS:
-            raise AnswerWithError(f"query returned more than {MOST_LOGS} results")
+        if request["method"] == "eth_getLogs" and len(result) > MAX_LOGS:
+            raise AnswerWithError(f"query returned more than {MAX_LOGS} results")
         return result
 
     assert lied_to(story, alter).ok
@@ -442,6 +442,6 @@ def test_what_is_no_answer_is_no_verdict(body: bytes) -> None:
 def test_an_answer_has_bounds_of_size_and_time() -> None:
     with endpoint(lambda request: (200, b" " * 5_000 + b"{}")) as url:
         with pytest.raises(ChainError, match="more than 4999 bytes"):
-            Rpc(Endpoints([url], most_bytes=4_999)).ask("eth_chainId")
+            Rpc(Endpoints([url], max_bytes=4_999)).ask("eth_chainId")
         with pytest.raises(ChainError, match="timed out"):
             Rpc(url, timeout_s=1e-9).ask("eth_chainId")

@@ -17,7 +17,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from collegium.verify import cache, cli, verdicts_cli
 from collegium.verify.adapters import Accepted, ArtifactChecks
 from collegium.verify.artifact_source import FolderSource
@@ -68,7 +68,7 @@ def stage(one_round: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", str(one_round.artifacts))
     Path("deployment.json").write_bytes(one_round.deployment.to_json())
     Path("signers.txt").write_text(COUNCIL_LINE)
-    write_whole(Path("validator.key"), KEY.encode(), is_private=True)
+    atomic_write(Path("validator.key"), KEY.encode(), is_private=True)
     snapshot = one_round.rpc("evm_snapshot")
     yield one_round
     one_round.rpc("evm_revert", snapshot)
@@ -125,9 +125,9 @@ def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(
     fetched = []
 
     class Counting(FolderSource):
-        def read(self, digest: str, *, most_bytes: int) -> Buffer | None:
+        def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
             fetched.append(digest)
-            return super().read(digest, most_bytes=most_bytes)
+            return super().read(digest, max_bytes=max_bytes)
 
     assert check(stage) == []
     with watching(stage, source=Counting(stage.artifacts), confirmations=1) as watcher:
@@ -249,7 +249,7 @@ def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytes
             assert check(stage, rpc_urls=[url, *others]) == [kind], lie
         assert (signed(), metric("wrong", "endpoint")) == ([verdict], kind == "wrong")
     # Alone it can make up reorganisations, but not until the disk is full.
-    monkeypatch.setattr(folder, "MOST_WITHDRAWN", 0)
+    monkeypatch.setattr(folder, "MAX_WITHDRAWN", 0)
     with tampering_proxy(honest, other_hash) as url:
         assert check(stage, rpc_urls=[url]) == ["outage"]
     assert signed() == [verdict]
@@ -315,7 +315,7 @@ def test_the_cache_answers_only_for_the_same_inputs(stage: Stage, monkeypatch: p
             1, parent, accepted
         )
 
-    monkeypatch.setattr(cache, "MOST_ENTRIES", 1)
+    monkeypatch.setattr(cache, "MAX_ENTRIES", 1)
     digest = aggregate(view.parent_digest, one, two)
     aggregate(view.parent_digest, one)
     with changed(stage.path(one.digest), None):
@@ -362,7 +362,7 @@ def test_forged_copied_and_foreign_verdicts_do_not_count(stage: Stage) -> None:
 
 
 def test_bad_input_is_refused(stage: Stage) -> None:
-    write_whole(Path("zero.key"), ZERO_DIGEST.encode(), is_private=True)
+    atomic_write(Path("zero.key"), ZERO_DIGEST.encode(), is_private=True)
     for arguments, words in (
         (f"{WATCH} --rpc-url {DEAD}", "nobody is accused"),
         (f"{WATCH} --task 2", "the folder of another task"),

@@ -63,7 +63,7 @@ def records(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
 @pytest.fixture(autouse=True)
 def _all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """The world is shared: other tests may have made many empty blocks after its events."""
-    monkeypatch.setattr("orchestrator.chain.rpc_health.service._MOST_BLOCKS", 100_000)
+    monkeypatch.setattr("orchestrator.chain.rpc_health.service._MAX_BLOCKS", 100_000)
 
 
 def watch_over(records: DatabaseRecords, world: World, *urls: str) -> Watch:

@@ -121,7 +121,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
         time.sleep(0.005)
 
 
-def usual_adapter(node: str, round_number: int) -> bytes:
+def default_adapter(node: str, round_number: int) -> bytes:
     """A proposer's usual adapter: the same numbers for the same node and round."""
     random = np.random.default_rng([int(node, 16), round_number])
     tensors: dict[str, FloatArray] = {
@@ -190,7 +190,7 @@ class World:
             MEMBERS,
             THRESHOLD,
             helper=address_of(RELAYER_KEY),
-            least_phase_s=1,
+            min_phase_s=1,
             test_token_holder=None if collateral is None else address_of(PAYER_KEY),
             collateral=collateral or 0,
         )
@@ -346,7 +346,7 @@ class World:
         view = self.views.round(task, number)
         for node in view.proposers:
             if node not in script.silent_proposers:
-                self.propose(task, number, node, script.adapters.get(node, usual_adapter(node, number)))
+                self.propose(task, number, node, script.adapters.get(node, default_adapter(node, number)))
 
     def propose(self, task: int, number: int, node: str, adapter: bytes) -> None:
         """Store an adapter and a report, and relay the proposal of them."""

@@ -19,7 +19,7 @@ from tier_global.rounds.chain_view import JsonRpcChainView
 PROVIDERS = {
     "ranges, small batches, no tip, no pending, no hashes, system logs, quota, key": AWKWARD,
     "no base fee, no batches": Habits(
-        base_fee="none", most_in_a_batch=0, reverts_as="besu", system_log="last", long_extra_data=True
+        base_fee="none", max_in_a_batch=0, reverts_as="besu", system_log="last", long_extra_data=True
     ),
     "a base fee of zero, reverts without data": Habits(
         base_fee="zero", reverts_as="without data", block_hash_filter="ignored", system_log="first"

@@ -9,7 +9,7 @@ import pytest
 from collegium.chain.key_file import read_key
 from collegium.cli.output import CommandError
 from collegium.system.settings_file import commented
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from orchestrator.cli.inputs import object_in
 from orchestrator.common.private_files import PrivateFileError, read_private
 from tests.support.paths import REPOSITORY
@@ -40,7 +40,7 @@ FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
     "token": ("collegium_secret\n", read_private),
     "key": ("0x" + "5a" * 32 + "\n", read_key),
 }
-REFUSALS = (InnerRoundError, SetupError, CommandError, PrivateFileError, ContractViolation, ValueError)
+REFUSALS = (InnerRoundError, SetupError, CommandError, PrivateFileError, ProtocolError, ValueError)
 
 
 @pytest.mark.parametrize("name", FILES)

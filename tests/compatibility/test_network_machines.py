@@ -20,7 +20,7 @@ import httpx
 import psutil
 import pytest
 
-from contracts.api.council import OrderAnswer
+from contracts.api.council import OrderResponse
 from contracts.protocol.invite import Invite
 from deploy.demo import random_llama
 from orchestrator.identity.node_sign_in import NodeSignInService
@@ -59,8 +59,8 @@ class Consortium:
         file.write_text(letter.text_with(secret), encoding="utf-16", newline="\r\n")
         return file
 
-    def carry_out(self, digest: str) -> OrderAnswer:
-        file = OrderAnswer.model_validate(self.hub.ask("GET", f"/v1/orders/{digest}").json()).file
+    def carry_out(self, digest: str) -> OrderResponse:
+        file = OrderResponse.model_validate(self.hub.ask("GET", f"/v1/orders/{digest}").json()).file
         self.hub.submit(file.signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1]))
         done = self.hub.until(file, "executed")
         self.hub.turn()

@@ -14,7 +14,7 @@ from collegium.system.processes import ProcessTree
 from deploy.demo.layout import Layout
 from deploy.demo.main_job import MainJob, Options
 from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
-from deploy.demo.profile import COLLATERAL, LEAST_PHASE_S, POOL, TINY, Inner
+from deploy.demo.profile import COLLATERAL, MIN_PHASE_S, POOL, TINY, Inner
 from deploy.demo.report import RunReport
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(1800)]
@@ -40,7 +40,7 @@ def one_round(folder: Path, *, money: bool = False, **unruly: tuple[str, ...] | 
         training_s=PHASE_S,
         committing_s=PHASE_S,
         attesting_s=PHASE_S,
-        notice_s=LEAST_PHASE_S,
+        notice_s=MIN_PHASE_S,
     )
     options = Options(
         seed=1,

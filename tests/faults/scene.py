@@ -271,7 +271,7 @@ def opened_scene(
             [address_of(each) for each in COUNCIL_KEYS],
             THRESHOLD,
             helper=address_of(key),
-            least_phase_s=1,
+            min_phase_s=1,
             test_token_holder=chain.outsider if pool else None,
         )
         (folder / "deployment.json").write_bytes(deployment.to_json())

@@ -27,7 +27,7 @@ from tests.support.orchestrator_rig import COUNCIL_KEYS, NETWORKS
 Side = Literal["before", "after"]
 SIDES: tuple[Side, Side] = ("before", "after")
 LIVES_DEADLINE_S = 900.0
-LEAST_LIVES = 30
+MIN_LIVES = 30
 PIECE_BYTES = 70_000
 ARTIFACT_BYTES = 150_000
 LARGE_ARTIFACT_BYTES = 2 * CHUNK_BYTES
@@ -98,7 +98,7 @@ def test_an_api_whose_every_life_ends_early(opened: Scene) -> None:
         hub.start_api(next(deaths))
         hub.start_worker()
         hub.play(lambda: hub.phase() in CLOSED, LIVES_DEADLINE_S)
-        assert hub.api_deaths >= LEAST_LIVES
+        assert hub.api_deaths >= MIN_LIVES
         hub.next_api_death = lambda: None
         hub.play_to_the_end()
         opened.require_whole(hub)

@@ -12,7 +12,7 @@ from tests.faults.mortal import Death
 from tests.faults.scene import PHASE_S, Scene, opened_scene
 
 LIVES_DEADLINE_S = 900.0
-MOST_RUNS = 3
+MAX_RUNS = 3
 """For a commit that a run did not get to."""
 
 
@@ -82,7 +82,7 @@ def _dies_at(number: int, side: Literal["before", "after"], scene: Scene) -> boo
 
     What comes together shares a commit, so a run may take fewer of them than the undisturbed one took.
     """
-    for _ in range(MOST_RUNS):
+    for _ in range(MAX_RUNS):
         with scene.case(f"kill -9 {side} a commit, {scene.phase}") as hub:
             hub.start_worker(Death(number, side))
             hub.play_to_the_end()

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from orchestrator.chain.rpc_health.service import CHECKED_EVERY_S
-from orchestrator.chain.rpc_health.verdicts import MOST_LAG_BLOCKS
+from orchestrator.chain.rpc_health.verdicts import MAX_LAG_BLOCKS
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.provider import Fault, running_provider
 from tests.faults.chain import from_state
@@ -83,7 +83,7 @@ def test_the_first_node_lags(scene: Scene, tmp_path: Path) -> None:
     ):
         hub.start_worker()
         hub.play(lambda: int(laggard.ask("txpool_status")["pending"], 16) > 0)
-        chain.seal(MOST_LAG_BLOCKS + 1)
+        chain.seal(MAX_LAG_BLOCKS + 1)
         hub.pass_time(CHECKED_EVERY_S)
         eventually(lambda: "first RPC endpoint is" in warnings(hub))
         finish(scene, hub)

@@ -17,7 +17,7 @@ from tests.hostile.attack import EVERYBODY, attack
 from tests.hostile.running_copy import launched, wait_for_hub
 
 TIMES = 3
-MOST_MEMORY_MB, MOST_ROWS, MOST_GAS = 100, 2_000, 3_000_000
+MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
 """What the hub may spend on them, the round that it plays meanwhile included."""
 
 
@@ -47,6 +47,6 @@ def test_a_round_ends_well_under_attack(
     )
     assert report["verified"] is True
     assert tally.succeeded == []
-    assert cost.memory_mb < MOST_MEMORY_MB
-    assert cost.rows < MOST_ROWS
-    assert cost.gas < MOST_GAS
+    assert cost.memory_mb < MAX_MEMORY_MB
+    assert cost.rows < MAX_ROWS
+    assert cost.gas < MAX_GAS

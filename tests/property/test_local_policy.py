@@ -49,17 +49,17 @@ policies = st.builds(
         "base_models": base_models,
         "precisions": precisions,
         "trainers": trainers,
-        "most_answer_tokens": None,
+        "max_answer_tokens": None,
         "data_sets": [{"folder": "/records", "uses": uses}],
         "work": {
-            "most_steps_per_round": steps,
-            "most_epochs_per_round": None,
-            "most_steps_per_day": None,
-            "most_steps_per_task": None,
+            "max_steps_per_round": steps,
+            "max_epochs_per_round": None,
+            "max_steps_per_day": None,
+            "max_steps_per_task": None,
         },
-        "resources": {"most_memory_bytes": None, "gpu_memory_share": None},
+        "resources": {"max_memory_bytes": None, "gpu_memory_share": None},
         "hours": hours,
-        "least_records": 1,
+        "min_records": 1,
         "min_group_records": 1,
         "max_replies_per_day": None,
         "privacy": None,
@@ -111,8 +111,8 @@ def tightened(fields: dict[str, Any], how: str) -> dict[str, Any]:
         uses = fields["data_sets"][0]["uses"][:1]
         return fields | {"data_sets": [{"folder": "/records", "uses": uses}]}
     if how == "steps":
-        steps = fields["work"]["most_steps_per_round"]
-        return fields | {"work": fields["work"] | {"most_steps_per_round": max(1, (steps or 100) // 2)}}
+        steps = fields["work"]["max_steps_per_round"]
+        return fields | {"work": fields["work"] | {"max_steps_per_round": max(1, (steps or 100) // 2)}}
     one = {"days": ["monday"], "begins": "00:00", "ends": "12:00"}
     kept = [one] if fields["hours"] is None else fields["hours"]["windows"][:1]
     return fields | {"hours": {"time_zone": "UTC", "windows": kept}}
@@ -185,7 +185,7 @@ steps_of_history = st.lists(
     max_size=25,
 )
 BUDGET = 10.0
-MOST_STEPS_PER_DAY = 35
+MAX_STEPS_PER_DAY = 35
 
 
 @settings(max_examples=25, deadline=None)
@@ -195,12 +195,12 @@ def test_no_history_overspends_in_any_day_or_year(history: Sequence[tuple[str, i
         hospital = Hospital(Path(folder))
         (hospital.folder / "records").mkdir()
         work = {
-            "most_steps_per_round": None,
-            "most_epochs_per_round": None,
-            "most_steps_per_day": MOST_STEPS_PER_DAY,
-            "most_steps_per_task": None,
+            "max_steps_per_round": None,
+            "max_epochs_per_round": None,
+            "max_steps_per_day": MAX_STEPS_PER_DAY,
+            "max_steps_per_task": None,
         }
-        floor = FLOOR | {"most_epsilon_per_year": BUDGET, "figures": "exact"}
+        floor = FLOOR | {"max_epsilon_per_year": BUDGET, "figures": "exact"}
         hospital.permit(privacy=floor, work=work)
         hospital.now_unix_s = NOON_UNIX_S
         left: list[bytes] = []
@@ -240,7 +240,7 @@ def _require_within_budgets(hospital: Hospital, rows: Sequence[EgressRow], left:
             for other in rows
             if isinstance(other.entry, Work) and now_unix_s - DAY_S < other.entry.time_unix_s <= now_unix_s
         ]
-        assert sum(steps) <= MOST_STEPS_PER_DAY
+        assert sum(steps) <= MAX_STEPS_PER_DAY
         releases = [
             other.entry.release
             for other in rows

@@ -37,7 +37,7 @@ from orchestrator.chain.outbox.rules import (
     subject_of,
 )
 from orchestrator.chain.ports import Call, IndexedEvent
-from orchestrator.chain.projection.rules import MOST_FUNDERS, ImpossibleEvent, Ledger
+from orchestrator.chain.projection.rules import MAX_FUNDERS, ImpossibleEvent, Ledger
 from orchestrator.chain.projection.state import (
     PhaseStart,
     Projected,
@@ -347,12 +347,12 @@ def test_a_collateral_goes_back_when_its_node_has_left_and_owes_nothing() -> Non
 
 def test_funders_without_end_cost_few_refunds() -> None:
     ledger = ledger_over(task(ended_unix_s=0))
-    for number in range(2 * MOST_FUNDERS):
+    for number in range(2 * MAX_FUNDERS):
         ledger.apply(IndexedEvent(events.Funded(1, f"0x{number:040}", 1), 1, DIGEST, DIGEST, number), 0)
     funded = ledger.get(TaskState, 1)
-    assert funded.treasury.funded == 2 * MOST_FUNDERS
+    assert funded.treasury.funded == 2 * MAX_FUNDERS
     assert list(payments(funded, None, TERMS.appeal_s - 1)) == []
-    assert len(list(payments(funded, None, TERMS.appeal_s))) == MOST_FUNDERS
+    assert len(list(payments(funded, None, TERMS.appeal_s))) == MAX_FUNDERS
 
 
 def test_a_payment_that_is_always_refused_is_tried_once_a_day() -> None:

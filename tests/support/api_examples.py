@@ -3,7 +3,7 @@
 import json
 from typing import Any
 
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.protocol.views import RoundView
 from tests.support.paths import REPOSITORY
 
@@ -21,16 +21,16 @@ A_ROUND = _example("/v1/tasks/{task}/rounds/{round_number}")
 A_PROPOSAL, A_VOTE, AN_ATTESTATION = (A_ROUND[part][0] for part in ("proposals", "votes", "attestations"))
 
 
-def round_with(**fields: object) -> RoundAnswer:
+def round_with(**fields: object) -> RoundResponse:
     """A round in which nothing was handed in, but for the fields given."""
-    return RoundAnswer.model_validate(
+    return RoundResponse.model_validate(
         A_ROUND
         | dict.fromkeys(("sealed", "proposals", "votes", "attestations", "points", "faults"), ())
         | fields
     )
 
 
-def round_of(task: int, round_number: int, view: RoundView) -> RoundAnswer:
+def round_of(task: int, round_number: int, view: RoundView) -> RoundResponse:
     """What a conductor reads of a round, as the hub would show this view of the chain."""
     same = ("phase", "parent_digest", "context", "deadline_unix_s", "proposers", "voters")
     return round_with(

@@ -210,7 +210,7 @@ def _summary(story: Story) -> EgressSummary:
     ]
     spent = {"epsilon": 2.6, "delta": 1e-6}
     task = {"spec_digest": SPEC.digest, "departures": departures, "privacy": spent}
-    return EgressSummary.model_validate({"tasks": [task], "budget": {**spent, "most_epsilon": 20.0}})
+    return EgressSummary.model_validate({"tasks": [task], "budget": {**spent, "max_epsilon": 20.0}})
 
 
 _SECOND = changed(

@@ -97,7 +97,7 @@ SPEC = task_spec(
     genesis_digest=digest("genesis"),
     data={"kind": "choices", "prompt": "{text}\nWhich chapter is this?", "labels": STRATA, "max_tokens": 128},
     example={"text": "Acute bronchitis after a cold.", "answer": "breathing"},
-    training={"steps": 400, "batch_records": 16, "learning_rate": 0.001, "seed": 1},
+    training={"steps": 400, "batch_size": 16, "learning_rate": 0.001, "seed": 1},
 )
 REPORT = json.dumps(
     {"network": "n", "sites": 2, "records": 22_150, "steps_per_site": 400}

@@ -148,7 +148,7 @@ class Federation:
                     for entry in filter(is_log, left.namelist()):
                         yield from left.read(entry).decode().splitlines()
 
-    def most_memory_bytes(self, name: str) -> int:
+    def max_memory_bytes(self, name: str) -> int:
         """The most that one process of those that serve a kit now has had."""
         found = [0]
         for process in self.processes_of(name):

@@ -23,9 +23,9 @@ from eth_utils.crypto import keccak
 from safetensors.numpy import load
 
 from collegium.client.errors import HubRefused
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol import settlement
 from contracts.protocol.absence import AbsenceReason
@@ -72,7 +72,7 @@ MANIFEST = Manifest(
 START_UNIX_S = 1_000_000.0
 PHASE_S = 40
 POLICY_DIGEST = "0x" + "ab" * 32
-LEAST_TICK_S = 1.0
+MIN_TICK_S = 1.0
 """A conductor's tick is longer here than in life, so that waiting costs little."""
 
 CrashPoint = Literal[
@@ -302,14 +302,14 @@ class SimStore:
     is_granted: bool = True
     fetched: list[str] = field(default_factory=list)
 
-    def download(self, digest: str, file: Path, most_bytes: int) -> None:
+    def download(self, digest: str, file: Path, max_bytes: int) -> None:
         self._require_grant()
         if digest not in self.artifacts:
             raise HubRefused(digest, 404, "not_found")
         if sha256_digest(self.artifacts[digest]) != digest:
             raise HubRefused(digest, code="wrong_bytes")
         self.fetched.append(digest)
-        write_whole(file, self.artifacts[digest])
+        atomic_write(file, self.artifacts[digest])
 
     def upload(self, digest: str, file: Path) -> None:
         self._require_grant()
@@ -332,7 +332,7 @@ class SimHub:
         self.grants = chain.grants
         self._numbers = count()
 
-    def round(self, task: int, round_number: int) -> RoundAnswer:
+    def round(self, task: int, round_number: int) -> RoundResponse:
         chain = self.chain
         if chain.phase is Phase.OPENING:
             chain.openings |= self.held
@@ -356,8 +356,8 @@ class SimHub:
         self.grants[node] = f"grant-{next(self._numbers)}"
         return self.grants[node]
 
-    def download(self, digest: str, file: Path, most_bytes: int) -> None:
-        SimStore(self.chain.artifacts).download(digest, file, most_bytes)
+    def download(self, digest: str, file: Path, max_bytes: int) -> None:
+        SimStore(self.chain.artifacts).download(digest, file, max_bytes)
 
     def upload(self, digest: str, file: Path) -> None:
         SimStore(self.chain.artifacts).upload(digest, file)
@@ -667,7 +667,7 @@ class TickingClock:
 
     def sleep(self, seconds: float) -> None:
         self._sim.ticks += 1
-        self._sim.clock.sleep(max(seconds, LEAST_TICK_S))
+        self._sim.clock.sleep(max(seconds, MIN_TICK_S))
         if self._sim.ticks in self._sim.kill_conductor_at:
             self._sim.kill_conductor_at.discard(self._sim.ticks)
             raise ConductorKilled

@@ -26,14 +26,14 @@ FLOOR = {
     "clip_norm": 1.0,
     "noise_multiplier": 2.0,
     "delta": 1e-6,
-    "most_epsilon_per_year": 20.0,
+    "max_epsilon_per_year": 20.0,
     "figures": "withheld",
 }
 
 
 def make_spec(**training: Any) -> TaskSpec:
     """A task of 10 steps of 4 records."""
-    wanted = {"steps": 10, "batch_records": 4, "learning_rate": 0.1, "seed": 1} | training
+    wanted = {"steps": 10, "batch_size": 4, "learning_rate": 0.1, "seed": 1} | training
     return task_spec(MANIFEST, name="guarded", training=wanted)
 
 
@@ -46,17 +46,17 @@ def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
         "base_models": "any",
         "precisions": "any",
         "trainers": "any",
-        "most_answer_tokens": None,
+        "max_answer_tokens": None,
         "data_sets": [{"folder": str(folder / "records"), "uses": ["train", "evaluate"]}],
         "work": {
-            "most_steps_per_round": None,
-            "most_epochs_per_round": None,
-            "most_steps_per_day": None,
-            "most_steps_per_task": None,
+            "max_steps_per_round": None,
+            "max_epochs_per_round": None,
+            "max_steps_per_day": None,
+            "max_steps_per_task": None,
         },
-        "resources": {"most_memory_bytes": None, "gpu_memory_share": None},
+        "resources": {"max_memory_bytes": None, "gpu_memory_share": None},
         "hours": None,
-        "least_records": 1,
+        "min_records": 1,
         "min_group_records": 1,
         "max_replies_per_day": None,
         "privacy": None,

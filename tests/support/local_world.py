@@ -86,9 +86,9 @@ def draft(**changes: Any) -> dict[str, Any]:
             "template": "plain",
             "labels": list(LABELS),
             "max_tokens": 32,
-            "least_stratum_records": 1,
+            "min_stratum_records": 1,
         },
-        "training": {"steps": 6, "batch_records": 8, "learning_rate": 0.01, "seed": 7},
+        "training": {"steps": 6, "batch_size": 8, "learning_rate": 0.01, "seed": 7},
         "aggregation": {"rule": "mean", "space": "updates"},
     } | changes
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import tomli_w
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 
 
 def settings_in(file: Path) -> dict[str, Any]:
@@ -17,5 +17,5 @@ def settings_in(file: Path) -> dict[str, Any]:
 def set_settings(file: Path, **values: Any) -> Path:
     """Set these in the file, beside what it has; None takes one out."""
     merged = {name: value for name, value in (settings_in(file) | values).items() if value is not None}
-    write_whole(file, tomli_w.dumps(merged).encode())
+    atomic_write(file, tomli_w.dumps(merged).encode())
     return file

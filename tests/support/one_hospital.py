@@ -38,7 +38,7 @@ def make_task(folder: Path, trainer: str) -> TaskSpec:
     """The model in the folder's cache, and a task for it."""
     random_llama.write(folder / "random-llama")
     add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "random-llama")
-    training = {"steps": 2, "batch_records": 4, "learning_rate": 0.01, "seed": 7, "trainer": trainer}
+    training = {"steps": 2, "batch_size": 4, "learning_rate": 0.01, "seed": 7, "trainer": trainer}
     (folder / "draft.json").write_text(json.dumps(draft(data=CHAT, training=training)))
     return commands.genesis(folder / "draft.json", folder / "models", folder / "task")
 

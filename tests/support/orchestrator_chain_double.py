@@ -46,7 +46,7 @@ from tests.support.orchestrator_rig import (
 BLOCK_S = 1
 GAS = 21_000
 TIP_WEI = 8
-MOST_IN_A_BATCH = 3
+MAX_IN_A_BATCH = 3
 MEMBERS = ascending(map(address_of, COUNCIL_KEYS))
 _FUNCTIONS = {
     "approval": "approve",
@@ -251,7 +251,7 @@ class ChainDouble:
         first(state)
         hashes, receipts = [sha256_digest(block_hash.encode())] * len(state.events), []
         for (account, nonce), transaction in sorted(self._pool.items()):
-            if transaction.fees.most_wei >= self.base_fee_wei and nonce == state.account_nonces.get(
+            if transaction.fees.max_wei >= self.base_fee_wei and nonce == state.account_nonces.get(
                 account, 0
             ):
                 state.account_nonces[account] = nonce + 1
@@ -310,7 +310,7 @@ class LaneDouble:
 
     def sign_batch(self, calls: Sequence[Call], nonce: int) -> SignedBatch:
         refused = self.chain._refusals(self.chain._pending(), self.sender, calls)
-        taken = tuple(place for place in range(len(calls)) if place not in refused)[:MOST_IN_A_BATCH]
+        taken = tuple(place for place in range(len(calls)) if place not in refused)[:MAX_IN_A_BATCH]
         if not taken:
             return SignedBatch(None, (), refused)
         # As with real fees, signing the same call again gives other bytes.
@@ -351,5 +351,5 @@ def _priced(fields: dict[str, Any], fees: Fees) -> SignedTransaction:
 
 def _may_replace(offered: Fees, present: Fees) -> bool:
     """Whether both fees are an eighth more."""
-    pairs = ((offered.most_wei, present.most_wei), (offered.tip_wei, present.tip_wei))
+    pairs = ((offered.max_wei, present.max_wei), (offered.tip_wei, present.tip_wei))
     return all(8 * more >= 9 * less for more, less in pairs)

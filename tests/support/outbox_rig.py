@@ -24,11 +24,11 @@ from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_double_rig import ClockDouble
 from tests.support.orchestrator_rig import signed_order, task_terms
 
-MOST_STEPS = 100
+MAX_STEPS = 100
 CONFIRMATIONS = 3
 STUCK_AFTER_S = 20
-MOST_FEE_WEI = 10_000
-RULES = OutboxRules(CONFIRMATIONS, STUCK_AFTER_S, MOST_FEE_WEI)
+MAX_FEE_WEI = 10_000
+RULES = OutboxRules(CONFIRMATIONS, STUCK_AFTER_S, MAX_FEE_WEI)
 
 
 class Killed(BaseException):
@@ -161,7 +161,7 @@ class Setting:
             return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
 
     def _work_until(self, processor: OutboxProcessor, is_done: Callable[[], bool]) -> None:
-        for _ in range(MOST_STEPS):
+        for _ in range(MAX_STEPS):
             if is_done():
                 return
             processor.run_once()

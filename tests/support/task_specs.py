@@ -15,8 +15,8 @@ DOCUMENT: dict[str, Any] = {
     "adapter": {"method": "lora", "rank": 1, "alpha": 1, "modules": ["q_proj"], "blocks": [0]},
     "manifest": {"tensors": [{"name": "a", "dtype": "F32", "shape": [2, 3]}]},
     "genesis_digest": ZERO_DIGEST,
-    "data": {"kind": "choices", "labels": ["a", "b"], "max_tokens": 8, "least_stratum_records": 1},
-    "training": {"steps": 1, "batch_records": 1, "learning_rate": 0.1, "seed": 1},
+    "data": {"kind": "choices", "labels": ["a", "b"], "max_tokens": 8, "min_stratum_records": 1},
+    "training": {"steps": 1, "batch_size": 1, "learning_rate": 0.1, "seed": 1},
     "aggregation": {"rule": "mean"},
 }
 

@@ -14,7 +14,7 @@ from collegium.client.errors import HubError
 from collegium.system.checks import RENEW_DAYS
 from collegium.system.clock import Clock, SystemClock
 from contracts.api.status import EgressSummary, NetworkStatus, SiteNews, SiteStatus
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import shown
 from tier_global.cli.hub_link import token_of
@@ -66,7 +66,7 @@ class Declarer:
         try:
             self._declare(now_s)
             self._pause_s = TURN_S
-        except (HubError, TierGlobalError, ContractViolation, OSError) as error:
+        except (HubError, TierGlobalError, ProtocolError, OSError) as error:
             why = error.detail if isinstance(error, InnerJobFailed) else str(error)
             log.warning("the node's status is not declared: %s", shown(why))
             self._declared = None

@@ -58,12 +58,12 @@ def fail(code: ExitCode, sentence: str, as_json: bool) -> NoReturn:
 def errors_as_sentences(as_json: bool) -> Iterator[None]:
     """What goes wrong becomes a sentence and an exit code."""
     from collegium.client.errors import HubRefused, HubUnavailable
-    from contracts.errors import ContractViolation
+    from contracts.errors import ProtocolError
     from tier_global.errors import NodeRefusal, SetupError, TierGlobalError
 
     try:
         yield
-    except (HubRefused, NodeRefusal, ContractViolation) as error:
+    except (HubRefused, NodeRefusal, ProtocolError) as error:
         fail(ExitCode.REFUSED, str(error), as_json)
     except SetupError as error:
         fail(ExitCode.BAD_INPUT, str(error), as_json)

@@ -6,7 +6,7 @@ import httpx
 
 from collegium.client.session import Session, parsed
 from collegium.system.clock_skew import ALLOWED_S, difference_in_words
-from contracts.api.identity import ChallengeAnswer, TokenSecretAnswer
+from contracts.api.identity import ChallengeResponse, TokenSecretResponse
 from contracts.errors import InvalidMessage
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.sign_in import SignIn, domain_of
@@ -30,7 +30,7 @@ def sign_in(
         HubRefused, HubUnavailable: the hub does not give a token.
     """
     with Session(url, None, timeout_s=_TIMEOUT_S, tries=1, transport=transport) as hub:
-        asked = parsed(ChallengeAnswer, hub.post("/v1/sign-in/challenges", {"node": node}))
+        asked = parsed(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
         if domain_of(asked.url) != domain_of(url):
             raise NodeRefusal(
                 "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(asked.url)}"
@@ -51,4 +51,4 @@ def sign_in(
         except InvalidMessage as error:
             raise NodeRefusal("bad_challenge", str(error)) from error
         body = {"nonce": asked.nonce, "signature": message.sign(key.reveal())}
-        return parsed(TokenSecretAnswer, hub.post("/v1/sign-in/tokens", body)).secret
+        return parsed(TokenSecretResponse, hub.post("/v1/sign-in/tokens", body)).secret

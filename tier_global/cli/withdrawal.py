@@ -1,7 +1,7 @@
 """``collegium node withdraw``: from a hospital's words for a round to the chain's, and the hub's answer."""
 
 from collegium.client.api import Client
-from contracts.api.withdrawals import WithdrawalAnswer
+from contracts.api.withdrawals import WithdrawalResponse
 from contracts.digests import is_digest
 from tier_global.errors import SetupError
 
@@ -31,7 +31,7 @@ def round_named(hub: Client, task: str, first_round: str) -> tuple[int, int]:
     return found[0]
 
 
-def words_of(found: WithdrawalAnswer) -> str:
+def words_of(found: WithdrawalResponse) -> str:
     """The hub's answer, for a person."""
     head = (
         f"withdrawal {found.id}: {found.records} records, task {found.task}, from round {found.first_round}"

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from collegium.client.errors import HubRefused, HubUnavailable
 from collegium.system.clock import Clock
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 from tier_global.rounds.hub_client import AbsenceNote, Hub
@@ -35,7 +35,7 @@ class Absences:
         """A node said, or showed, why it cannot answer in a phase."""
         self._said[node, phase] = reason
 
-    def tell(self, view: RoundAnswer, is_connected: Callable[[str], bool]) -> None:
+    def tell(self, view: RoundResponse, is_connected: Callable[[str], bool]) -> None:
         """Tell the hub what is new of those who have handed nothing in, now and then."""
         now_unix_s, now_s = self._clock.now_unix_s(), self._clock.steady_s()
         if view.phase is not self._phase:

@@ -6,8 +6,8 @@ from pathlib import Path
 from collegium.client.errors import HubError
 from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
-from contracts.api.rounds import ProposalAnswer, RoundAnswer
-from contracts.errors import ContractViolation
+from contracts.api.rounds import ProposalResponse, RoundResponse
+from contracts.errors import ProtocolError
 from contracts.protocol.phase import Phase
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.hub_client import Hub
@@ -27,7 +27,7 @@ class Aggregates:
         self._files = RoundFiles(folder, hub)
         self._parent_digest = ""
         """The parent that was seen to."""
-        self._made_of: list[ProposalAnswer] = []
+        self._made_of: list[ProposalResponse] = []
         """What the round's aggregate was made of; a reorganisation may bring others."""
         self._unstored: list[str] = []
 
@@ -35,7 +35,7 @@ class Aggregates:
         """Look again whether the store has the parent: it may have been restored from a backup."""
         self._parent_digest = ""
 
-    def store(self, view: RoundAnswer) -> bool:
+    def store(self, view: RoundResponse) -> bool:
         """Store the round's aggregate once it is tallied, and a parent that the store lacks; each once.
 
         Raises nothing: a store that takes nothing now must keep nobody from answering. Returns whether
@@ -56,14 +56,14 @@ class Aggregates:
                 log.info("the aggregate %s is stored", self._unstored.pop(0))
         except (HubError, OSError) as error:
             log.warning("the aggregate is not stored yet: %s", error)
-            self._failures.count(None, most_s=_LONGEST_PAUSE_S)
+            self._failures.count(None, max_s=_LONGEST_PAUSE_S)
             return False
-        except ContractViolation as violation:
+        except ProtocolError as violation:
             log.error("the aggregate cannot be made: %s", violation)
             self._parent_digest, self._made_of = view.parent_digest, _accepted(view) if is_tallied else []
         return True
 
-    def _find_parent(self, view: RoundAnswer) -> None:
+    def _find_parent(self, view: RoundResponse) -> None:
         """Rebuild the parent from the last final round, if the store lacks it."""
         if view.parent_digest in self._unstored or self._hub.has_artifact(view.parent_digest):
             return
@@ -75,10 +75,10 @@ class Aggregates:
             )
             self._unstored.append(self._aggregate(final))
 
-    def _aggregate(self, view: RoundAnswer) -> str:
+    def _aggregate(self, view: RoundResponse) -> str:
         spec = self._files.spec(self._hub.spec_digest(view.task))
         return accepted_parent(self._files, spec, view.parent_digest, _accepted(view))
 
 
-def _accepted(view: RoundAnswer) -> list[ProposalAnswer]:
+def _accepted(view: RoundResponse) -> list[ProposalResponse]:
     return [proposal for proposal in view.proposals if proposal.accepted]

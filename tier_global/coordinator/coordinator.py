@@ -22,7 +22,7 @@ from pathlib import Path
 from collegium.client.errors import HubRefused, HubUnavailable
 from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
 from contracts.protocol.phase import Phase
@@ -30,7 +30,7 @@ from tier_global.coordinator.absences import Absences
 from tier_global.coordinator.aggregates import Aggregates
 from tier_global.coordinator.journal import Journal, JournalEntry
 from tier_global.coordinator.mailbox import Arrival, Mailbox
-from tier_global.coordinator.node_id_cache import ConnectionBook
+from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.coordinator.relay import Answer, Relay
 from tier_global.coordinator.roster import Roster
 from tier_global.coordinator.signers import Signers
@@ -109,7 +109,7 @@ class Conductor:
         domain: Domain,
         clock: Clock,
         journal: Journal,
-        book: ConnectionBook,
+        book: NodeIdCache,
         folder: Path,
         registered_only: bool = False,
     ) -> None:
@@ -178,7 +178,7 @@ class Conductor:
                     raise
             self._clock.sleep(TICK_S)
 
-    def _notice_reorganisation(self, view: RoundAnswer) -> None:
+    def _notice_reorganisation(self, view: RoundResponse) -> None:
         """Ask everybody anew when the chain has left the state that the last answers were for."""
         before, self._state = self._state, (view.phase, view.context)
         if before is not None and (
@@ -189,7 +189,7 @@ class Conductor:
             self._given_up.clear()
             self._grants.clear()
 
-    def _tick(self, view: RoundAnswer) -> None:
+    def _tick(self, view: RoundResponse) -> None:
         self._roster.greet_newcomers()
         for arrival in self._mailbox.collect():
             self._take_in(arrival)
@@ -204,7 +204,7 @@ class Conductor:
 
     # Asking
 
-    def _missing(self, view: RoundAnswer) -> Iterable[tuple[Stage, Sequence[str]]]:
+    def _missing(self, view: RoundResponse) -> Iterable[tuple[Stage, Sequence[str]]]:
         """Which stages to ask of whom, in the order in which a node is to read them."""
         match view.phase:
             case Phase.TRAINING:
@@ -317,7 +317,7 @@ class Conductor:
 
     def _pause(self, key: tuple[str, Stage]) -> None:
         """Wait before the next question, and never so long that the phase's end comes first."""
-        self._failures.count(key, most_s=max(ASK_PAUSE_S, self._left_s() / 4))
+        self._failures.count(key, max_s=max(ASK_PAUSE_S, self._left_s() / 4))
 
     def _left_s(self) -> float:
         return self._deadline_unix_s - self._clock.now_unix_s()

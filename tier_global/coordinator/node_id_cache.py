@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Protocol
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 
 log = logging.getLogger("collegium.conductor")
 
 
-class ConnectionBook(Protocol):
+class NodeIdCache(Protocol):
     """Node by connection, from one conductor to the next."""
 
     def read(self) -> dict[int, str]:
@@ -44,6 +44,6 @@ class ConnectionBookFile:
 
     def write(self, node_of: Mapping[int, str]) -> None:
         try:
-            write_whole(self._path, json.dumps(node_of).encode(), is_private=True)
+            atomic_write(self._path, json.dumps(node_of).encode(), is_private=True)
         except OSError as error:
             log.warning("the list of known connections cannot be written: %s", error)

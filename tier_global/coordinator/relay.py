@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from collegium.client.errors import HubRefused, HubUnavailable
 from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
-from contracts.api.rounds import RoundAnswer
-from contracts.errors import ContractViolation, InvalidMessage
+from contracts.api.rounds import RoundResponse
+from contracts.errors import InvalidMessage, ProtocolError
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
 from tier_global.coordinator.absences import Absences
@@ -84,7 +84,7 @@ class Relay:
         """An answer has come."""
         self._waiting.append(answer)
 
-    def hand_in(self, view: RoundAnswer) -> None:
+    def hand_in(self, view: RoundResponse) -> None:
         """Hand in what the round is ready for, drop what came too late, keep the rest.
 
         What the hub does not take now is tried again after a pause, and holds up no other answer.
@@ -103,7 +103,7 @@ class Relay:
                     self._hand_in_one(answer, view)
                 except HubUnavailable as error:
                     log.warning("%s: the answer of %s has to wait: %s", answer.stage, answer.node, error)
-                    self._pauses.count(key, most_s=LONGEST_PAUSE_S)
+                    self._pauses.count(key, max_s=LONGEST_PAUSE_S)
                     self._waiting.append(answer)
 
     def hand_in_again(self, node: str, stage: Stage) -> None:
@@ -124,12 +124,12 @@ class Relay:
             reply = OpenReply(task=sealed.task, round=sealed.round, opening=sealed.opening)
             self.take(Answer(node, Stage.OPEN, reply))
 
-    def _hand_in_one(self, answer: Answer, view: RoundAnswer) -> None:
+    def _hand_in_one(self, answer: Answer, view: RoundResponse) -> None:
         node, stage = answer.node, answer.stage
         try:
             self._check(answer, view)
             self._send(answer.reply)
-        except (ContractViolation, HubRefused) as refusal:
+        except (ProtocolError, HubRefused) as refusal:
             log.warning("%s: the answer of %s is refused (%s): %s", stage, node, refusal.code, refusal)
             if refusal.code in _OTHER_STATE:
                 # The node answers anew. Not at once, for whom it would never help.
@@ -141,7 +141,7 @@ class Relay:
             log.info("%s: the answer of %s is handed in", stage, node)
             self._handed_in[node, stage] = (answer, self._clock.steady_s())
 
-    def _check(self, answer: Answer, view: RoundAnswer) -> None:
+    def _check(self, answer: Answer, view: RoundResponse) -> None:
         if not self._signers.knows(answer.node):
             raise HubRefused(f"{answer.node} is not a node", 404, "unknown_node")
         signed = check_reply(answer.reply, answer.node, view, self._domain)

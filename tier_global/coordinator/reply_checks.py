@@ -1,4 +1,4 @@
-"""What the conductor checks before it relays a node's answer. Pure; each check raises ContractViolation.
+"""What the conductor checks before it relays a node's answer. Pure; each check raises ProtocolError.
 
 Whether the node signed it is for ``Signers`` to say; the hub checks a proposal's files.
 
@@ -6,7 +6,7 @@ The chain and the orchestrator check again: this is the first place that can kno
 costs no gas and its node is named in the log.
 """
 
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessage, WrongParent
 from contracts.protocol.messages import Attestation, Commit, Domain, Opening, Proposal, Reveal
 from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
@@ -18,7 +18,7 @@ class OtherContext(InvalidMessage):
     code = "wrong_context"
 
 
-def check_reply(reply: Reply, node: str, view: RoundAnswer, domain: Domain) -> tuple[bytes, str] | None:
+def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) -> tuple[bytes, str] | None:
     """Refuse an answer of ``node`` that the protocol would not accept in the round as ``view`` shows it.
 
     Returns the digest that the node must have signed, and its signature; None for an opening or a reveal,
@@ -51,7 +51,7 @@ def check_reply(reply: Reply, node: str, view: RoundAnswer, domain: Domain) -> t
 
 
 def _check_message(
-    message: Proposal | Opening | Commit | Reveal | Attestation, node: str, view: RoundAnswer
+    message: Proposal | Opening | Commit | Reveal | Attestation, node: str, view: RoundResponse
 ) -> None:
     if message.node != node:
         raise InvalidMessage(f"{node} answers with a message of {message.node}")
@@ -63,6 +63,6 @@ def _check_message(
         raise InvalidMessage(f"{node} was not drawn for this")
 
 
-def _check_opening(opening: Opening, view: RoundAnswer) -> None:
+def _check_opening(opening: Opening, view: RoundResponse) -> None:
     if opening.adapter_digest == view.parent_digest:
         raise WrongParent(f"{opening.node} proposes the parent itself")

@@ -11,7 +11,7 @@ from collegium.system.clock import Clock
 from contracts.protocol.messages import Domain
 from contracts.protocol.signatures import personal_digest
 from tier_global.coordinator.mailbox import Arrival, Mailbox
-from tier_global.coordinator.node_id_cache import ConnectionBook
+from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.coordinator.signers import Signers
 from tier_global.rounds.exchange import IdentifyReply, IdentifyRequest, identity_text
 
@@ -38,7 +38,7 @@ class Roster:
         mailbox: Mailbox,
         signers: Signers,
         clock: Clock,
-        book: ConnectionBook,
+        book: NodeIdCache,
         *,
         registered_only: bool,
     ) -> None:

@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from tier_global.errors import UnsafeKeyFile
 from tier_global.keys import require_private
 
@@ -14,7 +14,9 @@ from tier_global.keys import require_private
 def create_flower_key(file: Path) -> None:
     """Write a new private key. Raises OSError."""
     key = ec.generate_private_key(ec.SECP384R1())
-    write_whole(file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()), is_private=True)
+    atomic_write(
+        file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()), is_private=True
+    )
 
 
 def public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:

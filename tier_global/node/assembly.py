@@ -10,7 +10,7 @@ import httpx
 from collegium.http.client import Transport
 from collegium.system.clock import SystemClock
 from collegium.system.text_file import read_text
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from tier_global.errors import SetupError
 from tier_global.keys import read_key
@@ -124,5 +124,5 @@ def read_deployment(config: NodeConfig) -> Deployment:
         return Deployment.parse(read_text(config.deployment_file).encode())
     except OSError as error:
         raise SetupError(f"{config.deployment_file} cannot be read: {error.strerror}") from error
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise SetupError(f"{config.deployment_file}: {error}") from error

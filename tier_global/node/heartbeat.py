@@ -10,11 +10,11 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from contracts.api.status import NEWS, NEWS_FILE, SiteNews
 
 NEWS_FOLDER = "sites"
-_MOST_BYTES = 1 << 23
+_MAX_BYTES = 1 << 23
 
 log = logging.getLogger("collegium.node")
 
@@ -25,7 +25,7 @@ def keep_news(out: Path, folder: Path) -> None:
         for news in NEWS.validate_json(read_plain(out / NEWS_FILE)):
             folder.mkdir(mode=0o700, exist_ok=True)
             kept = news.after(news_of(folder, news.name))
-            write_whole(folder / f"{news.name}.json", kept.model_dump_json().encode())
+            atomic_write(folder / f"{news.name}.json", kept.model_dump_json().encode())
     except FileNotFoundError:
         pass
     except (OSError, ValidationError) as error:
@@ -44,6 +44,6 @@ def read_plain(path: Path) -> bytes:
     """The first bytes of a file; follows no link, and waits for no pipe. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     try:
-        return os.read(descriptor, min(_MOST_BYTES, os.fstat(descriptor).st_size))
+        return os.read(descriptor, min(_MAX_BYTES, os.fstat(descriptor).st_size))
     finally:
         os.close(descriptor)

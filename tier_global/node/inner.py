@@ -20,7 +20,7 @@ from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, Vali
 from collegium.system.checks import Check, failed
 from collegium.system.clock import Clock
 from contracts.api.status import STATUS_FILE, NetworkStatus
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.sanitize import shown
@@ -38,7 +38,7 @@ _EXIT_DEADLINE_PASSED = 4
 _NETWORK_POLICY_S = 60.0
 _STATUS_S = 120.0
 _CHECK_S = 1_000.0
-_MOST_POLICY_BYTES = 1 << 16
+_MAX_POLICY_BYTES = 1 << 16
 
 
 @dataclass(frozen=True)
@@ -119,8 +119,8 @@ class InnerProcess:
             try:
                 self._run_command("network-policy", arguments, out, deadline_unix_s)
                 with (out / "network-policy.json").open("rb") as file:
-                    return NetworkPolicy.parse(file.read(_MOST_POLICY_BYTES))
-            except (InnerJobFailed, OSError, ContractViolation) as error:
+                    return NetworkPolicy.parse(file.read(_MAX_POLICY_BYTES))
+            except (InnerJobFailed, OSError, ProtocolError) as error:
                 raise SetupError(
                     f"the inner tier gives no policy of the network; {self._log_file} says why"
                 ) from error

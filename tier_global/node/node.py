@@ -23,7 +23,7 @@ from collegium.client.errors import HubError
 from collegium.system.clock import Clock
 from contracts.aggregation.spec import weights_of
 from contracts.digests import sha256_digest
-from contracts.errors import ContractViolation, InvalidAdapter
+from contracts.errors import InvalidAdapter, ProtocolError
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
 from contracts.protocol.settlement import is_majority
@@ -111,7 +111,7 @@ class Node:
         """Answer one request; what goes wrong becomes a refusal with a code and a sentence."""
         try:
             reply = self._answer(request)
-        except (NodeRefusal, ContractViolation) as error:
+        except (NodeRefusal, ProtocolError) as error:
             return self._refusal(request, error.code, str(error), str(error))
         except InnerJobFailed as error:
             return self._refusal(request, error.code, str(error), error.detail)

@@ -55,10 +55,10 @@ CREATE TABLE IF NOT EXISTS failures (
     PRIMARY KEY (task, round, stage)
 ) WITHOUT ROWID
 """
-MOST_FAILURES = 50
+MAX_FAILURES = 50
 """So many failures are remembered, the newest."""
-MOST_REASON_CHARACTERS = 500
-MOST_REFUSED_BUNDLES = 50
+MAX_REASON_CHARACTERS = 500
+MAX_REFUSED_BUNDLES = 50
 """So many refused bundles are remembered, the newest: a hub can make up as many as it likes."""
 _BUSY_TIMEOUT_S = 10.0
 
@@ -176,12 +176,12 @@ class NodeRecord:
             self._connection.execute(
                 "INSERT OR REPLACE INTO failures"
                 " VALUES (?, ?, ?, ?, ?, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'))",
-                (task, round_number, stage, code, reason[:MOST_REASON_CHARACTERS]),
+                (task, round_number, stage, code, reason[:MAX_REASON_CHARACTERS]),
             )
             self._connection.execute(
                 "DELETE FROM failures WHERE (task, round, stage) NOT IN"
                 " (SELECT task, round, stage FROM failures ORDER BY failed_at DESC, round DESC LIMIT ?)",
-                (MOST_FAILURES,),
+                (MAX_FAILURES,),
             )
 
     def forget_failure(self, task: int, round_number: int, stage: Stage) -> None:
@@ -209,7 +209,7 @@ class NodeRecord:
             self._connection.execute(
                 "DELETE FROM refused_bundles WHERE digest NOT IN"
                 " (SELECT digest FROM refused_bundles ORDER BY refused_at DESC, digest LIMIT ?)",
-                (MOST_REFUSED_BUNDLES,),
+                (MAX_REFUSED_BUNDLES,),
             )
 
     def refused_bundles(self) -> list[tuple[str, int, str]]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Protocol
 
 from collegium.client.errors import HubRefused
-from collegium.system.files import PARTIAL, partial, write_whole
+from collegium.system.files import PARTIAL, atomic_write, partial
 from contracts.adapter.adapter_file import FileTensors, write_tensors
 from contracts.adapter.manifest import Manifest, Named
 from contracts.digests import file_digest, sha256_digest
@@ -26,7 +26,7 @@ _NOT_TO_BE_HAD = ("not_found", "wrong_bytes", "artifact_too_large")
 class Store(Protocol):
     """Artifacts by digest. Every method may raise HubUnavailable, HubRefused or OSError."""
 
-    def download(self, digest: str, file: Path, most_bytes: int) -> None:
+    def download(self, digest: str, file: Path, max_bytes: int) -> None:
         """Put the artifact at ``file``, whole and checked; what broke off goes on."""
 
     def upload(self, digest: str, file: Path) -> None:
@@ -55,12 +55,12 @@ class RoundFiles:
             self._checked.add(digest)
         return digest in self._checked
 
-    def path(self, digest: str, most_bytes: int = MAX_ARTIFACT_BYTES) -> Path:
+    def path(self, digest: str, max_bytes: int = MAX_ARTIFACT_BYTES) -> Path:
         """Where the file is, once it is here."""
         path = self._folder / digest
         if not self.has(digest):
             try:
-                self._store.download(digest, path, most_bytes)
+                self._store.download(digest, path, max_bytes)
             except HubRefused as refusal:
                 if refusal.code in _NOT_TO_BE_HAD:
                     raise FileMissing(
@@ -87,7 +87,7 @@ class RoundFiles:
     def keep(self, data: bytes) -> str:
         """Put bytes here that could not be made again, durably; their digest."""
         digest = sha256_digest(data)
-        write_whole(self._folder / digest, data, is_private=True)
+        atomic_write(self._folder / digest, data, is_private=True)
         self._checked.add(digest)
         return digest
 

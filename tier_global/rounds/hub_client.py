@@ -15,9 +15,9 @@ from collegium.client.api import Client
 from collegium.client.errors import HubError, HubRefused
 from collegium.client.session import Session, parsed
 from collegium.http.deadline import deadline
-from contracts.api.enrolment import EnrolmentAnswer
-from contracts.api.nodes import SignatureCheckAnswer
-from contracts.api.rounds import GrantAnswer, RoundAnswer
+from contracts.api.enrolment import EnrolmentResponse
+from contracts.api.nodes import SignatureCheckResponse
+from contracts.api.rounds import GrantResponse, RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import (
     Address,
@@ -41,7 +41,7 @@ NodeMessage = Approval | Revocation | Rotation
 _TIMEOUT_S = 20.0
 _STORING_S = 120.0
 """The hub is silent while it checks a whole upload and hands it on to its store."""
-_LEAST_CACHE_BYTES_PER_S = 2e6
+_MIN_CACHE_BYTES_PER_S = 2e6
 
 log = logging.getLogger("collegium.node")
 
@@ -59,7 +59,7 @@ class AbsenceNote(BaseModel):
 class Hub(Store, Protocol):
     """What the conductor asks the orchestrator. Every method may raise HubUnavailable or HubRefused."""
 
-    def round(self, task: int, round_number: int) -> RoundAnswer:
+    def round(self, task: int, round_number: int) -> RoundResponse:
         """The round as it stands."""
 
     def spec_digest(self, task: int) -> str:
@@ -110,16 +110,16 @@ class HttpStore:
         self._files = Session(url, token, timeout_s=_STORING_S, transport=transport)
         self._cache = None if cache_url is None else Session(cache_url, None, timeout_s=_TIMEOUT_S)
 
-    def download(self, digest: str, file: Path, most_bytes: int) -> None:
+    def download(self, digest: str, file: Path, max_bytes: int) -> None:
         if self._cache is not None:
             try:
-                with deadline(_TIMEOUT_S + most_bytes / _LEAST_CACHE_BYTES_PER_S):
-                    artifacts.download(self._cache, digest, file, most_bytes)
+                with deadline(_TIMEOUT_S + max_bytes / _MIN_CACHE_BYTES_PER_S):
+                    artifacts.download(self._cache, digest, file, max_bytes)
                 return
             except HubError as error:
                 log.warning("the cache does not give %s, so the hub is asked: %s", digest, error)
                 self._cache = None
-        artifacts.download(self._files, digest, file, most_bytes)
+        artifacts.download(self._files, digest, file, max_bytes)
 
     def upload(self, digest: str, file: Path) -> None:
         artifacts.upload(self._files, digest, file)
@@ -132,8 +132,8 @@ class HttpHub(HttpStore):
         super().__init__(url, token, transport)
         self._api = Client(url, token, timeout_s=_TIMEOUT_S, tries=1, transport=transport)
 
-    def round(self, task: int, round_number: int) -> RoundAnswer:
-        return parsed(RoundAnswer, self._api.get(f"/v1/tasks/{task}/rounds/{round_number}"))
+    def round(self, task: int, round_number: int) -> RoundResponse:
+        return parsed(RoundResponse, self._api.get(f"/v1/tasks/{task}/rounds/{round_number}"))
 
     def spec_digest(self, task: int) -> str:
         return self._api.task(task).spec_digest
@@ -144,7 +144,7 @@ class HttpHub(HttpStore):
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         body = {"digest": digest, "signature": signature}
         answer = self._api.post(f"/v1/nodes/{node}/signature-checks", body)
-        return parsed(SignatureCheckAnswer, answer).is_accepted
+        return parsed(SignatureCheckResponse, answer).is_accepted
 
     def spec_bytes(self, digest: str) -> bytes:
         """A task's spec, checked against its digest."""
@@ -163,7 +163,7 @@ class HttpHub(HttpStore):
 
     def grant(self, task: int, round_number: int, node: str) -> str:
         answer = self._api.post(f"/v1/tasks/{task}/rounds/{round_number}/grants", {"node": node})
-        return parsed(GrantAnswer, answer).secret
+        return parsed(GrantResponse, answer).secret
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         self._hand_in(
@@ -202,7 +202,7 @@ class HttpHub(HttpStore):
     def enrol(self, invite: str, statement: Enrolment, signature: str) -> int:
         """Hand in a network's statement about its keys; the enrolment's number at the hub."""
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
-        return parsed(EnrolmentAnswer, self._api.post("/v1/enrolments", body)).id
+        return parsed(EnrolmentResponse, self._api.post("/v1/enrolments", body)).id
 
     def _hand_in(
         self, kind: str, message: Proposal | Opening | Commit | Reveal | Attestation, **beside: str

@@ -23,7 +23,7 @@ import numpy as np
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation import Contribution, aggregate_in_turn
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
-from contracts.api.rounds import ProposalAnswer
+from contracts.api.rounds import ProposalResponse
 from contracts.errors import InvalidAdapter
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import aggregation_weights
@@ -100,7 +100,7 @@ def read_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) ->
 
 
 def accepted_parent(
-    files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView | ProposalAnswer]
+    files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView | ProposalResponse]
 ) -> str:
     """Make the next parent's file of the accepted proposals, with the weights of their effects; its digest.
 

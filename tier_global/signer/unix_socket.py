@@ -18,12 +18,12 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
 from collegium.http.retry import patiently
 from contracts.digests import Digest
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address, Attestation, Commit, Proposal, RoundNumber, TaskNumber
 from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
 from tier_global.signer.signing import RoundMessage, Signer
 
-_MOST_BYTES = 1 << 14
+_MAX_BYTES = 1 << 14
 _QUESTION_S = 5.0
 """How long a question may take to arrive."""
 _ANSWER_S = 60.0
@@ -155,7 +155,7 @@ def answer(question: bytes, signer: Signer) -> SignerAnswer:
         return SignerAnswer(
             refusal="chain_unavailable", reason="the signer's chain endpoint gives no usable answer"
         )
-    except ContractViolation as error:
+    except ProtocolError as error:
         return SignerAnswer(refusal=error.code, reason=str(error))
 
 
@@ -227,10 +227,10 @@ def _unusable() -> NodeRefusal:
 
 def _read(connection: socket.socket) -> bytes:
     received = bytearray()
-    while part := connection.recv(_MOST_BYTES):
+    while part := connection.recv(_MAX_BYTES):
         received += part
-        if len(received) > _MOST_BYTES:
-            raise OSError(f"more than {_MOST_BYTES} bytes came")
+        if len(received) > _MAX_BYTES:
+            raise OSError(f"more than {_MAX_BYTES} bytes came")
     return bytes(received)
 
 

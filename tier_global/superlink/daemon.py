@@ -52,9 +52,9 @@ _REGISTERS = "/v1/fleet/register-node"
 _OF_NODES = "/v1/fleet/"
 _ROLL = "/collegium/nodes"
 _LOOPBACK = "127.0.0.1"
-_MOST_SECONDS = 1e12
-_MOST_LOGGED_CHARACTERS = 1_000
-MOST_LOGGED_ALIKE = 100
+_MAX_SECONDS = 1e12
+_MAX_LOGGED_CHARACTERS = 1_000
+MAX_LOGGED_ALIKE = 100
 """A minute, of entries that come from the same line of Flower's code."""
 
 
@@ -207,12 +207,12 @@ def fault_of(body: bytes, store: Pieces) -> str | None:
     if tree.object_id != answer.message_id or store.is_of_the_hub(tree.object_id):
         return "an answer has a name of its own, and stands above its pieces"
     # Flower adds them up, and ``flwr list`` cannot show infinity. A clock that was set gives no such number.
-    if not all(abs(seconds) < _MOST_SECONDS for seconds in request.clientapp_runtime_list):
+    if not all(abs(seconds) < _MAX_SECONDS for seconds in request.clientapp_runtime_list):
         return "no answer takes so long"
     return None
 
 
-class FewWords(logging.Filter):
+class LogRateLimitFilter(logging.Filter):
     """Keeps short, and few, what Flower's log repeats of nodes' and strangers' requests."""
 
     def __init__(self) -> None:
@@ -222,14 +222,14 @@ class FewWords(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Whether the entry is written; it is cut first."""
-        record.msg, record.args = printable(shortened(record.getMessage(), _MOST_LOGGED_CHARACTERS)), ()
+        record.msg, record.args = printable(shortened(record.getMessage(), _MAX_LOGGED_CHARACTERS)), ()
         minute = int(record.created // 60)
         if minute != self._minute:
             self._minute = minute
             self._alike.clear()
         place = (record.pathname, record.lineno)
         self._alike[place] += 1
-        return self._alike[place] <= MOST_LOGGED_ALIKE
+        return self._alike[place] <= MAX_LOGGED_ALIKE
 
 
 def main() -> None:
@@ -247,7 +247,7 @@ def main() -> None:
     vars(node_auth).update(SYSTEM_TIME_TOLERANCE=ALLOWED_S, TIMESTAMP_TOLERANCE=0)
     State.folder = get_flwr_home() / "nodes"
     sys.argv[1:] = [*flowers_own, "--host", arguments.host]
-    logging.getLogger("flwr").addFilter(FewWords())
+    logging.getLogger("flwr").addFilter(LogRateLimitFilter())
     # A line for each request, strangers' too. (uvicorn's own settings would enable the logger again.)
     logging.getLogger("uvicorn.access").addFilter(lambda _: False)
     roll = Middleware(Roll, knows_nodes="--enable-supernode-auth" in flowers_own)

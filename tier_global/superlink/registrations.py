@@ -12,7 +12,7 @@ from flwr.server.superlink.linkstate import InMemoryLinkState
 from flwr.supercore.object_store import ObjectStore
 from flwr.superlink.federation import FederationManager
 
-from collegium.system.files import PARTIAL, write_whole
+from collegium.system.files import PARTIAL, atomic_write
 
 log = logging.getLogger("collegium.superlink")
 
@@ -64,7 +64,7 @@ class RegisteredNodes(InMemoryLinkState):
         }
         with self.lock:
             if public_key not in self.node_public_key_to_node_id:
-                write_whole(self._file(public_key), json.dumps(known).encode(), is_private=True)
+                atomic_write(self._file(public_key), json.dumps(known).encode(), is_private=True)
             return super().create_node(
                 owner_aid, owner_name, public_key, heartbeat_interval, location=location, name=name
             )

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from collegium.system.privileges import NotForThisUser, UnsafePath, become_owner_of, require_root_only
 from contracts.api.status import STATUS_FILE
 from contracts.protocol.terms import MAX_ROUNDS
@@ -220,7 +220,7 @@ def _template(options: argparse.Namespace) -> None:
 
     make_output_folder(options.out)
     draft = options.out / "draft.json"
-    write_whole(draft, template_draft(options.model, options.model_cache, options.rank, options.max_tokens))
+    atomic_write(draft, template_draft(options.model, options.model_cache, options.rank, options.max_tokens))
     commands.genesis(draft, options.model_cache, options.out)
 
 
@@ -273,7 +273,7 @@ def _check(options: argparse.Namespace) -> None:
     out = options.out.resolve()
     make_output_folder(out)
     found = network_checks(network, spec, out, options.exit_with_parent, must_run=options.must_run)
-    write_whole(out / "checks.json", json.dumps([check.model_dump() for check in found]).encode())
+    atomic_write(out / "checks.json", json.dumps([check.model_dump() for check in found]).encode())
 
 
 def _status(options: argparse.Namespace) -> None:
@@ -281,7 +281,7 @@ def _status(options: argparse.Namespace) -> None:
 
     status = status_of(Network.read(options.network))
     make_output_folder(options.out)
-    write_whole(options.out / STATUS_FILE, status.model_dump_json().encode())
+    atomic_write(options.out / STATUS_FILE, status.model_dump_json().encode())
 
 
 def _serve(options: argparse.Namespace) -> None:

@@ -110,14 +110,14 @@ def _require_permitted(file: Path, policy: "Policy", spec_file: Path | None, as_
 def _refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "Iterator[Refusal]":
     """What refuses training on a task now: all but what depends on the records and on what was spent."""
     from collegium.system.text_file import read_text
-    from contracts.errors import ContractViolation
+    from contracts.errors import ProtocolError
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
     from tier_local.errors import Refused
     from tier_local.policy.schema import Refusal, Wish, refusals, require_not_stopped
 
     try:
         spec = TaskSpec.parse(read_text(spec_file, MAX_SPEC_BYTES).encode())
-    except (OSError, ContractViolation) as error:
+    except (OSError, ProtocolError) as error:
         fail(ExitCode.BAD_INPUT, f"{spec_file}: {error}", as_json)
     try:
         require_not_stopped(file, policy)

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from tier_local.cli.data import ColumnOption, FilesArgument
 from tier_local.cli.output import JsonOption, finish, telling
 from tier_local.errors import BadInput
@@ -47,7 +47,7 @@ def draft(
         from tier_local.training.encoding import load_tokenizer
 
         text = drafts.draft(source, folder, load_tokenizer(folder), layouts)
-        write_whole(out, text.encode())
+        atomic_write(out, text.encode())
     finish(
         {"draft": str(out)},
         f"{out} is written; read it, and then: collegium task genesis --draft {out} "

@@ -29,18 +29,18 @@ from tier_local.training.records import NotUsable
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
 
-_LEAST_RECORDS = 3
+_MIN_RECORDS = 3
 """Of a label or a stratum, to be named."""
 _RARE_SPELLING = 0.1
 """Of the records that have the common one."""
-_MOST_NAMES = 1000
+_MAX_NAMES = 1000
 """Labels or strata; a task takes no more. ICD codes are many, and are chosen all the same."""
-_MOST_NAME_CHARACTERS = 80
-_MOST_SYSTEM_CHARACTERS = 10_000
-_MOST_LABELS_IN_PROMPT = 20
+_MAX_NAME_CHARACTERS = 80
+_MAX_SYSTEM_CHARACTERS = 10_000
+_MAX_LABELS_IN_PROMPT = 20
 _MEASURED_RECORDS = 2000
 _TOKENS_STEP = 64
-_MOST_ANSWER_TOKENS = 1024
+_MAX_ANSWER_TOKENS = 1024
 """Memory grows with the longest record, and of a long answer the beginning is learnt all the same."""
 _NEARLY_ALL = 0.9
 
@@ -72,7 +72,7 @@ class _Seen:
 
     def labels(self) -> tuple[str, ...] | None:
         """The answers in order, if they are short and come again and again."""
-        if self.several_turns or len(self.systems) > 1 or len(self.system) > _MOST_SYSTEM_CHARACTERS:
+        if self.several_turns or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
         return _common(_together(self.answers), self.records)
 
@@ -100,7 +100,7 @@ def draft(
     except BadInput:
         data, lengths = _measured(seen, "plain", tokenizer, layouts)
     tokens, asked = np.array(lengths).T
-    needed = np.minimum(tokens, asked + _MOST_ANSWER_TOKENS)
+    needed = np.minimum(tokens, asked + _MAX_ANSWER_TOKENS)
     most = min(_up(np.percentile(needed, 99)), positions_of(model) or ANY_LENGTH_TOKENS)
     return draft_text(source, data, parameters_of(model), most, fitting=float(np.mean(tokens <= most)))
 
@@ -154,10 +154,10 @@ def _common(names: Counter[str], records: int) -> tuple[str, ...] | None:
     common = sorted(
         name
         for name, count in names.items()
-        if count >= _LEAST_RECORDS and name and len(name) <= _MOST_NAME_CHARACTERS
+        if count >= _MIN_RECORDS and name and len(name) <= _MAX_NAME_CHARACTERS
     )
     covered = sum(names[name] for name in common)
-    return tuple(common) if 2 <= len(common) <= _MOST_NAMES and covered >= _NEARLY_ALL * records else None
+    return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _NEARLY_ALL * records else None
 
 
 def _together(answers: Counter[str]) -> Counter[str]:
@@ -187,7 +187,7 @@ def _data(seen: _Seen, template: Literal["model", "plain"]) -> ChatData | Choice
     hint = ""
     if seen.options:
         hint = "\n\nAnswer with the letter of one option."
-    elif len(labels) <= _MOST_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
+    elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
         # A prompt has one place for the record's text.
         hint = f"\n\nAnswer with one of: {', '.join(labels)}."
     return ChoicesData(
@@ -238,17 +238,17 @@ blocks = "all"
 max_tokens = {most}
 too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _NEARLY_ALL else "skip")}
 # A stratum with fewer records in a whole network does not count.
-least_stratum_records = 2
+min_stratum_records = 2
 
 [training]
 # Usual for {parameters / 1e9:.2g} billion parameters; larger models need smaller rates.
 learning_rate = {habit.learning_rate}
 # Of each hospital in a round.
 steps = 10
-batch_records = 16
+batch_size = 16
 # So many records of a batch are computed at once; fewer take less memory, and so does checkpointing.
 # The command genesis says what a step takes.
-micro_batch_records = {records_at_once(most)}
+micro_batch_size = {records_at_once(most)}
 checkpointing = {_toml(habit.checkpointing)}
 seed = 1
 

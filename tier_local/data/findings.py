@@ -49,7 +49,7 @@ def facts_of(
         "strata": strata,
         "kept_by_copies": 0 if split is None else split.kept_by_copies,
         "alike_by_beginning": 0 if split is None else split.alike_by_beginning,
-        "least_stratum_records": data.least_stratum_records,
+        "min_stratum_records": data.min_stratum_records,
     }
 
 
@@ -71,7 +71,7 @@ def words_of(facts: Mapping[str, Any]) -> str:
             + (f", of which {tokens['cut']} are cut and {over - tokens['cut']} left out" if over else ""),
         ]
     if facts["usable"]:
-        lines += _strata_lines(facts["strata"], facts["least_stratum_records"])
+        lines += _strata_lines(facts["strata"], facts["min_stratum_records"])
     if kept := facts["kept_by_copies"]:
         lines.append(f"{kept} more would be held out, but near copies of them are to train")
     if alike := facts["alike_by_beginning"]:

@@ -19,11 +19,11 @@ from numpy.typing import NDArray
 _RUN_BYTES = 8
 _H = 64
 _R = 4
-_LEAST_ALIKE = 0.7
+_MIN_ALIKE = 0.7
 """Of the runs that two texts have together, the part that both have (Jaccard)."""
 _OTHER_BEGINNINGS = 0.1
 """Of the texts, so many may lack the beginning that the others share, at either end of their order."""
-_MOST_RUNS = 256
+_MAX_RUNS = 256
 """Of a text; more would take longer and tell hardly more."""
 _DATE = re.compile(
     # The look ahead is for speed.
@@ -76,7 +76,7 @@ def _groups(texts: Sequence[str], beginning: str) -> NDArray[np.int64]:
         order_D = np.argsort(keys_D, kind="stable")
         is_candidate = keys_D[order_D[:-1]] == keys_D[order_D[1:]]
         one, other = order_D[:-1][is_candidate], order_D[1:][is_candidate]
-        is_alike = (minima_DH[one] == minima_DH[other]).mean(axis=1) >= _LEAST_ALIKE
+        is_alike = (minima_DH[one] == minima_DH[other]).mean(axis=1) >= _MIN_ALIKE
         for left, right in zip(one[is_alike].tolist(), other[is_alike].tolist(), strict=True):
             parent[root(left)] = root(right)
     roots_D = np.array([root(place) for place in range(len(minima_DH))], dtype=np.int64)
@@ -107,8 +107,8 @@ def _runs(text: str) -> NDArray[np.uint32]:
 
 
 def _minima(runs_S: NDArray[np.uint32]) -> NDArray[np.uint32]:
-    if len(runs_S) > _MOST_RUNS:
+    if len(runs_S) > _MAX_RUNS:
         # Two texts that are nearly the same have nearly the same smallest hashes.
-        runs_S = np.partition(runs_S, _MOST_RUNS)[:_MOST_RUNS]
+        runs_S = np.partition(runs_S, _MAX_RUNS)[:_MAX_RUNS]
     minima_H: NDArray[np.uint32] = (_FACTORS_H[:, None] * runs_S + _OFFSETS_H[:, None]).min(axis=1)
     return minima_H

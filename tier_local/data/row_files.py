@@ -49,12 +49,12 @@ _IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
 _MISSING = {"NULL", "NaN", "nan", "<NA>", "\\N"}
 """What databases and libraries write into a table where there is nothing; "None" and "N/A" can be answers."""
 _CHUNK_BYTES = 1 << 20
-_MOST_CHARACTERS = 1 << 24
+_MAX_CHARACTERS = 1 << 24
 """Of a row with all its fields; what a trainer takes of it is bounded by ``records.MAX_RECORD_BYTES``."""
-_MOST_LINES = 100
+_MAX_LINES = 100
 """Of a record in a table whose quotation marks do not match."""
 _CONTROL = re.compile("[\0-\x08\x0e-\x1f]")
-_MOST_CONTROL = 0.02
+_MAX_CONTROL = 0.02
 """Of a text's characters. Exports of databases have a NUL here and there, and binary files many."""
 _BROKEN = re.compile("[\udc80-\udcff]")
 _NOT_ASCII = re.compile("[^\x00-\x7f\udc80-\udcff]")
@@ -64,7 +64,7 @@ _LATIN = ("cp1250", "cp1252", "cp1254", "cp1257", "cp1258")
 _LATIN_OF_MACS = ("mac-roman", "mac-latin2", "mac-turkish", "mac-iceland")
 _OTHER_LETTERS = re.compile(b"[\x80-\xff]{3,}")
 """Words in letters that are no Latin ones; among Latin ones an accent stands alone."""
-_LEAST_CONFIDENCE = 0.08
+_MIN_CONFIDENCE = 0.08
 """Of chardet: whole sentences have more, and a word or a sign looks like many things."""
 _DAMAGED = (EOFError, zlib.error, lzma.LZMAError, UnicodeError, gzip.BadGzipFile, zipfile.BadZipFile)
 _BETWEEN = re.compile(r"[\s,]*")
@@ -115,7 +115,7 @@ class RowFile:
                 beginning = text.read(_CHUNK_BYTES).lstrip()
         if not beginning:
             raise BadInput(f"{path} is empty")
-        if len(_CONTROL.findall(beginning)) > _MOST_CONTROL * len(beginning):
+        if len(_CONTROL.findall(beginning)) > _MAX_CONTROL * len(beginning):
             raise BadInput(f"{path} holds no text; JSON lines, a JSON array, CSV or Parquet is needed")
         if beginning[0] in "{[":
             return cls(path, "JSON lines" if beginning[0] == "{" else "JSON array", packing, encoding)
@@ -238,7 +238,7 @@ def _encoding(path: Path, packing: Packing | None, start: bytes) -> str:
         include_encodings=(*_LATIN, *_LATIN_OF_MACS) if is_latin else None,
     )
     # None: it is no text, which its NUL bytes will show.
-    return found["encoding"] if found["encoding"] and found["confidence"] >= _LEAST_CONFIDENCE else "cp1252"
+    return found["encoding"] if found["encoding"] and found["confidence"] >= _MIN_CONFIDENCE else "cp1252"
 
 
 def _fields(value: object) -> Mapping[str, Any] | NotUsable:
@@ -247,12 +247,12 @@ def _fields(value: object) -> Mapping[str, Any] | NotUsable:
 
 def _json_lines(text: IO[str]) -> Iterator[Row]:
     number = 0
-    while line := text.readline(_MOST_CHARACTERS):
+    while line := text.readline(_MAX_CHARACTERS):
         number += 1
-        if len(line) == _MOST_CHARACTERS and not line.endswith(_LINE_ENDS):
-            while (rest := text.readline(_MOST_CHARACTERS)) and not rest.endswith(_LINE_ENDS):
+        if len(line) == _MAX_CHARACTERS and not line.endswith(_LINE_ENDS):
+            while (rest := text.readline(_MAX_CHARACTERS)) and not rest.endswith(_LINE_ENDS):
                 pass
-            yield Row(number, NotUsable("the record", f"more than {_MOST_CHARACTERS} characters"))
+            yield Row(number, NotUsable("the record", f"more than {_MAX_CHARACTERS} characters"))
         elif line.strip():
             try:
                 yield Row(number, _fields(json.loads(line)))
@@ -273,7 +273,7 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
             value, place = decoder.raw_decode(buffer, place)
         except (ValueError, RecursionError):
             more = text.read(_CHUNK_BYTES)
-            if not more or len(buffer) - place > _MOST_CHARACTERS:
+            if not more or len(buffer) - place > _MAX_CHARACTERS:
                 raise BadInput(
                     f"{path} is no JSON from record {number} on, or not whole; "
                     "as JSON lines, the others could be read"
@@ -295,7 +295,7 @@ def _separator(beginning: str) -> str:
 
 
 def _csv(text: IO[str], separator: str, strict: bool = False) -> "Iterator[list[str]]":
-    csv.field_size_limit(_MOST_CHARACTERS)
+    csv.field_size_limit(_MAX_CHARACTERS)
     # A NUL is no part of a text: databases fill fields up with it.
     lines = (line.replace("\0", "") for line in text)
     return csv.reader(lines, delimiter=separator, strict=strict, skipinitialspace=True)
@@ -311,7 +311,7 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
         except StopIteration:
             return
         except csv.Error:
-            if reader.line_num - place > _MOST_LINES:
+            if reader.line_num - place > _MAX_LINES:
                 raise BadInput(
                     f"{path}: a quotation mark in line {place} or behind it is not closed, so that the "
                     "records after it cannot be told apart"

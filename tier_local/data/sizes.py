@@ -57,13 +57,13 @@ def needs_of_step(spec: TaskSpec, folder: Path) -> tuple[int, float]:
     blocks, training, parameters = text.num_hidden_layers, spec.training, parameters_of(folder)
     widths = blocks * (_BLOCK_WIDTHS // 2 if training.checkpointing else _BLOCK_WIDTHS)
     number_bytes = 4 if spec.base_model.precision == "float32" else 2
-    records = min(training.micro_batch_records or training.batch_records, training.batch_records)
+    records = min(training.micro_batch_size or training.batch_size, training.batch_size)
     memory_bytes = records * spec.data.max_tokens * text.hidden_size * widths * number_bytes
     if spec.adapter.method == "full":
         # Gradients and the optimiser's two moments, in float32.
         memory_bytes += 12 * parameters
     # Two for each weight on the way up, and four on the way back.
-    operations = 6 * parameters * training.batch_records * spec.data.max_tokens
+    operations = 6 * parameters * training.batch_size * spec.data.max_tokens
     return memory_bytes, operations / _CORE_OPERATIONS_PER_S
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import ZERO_DIGEST
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import BadInput
 from tier_local.files import read_edited
@@ -39,7 +39,7 @@ def read_draft(path: Path) -> TaskSpec:
     }
     try:
         return TaskSpec.parse(json.dumps(complete).encode())
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise BadInput(f"draft {path}: {error}") from error
     except TypeError as error:
         raise BadInput(f"draft {path}: a date or time without quotation marks is in it") from error
@@ -57,7 +57,7 @@ def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:
         return spec, models.folder_of(models.digest_from(spec.base_model.source, model_cache), model_cache)
     try:
         spec = TaskSpec.parse(read_edited(path, "the task", MAX_SPEC_BYTES).encode())
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise BadInput(f"task {path}: {error}") from error
     return spec, models.find(spec.base_model, model_cache)
 

@@ -13,7 +13,7 @@ from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.records import Message, Record
 
-_USUAL_TOKENS = 1024
+_DEFAULT_TOKENS = 1024
 _PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
 
 
@@ -32,7 +32,7 @@ def template_draft(model: str, model_cache: Path, rank: int, max_tokens: int | N
     except BadInput:
         data = data.model_copy(update={"template": "plain"})
     if max_tokens is None:
-        max_tokens = min(_USUAL_TOKENS, positions_of(folder) or _USUAL_TOKENS)
+        max_tokens = min(_DEFAULT_TOKENS, positions_of(folder) or _DEFAULT_TOKENS)
     draft = tomllib.loads(draft_text(source, data, parameters_of(folder), max(max_tokens, 1), fitting=1.0))
     draft["name"] = "template"
     draft["adapter"] |= {"rank": rank, "alpha": 2 * rank}

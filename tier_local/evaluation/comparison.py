@@ -111,7 +111,7 @@ class Models:
 
         return self._learner.measure_each(self._adapters, examples, progress)
 
-    def write(self, questions: Sequence[NDArray[np.int32]], most_tokens: int) -> dict[str, list[list[int]]]:
+    def write(self, questions: Sequence[NDArray[np.int32]], max_tokens: int) -> dict[str, list[list[int]]]:
         """Each model's own answers, as tokens."""
         done, total = 0, len(questions) * len(self._adapters)
 
@@ -121,7 +121,7 @@ class Models:
             self._say("writing", done, total)
 
         return {
-            name: write_answers(self.model(name), questions, greedy(most_tokens, self.ends), progress)
+            name: write_answers(self.model(name), questions, greedy(max_tokens, self.ends), progress)
             for name in self._adapters
         }
 

@@ -26,7 +26,7 @@ from tier_local.evaluation.medical_sets import BOARD_BATCH_RECORDS, Question, Qu
 from tier_local.training.learner import OfRecords
 from tier_local.training.records import Message, Record
 
-_MOST_CONTEXT_TOKENS = 1 << 16
+_MAX_CONTEXT_TOKENS = 1 << 16
 _ROOM_TOKENS = 16
 """For the answer to a question of a medical set."""
 
@@ -131,9 +131,9 @@ def _on_records(
     encoded = models.encoder.encode(records)
     strata_B = np.array([example.stratum for example in encoded.examples])
     counts = np.bincount(strata_B)
-    counted_B = counts[strata_B] >= data.least_stratum_records
+    counted_B = counts[strata_B] >= data.min_stratum_records
     if not counted_B.any():
-        raise BadInput(f"no stratum has the task's {data.least_stratum_records} records")
+        raise BadInput(f"no stratum has the task's {data.min_stratum_records} records")
     measured = models.measure(encoded.examples)
     losses = {name: found.losses_nats[counted_B] for name, found in measured.items()}
     columns = [Column(Metric.LOSS_NATS, losses, strata_B[counted_B])]
@@ -161,9 +161,9 @@ def _by_stratum(
 
 def _choose(models: Models, data: ChoicesData, records: Sequence[Record]) -> list[ShownAnswers]:
     """What the models write where a label is wanted: they are not held to the labels."""
-    most_tokens = max(map(len, models.encoder.answers))
+    max_tokens = max(map(len, models.encoder.answers))
     asked = [record.messages for record in records]
-    return _write(models, data, asked, [data.answers[record.stratum] for record in records], most_tokens)
+    return _write(models, data, asked, [data.answers[record.stratum] for record in records], max_tokens)
 
 
 def _converse(models: Models, data: ChatData, records: Sequence[Record]) -> list[ShownAnswers]:
@@ -171,8 +171,8 @@ def _converse(models: Models, data: ChatData, records: Sequence[Record]) -> list
     right = [record.messages[-1].content.strip() for record in records]
     lengths = [len(models.tokenizer(text, add_special_tokens=False).input_ids) for text in right]
     # One more for the token that ends it.
-    most_tokens = min(max(lengths, default=0) + 1, data.max_tokens)
-    return _write(models, data, [record.messages[:-1] for record in records], right, most_tokens)
+    max_tokens = min(max(lengths, default=0) + 1, data.max_tokens)
+    return _write(models, data, [record.messages[:-1] for record in records], right, max_tokens)
 
 
 def _write(
@@ -180,11 +180,11 @@ def _write(
     data: ChatData | ChoicesData,
     asked: Sequence[Sequence[Message]],
     right: Sequence[str],
-    most_tokens: int,
+    max_tokens: int,
 ) -> list[ShownAnswers]:
     questions = [models.encoder.asked(messages) for messages in asked]
     fitting = [place for place, question in enumerate(questions) if len(question) < data.max_tokens]
-    written = models.write([questions[place] for place in fitting], most_tokens)
+    written = models.write([questions[place] for place in fitting], max_tokens)
     return [
         ShownAnswers(
             question=asked[place][-1].content,
@@ -218,12 +218,12 @@ def _compared(answers: Sequence[ShownAnswers]) -> list[Column]:
 
 def _data_of(found: Questions, spec: TaskSpec, folder: Path) -> ChoicesData:
     """How a medical set is asked by the task's own template."""
-    context = positions_of(folder) or _MOST_CONTEXT_TOKENS
+    context = positions_of(folder) or _MAX_CONTEXT_TOKENS
     return ChoicesData(
         kind="choices",
         template=spec.data.template,
         labels=found.answers,
-        max_tokens=min(context, _MOST_CONTEXT_TOKENS),
+        max_tokens=min(context, _MAX_CONTEXT_TOKENS),
     )
 
 
@@ -243,10 +243,10 @@ def _on_questions(models: Models, data: ChoicesData, questions: Sequence[Questio
     records = [Record(asked[place], data.labels.index(questions[place].answer)) for place in fitting]
     measured = models.measure(models.encoder.encode(records).examples)
     lengths = [len(models.tokenizer(right, add_special_tokens=False).input_ids) for right in rights]
-    most_tokens = [lengths[place - place % BOARD_BATCH_RECORDS] for place in range(len(rights))]
+    max_tokens = [lengths[place - place % BOARD_BATCH_RECORDS] for place in range(len(rights))]
     written = {
-        name: [models.text(tokens[:most]) for tokens, most in zip(answers, most_tokens, strict=True)]
-        for name, answers in models.write([by_board[place] for place in fitting], max(most_tokens)).items()
+        name: [models.text(tokens[:most]) for tokens, most in zip(answers, max_tokens, strict=True)]
+        for name, answers in models.write([by_board[place] for place in fitting], max(max_tokens)).items()
     }
     read = {
         name: np.array(

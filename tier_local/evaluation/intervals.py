@@ -10,10 +10,10 @@ from pydantic import BaseModel, ConfigDict
 from contracts.api.proportions import wilson
 
 _NORMAL_QUANTILE_95 = 1.959963984540054
-_LEAST_RECORDS = 10
+_MIN_RECORDS = 10
 """With fewer, the bootstrap's interval misses far more often than once in twenty."""
 _RESAMPLES = 2000
-_MOST_DRAWN = 1_000_000
+_MAX_DRAWN = 1_000_000
 _SEED = 20260101
 
 
@@ -53,7 +53,7 @@ def mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = Non
     """
     parts = [values_B] if strata_B is None else [values_B[strata_B == each] for each in np.unique(strata_B)]
     value = float(np.mean([part.mean() for part in parts]))
-    if sum(len(part) for part in parts if part.min() < part.max()) < _LEAST_RECORDS:
+    if sum(len(part) for part in parts if part.min() < part.max()) < _MIN_RECORDS:
         return Interval(value=value, low=None, high=None)
     # RandomState and not Generator: numpy promises that its stream never changes.
     random = np.random.RandomState(_SEED)
@@ -63,7 +63,7 @@ def mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = Non
 
 def _drawn(values: NDArray[np.float64], random: np.random.RandomState) -> NDArray[np.float64]:
     """The means of all resamples, some of them at a time."""
-    at_a_time = max(1, _MOST_DRAWN // len(values))
+    at_a_time = max(1, _MAX_DRAWN // len(values))
     means = [
         values[random.randint(len(values), size=(min(at_a_time, _RESAMPLES - done), len(values)))].mean(
             axis=1

@@ -81,17 +81,17 @@ def read_questions(path: Path, which: MedicalSet) -> Questions:
         BadInput: the file is missing or empty, or a row has none of the set's forms.
     """
     questions: list[Question] = []
-    most_options = 0
+    max_options = 0
     for place, row in _rows(path):
         try:
             body, options, answer = _verdict(row) if which is MedicalSet.PUBMEDQA else _choice(row)
         except (ValueError, KeyError, TypeError):
             raise BadInput(f"{path} {place}: none of the forms in which {which} is published") from None
-        most_options = max(most_options, options)
+        max_options = max(max_options, options)
         questions.append(Question(f"{_INSTRUCTIONS[which]}\n{body}\nThe answer is:\n", answer))
     if not questions:
         raise BadInput(f"{path} holds no question")
-    answers = _VERDICTS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:most_options])
+    answers = _VERDICTS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:max_options])
     return Questions(tuple(questions), answers)
 
 

@@ -24,7 +24,7 @@ from nvflare.app_common.workflows.model_controller import ModelController
 
 from contracts.adapter.manifest import Tensors
 from contracts.api.status import SiteNews
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.sanitize import shown
 from contracts.task import TaskSpec
 from contracts.task.parent import adapter_of
@@ -48,7 +48,7 @@ from tier_local.job.exchange import (
     refused_rule_in,
 )
 from tier_local.job.job_folder import CONFIG_FOLDER, MEASURE_TASK, TRAIN_TASK
-from tier_local.job.site_replies import SiteAnswer, fetch, write_mean
+from tier_local.job.site_replies import SiteResponse, fetch, write_mean
 from tier_local.job.transfers import CellWire, Wire, offer_adapter
 from tier_local.report import LeftOut, finite
 from tier_local.training.scoring import StratumSums
@@ -84,7 +84,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             outcome = Outcome(
                 failure=str(error), exit_code=error.exit_code, refused_by=error.site, rule=error.rule.value
             )
-        except (InnerRoundError, ContractViolation) as error:
+        except (InnerRoundError, ProtocolError) as error:
             code = error.exit_code if isinstance(error, InnerRoundError) else JobFailed.exit_code
             outcome = Outcome(failure=str(error), exit_code=code)
         except OSError as error:
@@ -135,12 +135,12 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                         rule = refused_rule_in(said[site])
                         yield Objection(site=site, kind=kind, message=shown(failure[1]), rule=rule)
 
-    def _ask(self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path) -> dict[str, SiteAnswer]:
+    def _ask(self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path) -> dict[str, SiteResponse]:
         """The answers that are here, whole, by the time until which sites may answer."""
         stop = Signal(parent=self.abort_signal)
         cell = self.engine.get_cell()
         wire = CellWire(cell, stop, _REQUEST_SECONDS)
-        fetches: dict[str, Future[SiteAnswer]] = {}
+        fetches: dict[str, Future[SiteResponse]] = {}
         # Waits for nobody at the end: a fetch from a site that froze in the middle of its answer is given up.
         pool = ThreadPoolExecutor(_FETCHES_AT_A_TIME)
         try:
@@ -149,7 +149,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 for answer in self._answers(job, spec, inputs, work, wire, stop):
                     fetches[_site_of(answer)] = pool.submit(fetch, answer.meta, job, spec, work, wire)
                     could_answer -= is_failure(answer.meta)
-                    if could_answer < job.least_sites:
+                    if could_answer < job.min_sites:
                         # Whoever asked for the job can ask again soon.
                         break
                 while wait(fetches.values(), _LOOK_SECONDS).not_done and not stop.triggered:
@@ -174,7 +174,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 yield answer
             else:
                 willing += 1
-            if willing == job.least_sites:
+            if willing == job.min_sites:
                 break
         else:
             return
@@ -252,11 +252,11 @@ def _task(
 class _Usable:
     """The answers that count, by site, and why the other sites have none."""
 
-    answers: Mapping[str, SiteAnswer]
+    answers: Mapping[str, SiteResponse]
     left_out: Mapping[str, LeftOut]
 
 
-def _usable(job: JobFile, by_site: Mapping[str, SiteAnswer]) -> _Usable:
+def _usable(job: JobFile, by_site: Mapping[str, SiteResponse]) -> _Usable:
     """Part the answers.
 
     Raises:
@@ -268,7 +268,7 @@ def _usable(job: JobFile, by_site: Mapping[str, SiteAnswer]) -> _Usable:
     left_out: dict[str, LeftOut] = {
         site: "failed" if site in by_site else "no answer" for site in sorted(set(job.sites) - answers.keys())
     }
-    if len(answers) < job.least_sites:
+    if len(answers) < job.min_sites:
         for site in left_out:
             if (failure := failures.get(site)) is not None:
                 exit_code, message = failure
@@ -279,9 +279,7 @@ def _usable(job: JobFile, by_site: Mapping[str, SiteAnswer]) -> _Usable:
         is_time_up = job.answer_by_unix_s is not None and time.time() >= job.answer_by_unix_s
         why = "" if is_time_up else f": {KILLED}"
         silent = ", ".join(left_out)
-        raise JobFailed(
-            f"{len(answers)} sites answered, {job.least_sites} must; no answer from {silent}{why}"
-        )
+        raise JobFailed(f"{len(answers)} sites answered, {job.min_sites} must; no answer from {silent}{why}")
     return _Usable(answers, left_out)
 
 
@@ -300,12 +298,12 @@ def _triggering(stop: Signal, at_unix_s: float | None) -> Iterator[None]:
         timer.cancel()
 
 
-def _succeeded(fetched: "Future[SiteAnswer]") -> bool:
+def _succeeded(fetched: "Future[SiteResponse]") -> bool:
     return fetched.done() and not fetched.cancelled() and fetched.exception() is None
 
 
 def _fold_training(
-    result_file: Path, spec: TaskSpec, answers: Sequence[SiteAnswer], parent: Tensors
+    result_file: Path, spec: TaskSpec, answers: Sequence[SiteResponse], parent: Tensors
 ) -> Outcome:
     adapters = [answer.adapter for answer in answers if answer.adapter is not None]
     with result_file.open("wb") as file:
@@ -329,10 +327,10 @@ def _mean_loss_nats(of_sites: Sequence[float | None]) -> float | None:
     return finite(float(np.mean(losses))) if len(losses) == len(of_sites) else None
 
 
-def _fold_losses(spec: TaskSpec, answers: Sequence[SiteAnswer]) -> Outcome:
+def _fold_losses(spec: TaskSpec, answers: Sequence[SiteResponse]) -> Outcome:
     names = sorted(answers[0].sums)
     totals = {name: StratumSums.total([answer.sums[name] for answer in answers]) for name in names}
-    least = spec.data.least_stratum_records
+    least = spec.data.min_stratum_records
     return Outcome(
         records=totals[PARENT].records,
         strata=totals[PARENT].strata_with(least),

@@ -56,7 +56,7 @@ def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             yield ok(work, f"{len(encoded.examples)} records fit the task, {encoded.too_long} are too long")
     if len(examples) < len(WORK_OF):
         return
-    least = spec.data.least_stratum_records
+    least = spec.data.min_stratum_records
     if max(Counter(each.stratum for each in examples["evaluate"]).values()) < least:
         yield note(
             "voting",
@@ -81,8 +81,8 @@ def _compute(
     from tier_local.training.learner import Learner
 
     training = spec.training
-    at_once = min(training.micro_batch_records or training.batch_records, training.batch_records)
-    one_step = training.model_copy(update={"steps": 1, "batch_records": at_once})
+    at_once = min(training.micro_batch_size or training.batch_size, training.batch_size)
+    one_step = training.model_copy(update={"steps": 1, "batch_size": at_once})
     folder = model_cache.find(spec.base_model, site.model_cache)
     encoder = Encoder(load_tokenizer(folder), spec.data)
     limit_to_free_memory()

@@ -62,7 +62,7 @@ class JobFile(_File):
     parent_digest: Digest
     round_number: Annotated[int, Field(ge=1)]
     sites: tuple[SiteName, ...]
-    least_sites: int
+    min_sites: int
     """The job succeeds when so many sites answer."""
     answer_by_unix_s: float | None
     """Sites that have not answered by then are left out; None: the server waits for all of them."""

@@ -43,7 +43,7 @@ def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[
             # To add it, NVFlare's simulator would pack the job a second time, in memory.
             "job_folder_name": JOB_NAME,
             "deploy_map": {_SERVER_APP: [_NVFLARE_SERVER_NAME], _SITE_APP: list(job.sites)},
-            "min_clients": job.least_sites,
+            "min_clients": job.min_sites,
             "resource_spec": {},
         },
     )

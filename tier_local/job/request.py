@@ -67,7 +67,7 @@ class JobRequest:
             parent_digest=self.parent_digest,
             round_number=self.round_number,
             sites=tuple(sorted(site.name for site in network.sites)),
-            least_sites=network.sites_that_must_answer,
+            min_sites=network.sites_that_must_answer,
             # A job whose asker died before he could abort it is nobody's, and others wait behind it.
             answer_by_unix_s=self.answer_by_unix_s or self.deadline_unix_s + _ABANDONED_SECONDS,
             adapters=files,

@@ -15,7 +15,7 @@ import numpy as np
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.aggregation.mean import mean
 from contracts.aggregation.refit import refit
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import strata_of
 from tier_local.errors import JobFailed
@@ -60,7 +60,7 @@ class StoredAdapter(Mapping[str, FloatArray]):
 
 
 @dataclass(frozen=True)
-class SiteAnswer:
+class SiteResponse:
     """What a site answered, its adapter from the server's disk; ``meta`` may say why it could not."""
 
     meta: Mapping[str, Any]
@@ -69,7 +69,7 @@ class SiteAnswer:
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
 
 
-def fetch(announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, wire: Wire) -> SiteAnswer:
+def fetch(announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, wire: Wire) -> SiteResponse:
     """The whole answer to a message with this metadata.
 
     An adapter lies in the folder ``work``, without a name. A site whose answer is not what the job asks for,
@@ -81,17 +81,17 @@ def fetch(announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path
     try:
         if failure_in(announced) is not None:
             refused_rule_in(announced)
-            return SiteAnswer(announced)
+            return SiteResponse(announced)
         reply = reply_in(announced)
         if job.kind == "evaluate":
-            return SiteAnswer(announced, reply, sums=_sums_in(reply, job, spec))
+            return SiteResponse(announced, reply, sums=_sums_in(reply, job, spec))
         if reply.adapter is None:
             raise JobFailed("there is no adapter in the answer")
         file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # the adapter's
         wire.fetch(reply.adapter, file, spec.manifest.file_bytes)
-        return SiteAnswer(announced, reply, adapter=StoredAdapter(file, spec.manifest))
-    except (JobFailed, ContractViolation) as error:
-        return SiteAnswer(failure_meta(JobFailed(str(error))))
+        return SiteResponse(announced, reply, adapter=StoredAdapter(file, spec.manifest))
+    except (JobFailed, ProtocolError) as error:
+        return SiteResponse(failure_meta(JobFailed(str(error))))
 
 
 def _sums_in(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:

@@ -21,7 +21,7 @@ from contracts.task import TaskSpec
 from tier_local.network import Network
 from tier_local.report import EvaluateReport, TrainReport
 
-_MOST_SECONDS = 10.0
+_MAX_SECONDS = 10.0
 _REFUSED = (httpx.HTTPError, httpx.InvalidURL, ImportError, KeyError, OSError, TypeError, ValueError)
 _TASK_TAG = "collegium.task"
 
@@ -49,9 +49,9 @@ def track(network: Network, spec: TaskSpec, round_number: int, report: TrainRepo
     # A thread of its own, since neither a server's slow answer nor a hanging disk has another bound.
     thread = threading.Thread(target=work, name="tracking", daemon=True)
     thread.start()
-    thread.join(_MOST_SECONDS)
+    thread.join(_MAX_SECONDS)
     if thread.is_alive():
-        _log.warning("the round's figures did not reach %s within %.0f s", kind, _MOST_SECONDS)
+        _log.warning("the round's figures did not reach %s within %.0f s", kind, _MAX_SECONDS)
 
 
 def _figures(report: TrainReport | EvaluateReport) -> dict[str, float]:
@@ -87,7 +87,7 @@ def _to_mlflow(
     """The task is an experiment, and the network's part in it one run, whichever process sends."""
     now_unix_ms = int(time.time() * 1000)
     api = f"{url.rstrip('/')}/api/2.0/mlflow/"
-    with open_client(api, timeout_s=_MOST_SECONDS / 2) as client:
+    with open_client(api, timeout_s=_MAX_SECONDS / 2) as client:
 
         def post(path: str, **fields: Any) -> Any:
             return client.post(path, json=fields).raise_for_status().json()

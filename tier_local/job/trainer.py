@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.api.status import SiteNews
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import strata_of
 from contracts.task.training import BUILTIN_TRAINER
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
-_RECORD_DEPENDENT_RULES = (Rule.LEAST_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
+_RECORD_DEPENDENT_RULES = (Rule.MIN_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
 _log = logging.getLogger(__name__)
 
 
@@ -135,7 +135,7 @@ class _Hospital:
             if error.rule not in _RECORD_DEPENDENT_RULES:
                 raise
             cause = error.detail
-        except (InnerRoundError, ContractViolation) as error:
+        except (InnerRoundError, ProtocolError) as error:
             cause = str(error)
         except Exception as error:  # Libraries raise what they like, and their words may quote a record.
             cause = str(refusal_of(error) or failure_of("the work", error))
@@ -158,7 +158,7 @@ class _Hospital:
             adapter = trained.tensors
             if trained.dropped_examples:
                 self._guard.note(f"{trained.dropped_examples} examples diverged and were left out of steps")
-        batch_size = self._spec.training.batch_records
+        batch_size = self._spec.training.batch_size
         figures = _training_metrics(encoded, trained, batch_size, self._guard.min_group_records())
         figures["on_gpu"] = int(uses_gpu())
         words = ", ".join(f"{name} {figure:g}" for name, figure in figures.items())
@@ -188,7 +188,7 @@ class _Hospital:
         self._trainers_folder.mkdir(mode=0o700)
         try:
             return train_with(trainer, context)
-        except (InnerRoundError, ContractViolation):
+        except (InnerRoundError, ProtocolError):
             raise
         except Exception as error:  # Others' code raises what it likes.
             raise refusal_of(error) or failure_of(f"the trainer {trainer}", error) from None
@@ -294,7 +294,7 @@ def _encode(
     records = guard.consented(read_records(_records_file(site, assignment), spec.data, on_unusable))
     if strict and not records:
         # The encoder would report that as "too long".
-        raise Refused(Rule.LEAST_RECORDS, "there are 0 records to use: all were withdrawn")
+        raise Refused(Rule.MIN_RECORDS, "there are 0 records to use: all were withdrawn")
     encoded = encoder.encode(records, guard.keep_going, on_unusable)
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
@@ -359,7 +359,7 @@ def _answer(site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) ->
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
         Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
         return reply_meta(_Hospital(site, assignment, guard, wire).answer())
-    except ContractViolation as error:
+    except ProtocolError as error:
         return failure_meta(guard.words_for(BadInput(str(error))))
     except InnerRoundError as error:
         return failure_meta(guard.words_for(error))

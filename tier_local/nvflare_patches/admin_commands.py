@@ -24,7 +24,7 @@ _FOLDERS = (PurePosixPath("."), _CONFIG.parent)
 _SIGNATURES = {
     folder / name for folder in _FOLDERS for name in (NVFLARE_SIG_FILE, NVFLARE_SUBMITTER_CRT_FILE)
 }
-_MOST_SIGNATURE_BYTES = 64 << 10
+_MAX_SIGNATURE_BYTES = 64 << 10
 
 
 def judge_order(order: Any) -> None:
@@ -68,5 +68,5 @@ def _is_known(job: zipfile.ZipFile, entry: zipfile.ZipInfo) -> bool:
     if entry.compress_type != zipfile.ZIP_STORED:
         return False
     if path in _SIGNATURES:
-        return entry.file_size <= _MOST_SIGNATURE_BYTES
+        return entry.file_size <= _MAX_SIGNATURE_BYTES
     return path == _CONFIG and entry.file_size == len(SITE_CONFIG) and job.read(entry) == SITE_CONFIG

@@ -30,7 +30,7 @@ from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 from contracts.sanitize import printable, shortened, shown
 from tier_local.nvflare_patches.admin_commands import judge_order
 from tier_local.nvflare_patches.inbound_limiter import (
-    MOST_FRAME_BYTES,
+    MAX_FRAME_BYTES,
     Intake,
     Unread,
     keep_no_figures,
@@ -49,8 +49,8 @@ from tier_local.nvflare_patches.payload_checks import (
 )
 from tier_local.provisioning.kit import Kit, Role
 
-_MOST_KINDS_LOGGED = 1000
-_MOST_REASON_CHARACTERS = 1000
+_MAX_KINDS_LOGGED = 1000
+_MAX_REASON_CHARACTERS = 1000
 """Why a site does not do what it is ordered."""
 _OTHERS = {Role.SERVER: (Party.SITE, Party.SITE_JOB), Role.SITE: (Party.SERVER, Party.SERVER_JOB)}
 """Whose messages a process does not trust to end."""
@@ -122,7 +122,7 @@ def close_gate(kit: Kit) -> None:
                 self.unable.add(answer.get_header(MessageHeaderKey.ORIGIN))
             if said.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
                 # It is kept with the job, which NVFlare reads each second.
-                body = str(body)[:_MOST_REASON_CHARACTERS]
+                body = str(body)[:_MAX_REASON_CHARACTERS]
             said.body, answer.payload = body, said
 
     keep_entries_apart()
@@ -137,7 +137,7 @@ def close_gate(kit: Kit) -> None:
     Auditor.add_event, Auditor.add_job_event = map(
         _with_short_words, (Auditor.add_event, Auditor.add_job_event)
     )
-    socket_conn.MAX_FRAME_SIZE = MOST_FRAME_BYTES
+    socket_conn.MAX_FRAME_SIZE = MAX_FRAME_BYTES
     ConnManager.process_frame = process_frame_in_turn
     TxTask.remove_task = lambda sent: unread.forget_stream(sent)
     cell_module.Adapter.call = lambda adapter, *coming, **more: unread.read(adapter, *coming, **more)
@@ -292,6 +292,6 @@ def _log_once(holder: str | None, message: Message, refusal: Exception) -> None:
             *map(header, (StreamHeaderKey.CHANNEL, StreamHeaderKey.TOPIC, MessageHeaderKey.DESTINATION)),
         )
     )
-    if kind not in _logged and len(_logged) < _MOST_KINDS_LOGGED:
+    if kind not in _logged and len(_logged) < _MAX_KINDS_LOGGED:
         _logged.add(kind)
         _log.warning("refused from %s: %.200s", str(holder)[:80], refusal)

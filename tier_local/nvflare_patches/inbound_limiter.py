@@ -27,25 +27,25 @@ from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 from tier_local.nvflare_patches.message_filter import Refused, is_from, sender_of_piece
 from tier_local.nvflare_patches.messages import ANSWERS, Party
 
-MOST_MESSAGES = 16
+MAX_MESSAGES = 16
 """Of a site, or of the server at one; NVFlare has 128 threads for all. Honest ones have two or three."""
-MOST_MESSAGE_BYTES = 2 << 20
+MAX_MESSAGE_BYTES = 2 << 20
 """A task's spec has half of it; adapters come in pieces that are messages of their own. What is read of a
 message can take seventy times as much."""
-MOST_WHOLE_BYTES = 256 << 10
+MAX_WHOLE_BYTES = 256 << 10
 """Of a message that does not come in pieces: a few words, or a site's part of a job."""
-MOST_FRAME_BYTES = 4 << 20
+MAX_FRAME_BYTES = 4 << 20
 """What may come at once on a connection; it is in memory before anybody can judge it."""
-MOST_FRAMES = 32
+MAX_FRAMES = 32
 """Of a site, that wait for one of NVFlare's 100 threads or have one."""
 FRAME_PATIENCE_SECONDS = 5.0
-MOST_UNREAD = 16
+MAX_UNREAD = 16
 """Messages of one process that are not read, or whose answers it does not have; honest ones have a few."""
 UNREAD_SECONDS = 90.0
 """After which a message counts no more that got no answer; NVFlare gives up an answer after 65 seconds."""
-MOST_GREETING_BYTES = 4 << 10
+MAX_GREETING_BYTES = 4 << 10
 """With which a connection says its name, before anybody judges what it says."""
-MOST_NAME_CHARACTERS = 200
+MAX_NAME_CHARACTERS = 200
 """Of a cell; an honest one has a site's name and a job's number."""
 
 _Key = tuple[str, object]
@@ -67,7 +67,7 @@ class Intake:
         """
         site = sender_of_piece(piece, self._others)
         if site is None:
-            if len(piece.payload or b"") > MOST_WHOLE_BYTES and is_from(piece, self._others):
+            if len(piece.payload or b"") > MAX_WHOLE_BYTES and is_from(piece, self._others):
                 raise Refused("it is too large to come at once")
             return
         channel = piece.get_header(StreamHeaderKey.CHANNEL)
@@ -79,15 +79,15 @@ class Intake:
         key = _key(piece)
         with self._lock:
             sizes_bytes = self._sizes_bytes[site]
-            if key not in sizes_bytes and len(sizes_bytes) >= MOST_MESSAGES:
+            if key not in sizes_bytes and len(sizes_bytes) >= MAX_MESSAGES:
                 for known in [known for known in sizes_bytes if not _is_on_its_way(known)]:
                     del sizes_bytes[known]
-                if len(sizes_bytes) >= MOST_MESSAGES:
-                    raise Refused(f"{site} has begun {MOST_MESSAGES} messages and ended none")
+                if len(sizes_bytes) >= MAX_MESSAGES:
+                    raise Refused(f"{site} has begun {MAX_MESSAGES} messages and ended none")
             size_bytes = sizes_bytes.get(key, 0) + len(piece.payload or b"")
             # NVFlare takes as much memory as the first piece says that the message will have.
-            if max(size_bytes, piece.get_header(StreamHeaderKey.SIZE) or 0) > MOST_MESSAGE_BYTES:
-                raise Refused(f"a message of {site} has more than {MOST_MESSAGE_BYTES} bytes")
+            if max(size_bytes, piece.get_header(StreamHeaderKey.SIZE) or 0) > MAX_MESSAGE_BYTES:
+                raise Refused(f"a message of {site} has more than {MAX_MESSAGE_BYTES} bytes")
             sizes_bytes[key] = size_bytes
 
     def settle(self, piece: Message) -> None:
@@ -134,7 +134,7 @@ class Unread:
         with self._lock:
             questions = self._questions[sender]
             questions[:] = [question for question in questions if question[1] > now_s]
-            if len(questions) >= MOST_UNREAD:
+            if len(questions) >= MAX_UNREAD:
                 raise Refused(f"{sender} sends on, and does not say that answers came")
             questions.append((_question(piece.headers), now_s + UNREAD_SECONDS))
 
@@ -204,7 +204,7 @@ def _places_of(manager: Any, connection: Any) -> threading.BoundedSemaphore:
     site = FQCN.split(known.endpoint.name)[0] if known else FQCN.ROOT_SERVER
     holder = vars(connection if site == FQCN.ROOT_SERVER else manager)
     places: threading.BoundedSemaphore = holder.setdefault(
-        f"places of {site}", threading.BoundedSemaphore(MOST_FRAMES)
+        f"places of {site}", threading.BoundedSemaphore(MAX_FRAMES)
     )
     return places
 
@@ -226,13 +226,13 @@ def keep_one_name() -> None:
     names = threading.RLock()
 
     def get_dict_payload(prefix: Any, frame: bytes) -> Any:
-        if prefix.length > MOST_GREETING_BYTES:
+        if prefix.length > MAX_GREETING_BYTES:
             raise CommError(CommError.BAD_DATA, "a connection says more than its name")
         return _get_dict_payload(prefix, frame)
 
     def update_endpoint(manager: Any, connection: Any, said: dict[str, Any]) -> None:
         name = said.get(HandshakeKeys.ENDPOINT_NAME)
-        if not isinstance(name, str) or len(name) > MOST_NAME_CHARACTERS:
+        if not isinstance(name, str) or len(name) > MAX_NAME_CHARACTERS:
             raise CommError(CommError.BAD_DATA, "a connection says no name")
         with names:
             if connection.sfm_endpoint is not None:

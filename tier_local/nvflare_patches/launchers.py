@@ -14,7 +14,7 @@ from nvflare.apis.job_launcher_spec import JobHandleSpec, JobProcessArgs
 from nvflare.app_common.job_launcher.client_process_launcher import ClientProcessJobLauncher
 from nvflare.app_common.job_launcher.server_process_launcher import ServerProcessJobLauncher
 
-MOST_JOBS = 8
+MAX_JOBS = 8
 """Of a site at a time; an honest server schedules four, and one that has ended takes a moment."""
 
 _MODULE = "tier_local.nvflare_patches.job_process"
@@ -39,8 +39,8 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
             RuntimeError: so many run already; the hospital's policy bounds the memory of each.
         """
         # This one is among them.
-        if len(fl_ctx.get_engine().get_all_job_ids()) > MOST_JOBS:
-            raise RuntimeError(f"{MOST_JOBS} jobs run here already")
+        if len(fl_ctx.get_engine().get_all_job_ids()) > MAX_JOBS:
+            raise RuntimeError(f"{MAX_JOBS} jobs run here already")
         return super().launch_job(job_meta, fl_ctx)
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:

@@ -22,11 +22,11 @@ from nvflare.fuel.f3.drivers.tcp_driver import TcpStreamServer
 from nvflare.fuel.hci.security import get_certificate_common_name
 
 HANDSHAKE_SECONDS = 10.0
-MOST_HANDSHAKES = 200
+MAX_HANDSHAKES = 200
 """At a time; past it the oldest ends. An honest one takes a fraction of a second."""
-MOST_CONNECTIONS = 64
+MAX_CONNECTIONS = 64
 """Of the holder of one certificate; past it, its oldest ends. A site has one, and one for each job."""
-MOST_UNREAD_BYTES = 32 << 20
+MAX_UNREAD_BYTES = 32 << 20
 """That wait for the holder of one certificate to read them; past it, the connection ends."""
 
 
@@ -44,7 +44,7 @@ class FairServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no type
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         """Serve a connection to its end, in a thread of its own."""
-        with self._place(None, MOST_HANDSHAKES, request):
+        with self._place(None, MAX_HANDSHAKES, request):
             request.settimeout(HANDSHAKE_SECONDS)
             try:
                 request.do_handshake()
@@ -52,7 +52,7 @@ class FairServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no type
                 return
             request.settimeout(None)
         holder = get_certificate_common_name(request.getpeercert())
-        with self._place(holder, MOST_CONNECTIONS, request):
+        with self._place(holder, MAX_CONNECTIONS, request):
             super().finish_request(request, client_address)
 
     @contextlib.contextmanager
@@ -109,7 +109,7 @@ class UnreadConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
         with self._lock:
             if self.closing:
                 return
-            is_too_much = self._unread_bytes[self._holder] + len(frame) > MOST_UNREAD_BYTES
+            is_too_much = self._unread_bytes[self._holder] + len(frame) > MAX_UNREAD_BYTES
             if not is_too_much:
                 self._unread_bytes[self._holder] += len(frame)
                 self._frames.put(frame)

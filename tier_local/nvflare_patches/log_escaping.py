@@ -8,7 +8,7 @@ import logging
 import re
 from typing import Any
 
-MOST_CHARACTERS = 10_000
+MAX_CHARACTERS = 10_000
 """Of an entry, and of the trace of an error in it."""
 
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
@@ -27,7 +27,7 @@ class _Entry(logging.LogRecord):
 
 
 def _indented(text: str) -> str:
-    return _CONTROLS.sub("?", text[:MOST_CHARACTERS]).replace("\n", "\n  ")
+    return _CONTROLS.sub("?", text[:MAX_CHARACTERS]).replace("\n", "\n  ")
 
 
 def keep_entries_apart() -> None:

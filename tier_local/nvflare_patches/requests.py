@@ -13,7 +13,7 @@ from nvflare.private.fed.server.server_runner import ServerRunner
 
 from tier_local.nvflare_patches.message_filter import Refused
 
-_MOST_WORD_CHARACTERS = 200
+_MAX_WORD_CHARACTERS = 200
 """Of a task's name or number."""
 
 
@@ -37,7 +37,7 @@ def judge_request(site: str, channel: str, request: Any) -> None:
         request.get_header(FLContextKey.TASK_NAME, ""),
         request.get_cookie(FLContextKey.TASK_ID, ""),
     ):
-        if not isinstance(word, str) or len(word) > _MOST_WORD_CHARACTERS or not word.isprintable():
+        if not isinstance(word, str) or len(word) > _MAX_WORD_CHARACTERS or not word.isprintable():
             raise Refused(f"{site} does not name a task")
     if request.get_return_code() in ServerRunner.ABORT_RETURN_CODES:
         request.set_return_code(ReturnCode.EXECUTION_EXCEPTION)

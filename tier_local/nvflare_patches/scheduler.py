@@ -26,7 +26,7 @@ from nvflare.private.fed.server import job_runner
 from nvflare.private.fed.utils.fed_utils import extract_participants
 from nvflare.private.scheduler_constants import ShareableHeader
 
-_MOST_WORDS_CHARACTERS = 200
+_MAX_WORDS_CHARACTERS = 200
 """Of a site's answer; NVFlare keeps them with the job."""
 
 
@@ -146,10 +146,10 @@ def _said(reply: Message | None) -> tuple[bool, str]:
         return False, "no answer"
     try:
         if reply.get_header(MsgHeader.RETURN_CODE, ReturnCode.OK) != ReturnCode.OK:
-            return False, str(reply.body)[:_MOST_WORDS_CHARACTERS]
+            return False, str(reply.body)[:_MAX_WORDS_CHARACTERS]
         return (
             bool(reply.body.get_header(ShareableHeader.IS_RESOURCE_ENOUGH, False)),
-            str(reply.body.get_header(ShareableHeader.RESOURCE_RESERVE_TOKEN, ""))[:_MOST_WORDS_CHARACTERS],
+            str(reply.body.get_header(ShareableHeader.RESOURCE_RESERVE_TOKEN, ""))[:_MAX_WORDS_CHARACTERS],
         )
     except (AttributeError, TypeError, ValueError):
         # A site can answer anything, and after an error here NVFlare would never schedule a job again.

@@ -10,13 +10,13 @@ import stat
 from collections.abc import Sequence
 from pathlib import Path
 
-from collegium.system.files import write_whole, written_whole
+from collegium.system.files import atomic_write, written_whole
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpec
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import BadInput
 from tier_local.files import keep_newest, locked_folder, newest_first, read_edited, sync_folder
-from tier_local.policy.schema import MOST_POLICY_BYTES, Policy, read_policy
+from tier_local.policy.schema import MAX_POLICY_BYTES, Policy, read_policy
 
 OFFERS_FOLDER = "offered-tasks"
 MAX_OFFERS = 16
@@ -38,7 +38,7 @@ def record_offer(state_folder: Path, spec: TaskSpec) -> None:
             file.touch()
         else:
             # Parsed again: the canonical form can be longer than what was sent, and must stay readable.
-            write_whole(file, TaskSpec.parse(spec.canonical_bytes()).canonical_bytes(), is_private=True)
+            atomic_write(file, TaskSpec.parse(spec.canonical_bytes()).canonical_bytes(), is_private=True)
         keep_newest(file, MAX_OFFERS)
 
 
@@ -102,7 +102,7 @@ def _read_offer(file: Path) -> TaskSpec:
 def _write_tasks(policy_file: Path, policy: Policy, tasks: Sequence[str]) -> None:
     fields = policy.model_dump(mode="json", by_alias=True) | {"tasks": list(tasks)}
     data = (json.dumps(fields, indent=2, ensure_ascii=False) + "\n").encode()
-    if len(data) > MOST_POLICY_BYTES:
+    if len(data) > MAX_POLICY_BYTES:
         raise BadInput(f"{policy_file} is full; revoke finished tasks with `collegium hospital revoke`")
     remedy = "edit its list `tasks` as the user who owns it"
     status = policy_file.stat()

@@ -18,7 +18,7 @@ from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from tier_local.errors import Refused
 from tier_local.policy.schema import Use
 from tier_local.rules import Rule
@@ -165,7 +165,7 @@ def _pieces(joined: bytes) -> Iterator[bytes]:
 def _key(database: sqlite3.Connection, file: Path) -> bytes:
     known = database.execute("SELECT fingerprint FROM key").fetchone()
     if known is None and not file.exists():
-        write_whole(file, os.urandom(_KEY_BYTES), is_private=True)
+        atomic_write(file, os.urandom(_KEY_BYTES), is_private=True)
     key = file.read_bytes()
     fingerprint = hashlib.sha256(key).digest()
     if known is None:

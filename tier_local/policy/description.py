@@ -23,20 +23,20 @@ def _lines(policy: Policy) -> Iterator[str]:
     yield f"base models: {_some_or_any(policy.base_models)}"
     yield f"precisions of base models: {_some_or_any(policy.precisions)}"
     yield f"training code: {_some_or_any(policy.trainers)}"
-    yield f"tokens of an answer that a model may learn: {_most(policy.most_answer_tokens)}"
+    yield f"tokens of an answer that a model may learn: {_most(policy.max_answer_tokens)}"
     for data_set in policy.data_sets:
         yield f"records in {data_set.folder}: {' and '.join(data_set.uses)}"
     work = policy.work
-    yield f"steps in a round: {_most(work.most_steps_per_round)}"
-    yield f"passes over the records in a round: {_most(work.most_epochs_per_round)}"
-    yield f"steps in 24 hours: {_most(work.most_steps_per_day)}"
-    yield f"steps of a task in all: {_most(work.most_steps_per_task)}"
-    memory = policy.resources.most_memory_bytes
+    yield f"steps in a round: {_most(work.max_steps_per_round)}"
+    yield f"passes over the records in a round: {_most(work.max_epochs_per_round)}"
+    yield f"steps in 24 hours: {_most(work.max_steps_per_day)}"
+    yield f"steps of a task in all: {_most(work.max_steps_per_task)}"
+    memory = policy.resources.max_memory_bytes
     yield f"memory: {'no limit' if memory is None else f'at most {memory / _GIB:.1f} GiB'}"
     share = policy.resources.gpu_memory_share
     yield f"GPU: {'none' if share is None else f'at most {share:.0%} of its memory'}"
     yield from _hours(policy)
-    yield f"records: at least {policy.least_records}"
+    yield f"records: at least {policy.min_records}"
     yield f"records that a count or a sum describes: at least {policy.min_group_records}"
     yield f"replies that depend on records, in 24 hours: {_most(policy.max_replies_per_day)}"
     yield from _privacy(policy.privacy)
@@ -65,7 +65,7 @@ def _privacy(floor: PrivacyFloor | None) -> Iterator[str]:
         f"times that; one departure is ({one:.2f}, {floor.delta:g})-private for the whole hospital"
     )
     departures = departures_of_a_year(floor)
-    yield f"privacy: ε at most {floor.most_epsilon_per_year:g} in 365 days: {departures} departures"
+    yield f"privacy: ε at most {floor.max_epsilon_per_year:g} in 365 days: {departures} departures"
     exact = "leave without noise, and ε does not speak of them"
     withheld = "stay, and evaluations are refused"
     yield f"privacy: counts and losses {exact if floor.figures == 'exact' else withheld}"
@@ -76,7 +76,7 @@ def departures_of_a_year(floor: PrivacyFloor) -> int:
     cost = privacy.mu_squared(floor)
 
     def is_enough_for(departures: int) -> bool:
-        return privacy.epsilon_of(departures * cost, floor.delta) <= floor.most_epsilon_per_year
+        return privacy.epsilon_of(departures * cost, floor.delta) <= floor.max_epsilon_per_year
 
     # ε grows with every departure: double until it is too much, then halve the gap.
     most = 1

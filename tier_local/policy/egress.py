@@ -22,9 +22,9 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from contracts.audit.hash_chain import (
-    MOST_EXACT,
+    MAX_EXACT,
     ChainedRow,
     Tampering,
     check_chain,
@@ -41,7 +41,7 @@ LOG_FILE = "egress.jsonl"
 HEAD_FILE = "head.json"
 _LOCK_FILE = "lock"
 
-_Count = Annotated[int, Field(ge=0, le=MOST_EXACT)]
+_Count = Annotated[int, Field(ge=0, le=MAX_EXACT)]
 _Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
 
 
@@ -83,7 +83,7 @@ class Work(_Entry):
     """Training that was begun."""
 
     kind: Literal["work"] = "work"
-    steps: Annotated[int, Field(ge=1, le=MOST_EXACT)]
+    steps: Annotated[int, Field(ge=1, le=MAX_EXACT)]
 
 
 class Departure(_Entry):
@@ -107,7 +107,7 @@ class EgressRow(ChainedRow):
 class _Head(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    number: Annotated[int, Field(ge=1, le=MOST_EXACT)]
+    number: Annotated[int, Field(ge=1, le=MAX_EXACT)]
     hash: Digest
 
 
@@ -142,7 +142,7 @@ class EgressLog:
             _write_all(self._descriptor, row.line().encode() + b"\n")
             os.fsync(self._descriptor)
             head = _Head(number=row.number, hash=row.hash)
-            write_whole(self._folder / HEAD_FILE, head.model_dump_json().encode())
+            atomic_write(self._folder / HEAD_FILE, head.model_dump_json().encode())
         except OSError as error:
             raise Refused(Rule.EGRESS_LOG, f"{self._folder}: {error.strerror}") from error
         self._rows.append(row)

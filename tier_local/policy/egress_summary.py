@@ -7,7 +7,7 @@ import math
 from collections.abc import Mapping, Sequence
 
 from contracts.api.status import (
-    MOST_SUMMARY_TASKS,
+    MAX_SUMMARY_TASKS,
     DepartureKind,
     Departures,
     EgressSummary,
@@ -42,12 +42,12 @@ def summary_of(rows: Sequence[EgressRow], floor: PrivacyFloor | None, now_unix_s
         ):
             of_tasks.setdefault(row.entry.task_digest, []).append(row.entry)
     # Those with updates stay longest: a server could else push them out with tasks that are refused.
-    kept = set(sorted(of_tasks, key=lambda task: not _updates(of_tasks[task]))[:MOST_SUMMARY_TASKS])
+    kept = set(sorted(of_tasks, key=lambda task: not _updates(of_tasks[task]))[:MAX_SUMMARY_TASKS])
     tasks = tuple(_task(digest, entries) for digest, entries in of_tasks.items() if digest in kept)
     if floor is None:
         return EgressSummary(tasks=tasks, budget=None)
     spent = epsilon_of(budgets.mu_squared_of_year(rows, now_unix_s), floor.delta)
-    budget = PrivacyBudget(epsilon=spent, delta=floor.delta, most_epsilon=floor.most_epsilon_per_year)
+    budget = PrivacyBudget(epsilon=spent, delta=floor.delta, max_epsilon=floor.max_epsilon_per_year)
     return EgressSummary(tasks=tasks, budget=budget)
 
 

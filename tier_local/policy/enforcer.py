@@ -252,7 +252,7 @@ class PolicyGuard:
         return self._permitting_policy(self._admitted()).withholds_figures
 
     def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
-        most = self._permitting_policy(self._admitted()).most_answer_tokens
+        most = self._permitting_policy(self._admitted()).max_answer_tokens
         return [most is None or tokens <= most for tokens in answer_tokens]
 
     def begin(self, records: int) -> None:
@@ -309,7 +309,7 @@ class PolicyGuard:
         policy = self._permitting_policy(spec)
         _require_records(policy, spec, self._errand.use == "train", self._records)
         if any(sums.has_group_below(policy.min_group_records) for sums in answer.sums.values()):
-            raise Refused(Rule.LEAST_RECORDS, "min_group_records was raised during the vote")
+            raise Refused(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
         if policy.withholds_figures:
             answer = replace(answer, figures={})
         with locked(self._state_folder) as log:
@@ -420,10 +420,10 @@ class PolicyGuard:
         cost = 0.0 if is_paid else privacy.mu_squared(floor)
         total = budgets.mu_squared_of_year(log.rows, now_unix_s) + cost
         epsilon = privacy.epsilon_of(total, floor.delta)
-        if epsilon > floor.most_epsilon_per_year and not is_paid:
+        if epsilon > floor.max_epsilon_per_year and not is_paid:
             raise Refused(
                 Rule.PRIVACY_BUDGET,
-                f"the year's ε would be {epsilon:.3f}, the policy permits {floor.most_epsilon_per_year}",
+                f"the year's ε would be {epsilon:.3f}, the policy permits {floor.max_epsilon_per_year}",
             )
         return Release(
             clip_norm=floor.clip_norm,
@@ -458,22 +458,20 @@ def guard_of(
 
 
 def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: int) -> None:
-    if not training and policy.least_records < policy.min_group_records:
+    if not training and policy.min_records < policy.min_group_records:
         # Without a complete group a vote reports no records. A refusal would stop the whole network's vote.
         return
     # One threshold and one rule for "none" and "a few": a task chooses which records are usable.
-    min_records = max(policy.least_records, policy.min_group_records)
+    min_records = max(policy.min_records, policy.min_group_records)
     if records < min_records:
-        raise Refused(
-            Rule.LEAST_RECORDS, f"there are {records} records to use, the policy wants {min_records}"
-        )
+        raise Refused(Rule.MIN_RECORDS, f"there are {records} records to use, the policy wants {min_records}")
     # Rounded like the count that is reported, so that probing the limit does not give the exact one.
     records -= records % policy.min_group_records
-    most_epochs = policy.work.most_epochs_per_round
-    epochs = spec.training.steps * min(spec.training.batch_records, records) / records
-    if training and most_epochs is not None and epochs > most_epochs:
+    max_epochs = policy.work.max_epochs_per_round
+    epochs = spec.training.steps * min(spec.training.batch_size, records) / records
+    if training and max_epochs is not None and epochs > max_epochs:
         raise Refused(
-            Rule.EPOCHS_PER_ROUND, f"the task means {epochs:.2f} epochs, the policy permits {most_epochs}"
+            Rule.EPOCHS_PER_ROUND, f"the task means {epochs:.2f} epochs, the policy permits {max_epochs}"
         )
 
 
@@ -493,16 +491,16 @@ def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> Non
 def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: int) -> None:
     steps, work = spec.training.steps, policy.work
     of_day = budgets.steps_of_day(log.rows, now_unix_s) + steps
-    if work.most_steps_per_day is not None and of_day > work.most_steps_per_day:
+    if work.max_steps_per_day is not None and of_day > work.max_steps_per_day:
         raise Refused(
             Rule.STEPS_PER_DAY,
-            f"24 hours would see {of_day} steps, the policy permits {work.most_steps_per_day}",
+            f"24 hours would see {of_day} steps, the policy permits {work.max_steps_per_day}",
         )
     of_task = budgets.steps_of_task(log.rows, spec.digest) + steps
-    if work.most_steps_per_task is not None and of_task > work.most_steps_per_task:
+    if work.max_steps_per_task is not None and of_task > work.max_steps_per_task:
         raise Refused(
             Rule.STEPS_PER_TASK,
-            f"the task would have {of_task} steps, the policy permits {work.most_steps_per_task}",
+            f"the task would have {of_task} steps, the policy permits {work.max_steps_per_task}",
         )
 
 

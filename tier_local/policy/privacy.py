@@ -28,7 +28,7 @@ from tier_local.files import mapped
 from tier_local.policy.schema import PrivacyFloor
 
 _SENSITIVITY_IN_CLIP_NORMS = 2.0
-_MOST_EPSILON = 1e6
+_MAX_EPSILON = 1e6
 _BISECTIONS = 200
 _ROUNDING = 1 + 1e-9
 """More than all that the arithmetic here is wrong by, so that an ε errs to the safe side."""
@@ -64,7 +64,7 @@ def epsilon_of(total_mu_squared: float, delta: float) -> float:
         return 0.0
     low, high = 0.0, 1.0
     while delta_of(high, mu) > delta:
-        if high > _MOST_EPSILON:
+        if high > _MAX_EPSILON:
             return math.inf
         low, high = high, 2 * high
     for _ in range(_BISECTIONS):

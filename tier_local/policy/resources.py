@@ -36,10 +36,10 @@ def limit_memory(limits: Resources) -> None:
         Refused: the process has more already.
     """
     hide_gpus(limits)
-    if limits.most_memory_bytes is None:
+    if limits.max_memory_bytes is None:
         return
     _, hard = resource.getrlimit(resource.RLIMIT_DATA)
-    most = limits.most_memory_bytes if hard == resource.RLIM_INFINITY else min(limits.most_memory_bytes, hard)
+    most = limits.max_memory_bytes if hard == resource.RLIM_INFINITY else min(limits.max_memory_bytes, hard)
     try:
         resource.setrlimit(resource.RLIMIT_DATA, (most, most))
     except (ValueError, OSError) as error:

@@ -38,7 +38,7 @@ from tier_local.errors import Refused
 from tier_local.network import SiteName
 from tier_local.rules import Rule
 
-MOST_POLICY_BYTES = 1 << 16
+MAX_POLICY_BYTES = 1 << 16
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
@@ -86,20 +86,20 @@ class DataSet(_Part):
 class WorkLimits(_Part):
     """How much training; null is no limit. A day is any 24 hours."""
 
-    most_steps_per_round: Steps | None
-    most_epochs_per_round: Annotated[float, Field(gt=0, le=1_000_000)] | None
-    most_steps_per_day: Steps | None
-    most_steps_per_task: Steps | None
+    max_steps_per_round: Steps | None
+    max_epochs_per_round: Annotated[float, Field(gt=0, le=1_000_000)] | None
+    max_steps_per_day: Steps | None
+    max_steps_per_task: Steps | None
 
 
 class Resources(_Part):
     """What the site's process may take of the machine.
 
-    ``most_memory_bytes`` bounds what the process writes to (``RLIMIT_DATA``); the base model's file is only
+    ``max_memory_bytes`` bounds what the process writes to (``RLIMIT_DATA``); the base model's file is only
     mapped, and does not count. ``gpu_memory_share``: null permits no GPU at all.
     """
 
-    most_memory_bytes: Annotated[int, Field(ge=1 << 28, le=1 << 46)] | None
+    max_memory_bytes: Annotated[int, Field(ge=1 << 28, le=1 << 46)] | None
     gpu_memory_share: Annotated[float, Field(gt=0, le=1)] | None
 
 
@@ -132,7 +132,7 @@ class PrivacyFloor(_Part):
     noise_multiplier: Annotated[float, Field(ge=0.01, le=1e6)]
     """Standard deviation of the noise as a multiple of the clip norm."""
     delta: Annotated[float, Field(ge=1e-15, le=0.01)]
-    most_epsilon_per_year: Annotated[float, Field(gt=0, le=1000)]
+    max_epsilon_per_year: Annotated[float, Field(gt=0, le=1000)]
     """A year is any 365 days."""
     figures: Literal["exact", "withheld"]
     """Counts and losses carry no noise: ``withheld`` keeps them in, and with them every evaluation."""
@@ -150,13 +150,13 @@ class Policy(_Part):
     """What base models may be held in."""
     trainers: Annotated[tuple[TrainerName, ...], Field(min_length=1, max_length=100)] | Anything
     """Training code by name: ``builtin``, and what this hospital has installed."""
-    most_answer_tokens: Annotated[int, Field(ge=1, le=1 << 20)] | None
+    max_answer_tokens: Annotated[int, Field(ge=1, le=1 << 20)] | None
     """Records with longer answers are not trained on: a model may say word for word what it learnt."""
     data_sets: Annotated[tuple[DataSet, ...], Field(min_length=1, max_length=100)]
     work: WorkLimits
     resources: Resources
     hours: Hours | None
-    least_records: Annotated[int, Field(ge=1, le=10**12)]
+    min_records: Annotated[int, Field(ge=1, le=10**12)]
     min_group_records: Annotated[int, Field(ge=1, le=10**6)]
     """Minimum number of records that a count or a sum may describe; see ``vote_groups``."""
     max_replies_per_day: Annotated[int, Field(ge=1, le=10**9)] | None
@@ -259,11 +259,11 @@ def refusals(policy: Policy, wish: Wish, now_unix_s: float) -> Iterator[Refusal]
             Rule.DATA_SETS,
             f"to {wish.use} on {wish.data_folder or 'records'} is not among the policy's data sets",
         )
-    most_steps = policy.work.most_steps_per_round
-    if most_steps is not None and wish.steps > most_steps:
+    max_steps = policy.work.max_steps_per_round
+    if max_steps is not None and wish.steps > max_steps:
         yield Refusal(
             Rule.STEPS_PER_ROUND,
-            f"the task wants {wish.steps} steps in a round, the policy permits {most_steps}",
+            f"the task wants {wish.steps} steps in a round, the policy permits {max_steps}",
         )
     if wish.use == "evaluate" and policy.withholds_figures:
         yield Refusal(Rule.FIGURES, "an evaluation's answer is figures, and privacy.figures withholds them")
@@ -321,9 +321,9 @@ def _read_safely(path: Path) -> bytes:
         if not stat.S_ISREG(status.st_mode):
             raise ValueError("not a plain file")
         _require_own(status, "the file")
-        data = file.read(MOST_POLICY_BYTES + 1)
-    if len(data) > MOST_POLICY_BYTES:
-        raise ValueError(f"a policy has at most {MOST_POLICY_BYTES} bytes")
+        data = file.read(MAX_POLICY_BYTES + 1)
+    if len(data) > MAX_POLICY_BYTES:
+        raise ValueError(f"a policy has at most {MAX_POLICY_BYTES} bytes")
     return data
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from collegium.system.files import written_whole
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.errors import JobFailed
 from tier_local.files import keep_newest, mapped_copy, sync_folder
@@ -63,7 +63,7 @@ def load_update(path: Path, manifest: Manifest) -> dict[str, FloatArray] | None:
         return None
     try:
         return manifest.decode(mapped_copy(path))
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise JobFailed(f"the stored update {path} is damaged ({error}); delete that file") from error
 
 

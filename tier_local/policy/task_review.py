@@ -60,7 +60,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
     schedule = training.schedule
     rows += [
         ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}"),
-        ("Each round", f"{training.steps} steps of {training.batch_records} records, by {training.trainer}"),
+        ("Each round", f"{training.steps} steps of {training.batch_size} records, by {training.trainer}"),
         (
             "Optimizer",
             f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
@@ -83,7 +83,7 @@ def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
 
 def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
     training = spec.training
-    steps, batch_size, rate = training.steps, training.batch_records, training.learning_rate
+    steps, batch_size, rate = training.steps, training.batch_size, training.learning_rate
     if steps < MIN_STEPS:
         yield Risk(
             "few_steps",
@@ -176,7 +176,7 @@ def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
         yield Risk(
             "free_text",
             "The model learns free text. Whoever gets the model may make it repeat responses from your "
-            "records; `most_answer_tokens` in the policy limits their length.",
+            "records; `max_answer_tokens` in the policy limits their length.",
         )
 
 
@@ -188,11 +188,11 @@ def _policy_risks(policy: Policy) -> Iterator[Risk]:
         "Your policy adds no noise. Your network's server chooses the adapter that each round starts from, "
         "and a dishonest one can learn about single records under any task. Set `privacy` to prevent that.",
     )
-    if policy.work.most_steps_per_task is None:
+    if policy.work.max_steps_per_task is None:
         yield Risk(
             "unlimited_steps",
             "Your policy does not limit the total steps of a task, so the server can repeat rounds and "
-            "compare the updates. Set `work.most_steps_per_task`.",
+            "compare the updates. Set `work.max_steps_per_task`.",
         )
 
 

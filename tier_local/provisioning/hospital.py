@@ -8,7 +8,7 @@ from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from collegium.system.settings_file import InvalidSettings, commented, read_settings
 from contracts.sanitize import first_fault
 from contracts.task.base_model import BaseModelSpec
@@ -101,17 +101,17 @@ def first_policy(site: str, data_folder: Path) -> dict[str, object]:
         "base_models": "any",
         "precisions": "any",
         "trainers": ["builtin"],
-        "most_answer_tokens": None,
+        "max_answer_tokens": None,
         "data_sets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate"]}],
         "work": {
-            "most_steps_per_round": 10_000,
-            "most_epochs_per_round": None,
-            "most_steps_per_day": None,
-            "most_steps_per_task": None,
+            "max_steps_per_round": 10_000,
+            "max_epochs_per_round": None,
+            "max_steps_per_day": None,
+            "max_steps_per_task": None,
         },
-        "resources": {"most_memory_bytes": None, "gpu_memory_share": 1.0},
+        "resources": {"max_memory_bytes": None, "gpu_memory_share": 1.0},
         "hours": None,
-        "least_records": 1,
+        "min_records": 1,
         "min_group_records": 5,
         "max_replies_per_day": 500,
         "privacy": None,
@@ -124,7 +124,7 @@ def first_policy(site: str, data_folder: Path) -> dict[str, object]:
 def write_policy(file: Path, policy: dict[str, object]) -> None:
     """Where others can write a policy, or beside it, it counts as none; whatever the user's umask is."""
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_whole(file, (json.dumps(policy, indent=2, ensure_ascii=False) + "\n").encode(), is_private=True)
+    atomic_write(file, (json.dumps(policy, indent=2, ensure_ascii=False) + "\n").encode(), is_private=True)
 
 
 def settings_text(values: Mapping[str, object]) -> str:
@@ -140,7 +140,7 @@ def settings_text(values: Mapping[str, object]) -> str:
 def make_hospital(settings_file: Path, text: str | None) -> Hospital:
     """Make what is missing of settings, folders, policy, key and request. Raises BadInput, OSError."""
     if text is not None:
-        write_whole(settings_file, text.encode(), is_private=True)
+        atomic_write(settings_file, text.encode(), is_private=True)
     hospital = Hospital.read(settings_file)
     hospital.kit.mkdir(mode=0o700, parents=True, exist_ok=True)
     make_output_folder(hospital.model_cache)

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import NameOID
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from tier_local.errors import BadInput
 from tier_local.files import make_output_folder, read_edited, read_input
 from tier_local.job.exchange import SiteFile
@@ -293,4 +293,4 @@ def _encoded(key: PublicKeyTypes) -> bytes:
 
 
 def _write_json(path: Path, value: object) -> None:
-    write_whole(path, (json.dumps(value, indent=2, sort_keys=True) + "\n").encode())
+    atomic_write(path, (json.dumps(value, indent=2, sort_keys=True) + "\n").encode())

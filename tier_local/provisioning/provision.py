@@ -39,7 +39,7 @@ _AUTHORITY_FILE = "ca.json"
 _REQUEST_FILE = "request.json"
 _KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
 _ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
-_MOST_REQUEST_BYTES = 1 << 20
+_MAX_REQUEST_BYTES = 1 << 20
 
 
 @dataclass(frozen=True)
@@ -149,7 +149,7 @@ def read_request(request_file: Path) -> Request:
     """
     try:
         with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
-            return Request.model_validate_json(file.read(_MOST_REQUEST_BYTES))
+            return Request.model_validate_json(file.read(_MAX_REQUEST_BYTES))
     except (OSError, KeyError, zipfile.BadZipFile, ValidationError) as error:
         raise BadInput(f"{request_file} is no file that `collegium hospital init` made") from error
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
 from contracts.api.status import NEWS, NEWS_FILE
 from contracts.digests import sha256_digest
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import adapter_of
@@ -99,10 +99,10 @@ def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
     try:
         # Read as everybody will: only now it is known how many tensors there are, and how large.
         spec = TaskSpec.parse(completed.canonical_bytes())
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise BadInput(f"draft {draft_file}: {error}") from error
-    write_whole(out_folder / ADAPTER_FILE, adapter)
-    write_whole(out_folder / SPEC_FILE, spec.canonical_bytes())
+    atomic_write(out_folder / ADAPTER_FILE, adapter)
+    atomic_write(out_folder / SPEC_FILE, spec.canonical_bytes())
     return spec
 
 
@@ -131,10 +131,8 @@ def train(options: JobOptions) -> TrainReport:
         precision=spec.base_model.precision,
         sites_on_gpu=result.outcome.sites_on_gpu,
         steps_per_site=training.steps,
-        batch_records=training.batch_records,
-        micro_batch_records=min(
-            training.micro_batch_records or training.batch_records, training.batch_records
-        ),
+        batch_size=training.batch_size,
+        micro_batch_size=min(training.micro_batch_size or training.batch_size, training.batch_size),
         checkpointing=training.checkpointing,
         learning_rate=training.learning_rate,
         schedule=training.schedule,
@@ -143,7 +141,7 @@ def train(options: JobOptions) -> TrainReport:
         last_loss_nats=result.outcome.losses_nats["last"],
         seconds=round(result.seconds, 3),
     )
-    write_whole(options.out_folder / ADAPTER_FILE, result.adapter)
+    atomic_write(options.out_folder / ADAPTER_FILE, result.adapter)
     report.write(options.out_folder)
     track(network, spec, options.round_number, report)
     return report
@@ -183,7 +181,7 @@ def network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
     """
     policy = policy_of(Network.read(network_file))
     make_output_folder(out_folder)
-    write_whole(out_folder / NETWORK_POLICY_FILE, policy.canonical_bytes())
+    atomic_write(out_folder / NETWORK_POLICY_FILE, policy.canonical_bytes())
     return policy
 
 
@@ -244,7 +242,7 @@ def run_job(request: JobRequest) -> JobResult:
     if news := tuple(each for each in outcome.news if each.name in names):
         # For the node's status only: no job fails of it.
         with suppress(OSError):
-            write_whole(request.out_folder / NEWS_FILE, NEWS.dump_json(news))
+            atomic_write(request.out_folder / NEWS_FILE, NEWS.dump_json(news))
     if outcome.exit_code is ExitCode.BAD_INPUT:
         raise BadInput(str(outcome.failure))
     if outcome.refused_by is not None and outcome.rule is not None:
@@ -262,7 +260,7 @@ def read_spec(path: Path) -> TaskSpec:
     """
     try:
         return TaskSpec.parse(read_edited(path, "the task spec", MAX_SPEC_BYTES).encode())
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise BadInput(f"task spec {path}: {error}") from error
 
 
@@ -277,7 +275,7 @@ def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
         adapter_of(spec, data)
     except OSError as error:
         raise BadInput(f"cannot read the adapter {name} {path}: {error.strerror}") from error
-    except ContractViolation as error:
+    except ProtocolError as error:
         raise BadInput(f"adapter {name} ({path}): {error}") from error
     return data
 

@@ -69,7 +69,7 @@ def _rehearsal(
             parent_digest=spec.genesis_digest,
             round_number=1,
             adapters={},
-            network=network.model_copy(update={"sites": asked, "least_sites": None, "answer_seconds": None}),
+            network=network.model_copy(update={"sites": asked, "min_sites": None, "answer_seconds": None}),
             out_folder=out_folder,
             asked_unix_s=now_unix_s,
             deadline_unix_s=now_unix_s + REHEARSAL_SECONDS,

@@ -28,7 +28,7 @@ from tier_local.runners.environment import OF_A_SERVER, OF_A_SITE, federation_en
 from tier_local.runners.sandbox_profiles import make_workspace, reach_of, scratch_folder
 
 LOG_FILE = "collegium.log"
-MOST_LOG_BYTES = 64 << 20
+MAX_LOG_BYTES = 64 << 20
 
 _LOCK_FILE = "running"
 _MODULE = "tier_local.nvflare_patches.filtered_process"
@@ -107,7 +107,7 @@ def begin_log_anew(kit: Kit) -> None:
     log = kit.folder / LOG_FILE
     # The disk may be full, or the file removed: that ends no hospital's work.
     with contextlib.suppress(OSError):
-        if log.stat().st_size > MOST_LOG_BYTES:
+        if log.stat().st_size > MAX_LOG_BYTES:
             try:
                 shutil.copyfile(log, log.with_name(f"{LOG_FILE}.1"))
             finally:

@@ -26,7 +26,7 @@ from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.runners.environment import OF_A_SITE, federation_environment
 
 _WATCH_SECONDS = 0.2
-_MOST_ATTEMPTS = 3
+_MAX_ATTEMPTS = 3
 _SECONDS_BETWEEN_STARTS = 60.0
 """All sites start in the same second; one that is so much later than the first will not come."""
 _SERVER_RUN_FOLDER = Path("server", "simulate_job")
@@ -44,7 +44,7 @@ def run_simulated(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         try:
             return _attempt(request)
         except SiteNotStarted:
-            if attempts == _MOST_ATTEMPTS:
+            if attempts == _MAX_ATTEMPTS:
                 raise
             attempts += 1
 
@@ -150,12 +150,12 @@ class Watch:
 
     def __init__(
         self,
-        least_sites: int,
+        min_sites: int,
         process_files: Mapping[str, Path],
         simulator: subprocess.Popen[bytes],
         tree: ProcessTree,
     ) -> None:
-        self._least_sites, self._process_files = least_sites, process_files
+        self._min_sites, self._process_files = min_sites, process_files
         self._simulator, self._tree = simulator, tree
         self._all_started_by = float("inf")
 
@@ -170,10 +170,10 @@ class Watch:
             return SiteNotStarted(reason) if late else JobFailed(reason)
         # A file that is just being written is empty.
         dead = [site for site, process in started.items() if process and not runs(int(process))]
-        if len(self._process_files) - len(dead) < self._least_sites:
+        if len(self._process_files) - len(dead) < self._min_sites:
             return JobFailed(f"no answer from {dead[0]}: {KILLED}")
         could_answer = len(self._process_files) - len(dead) - len(late)
-        return self._too_late(late) if started and could_answer < self._least_sites else None
+        return self._too_late(late) if started and could_answer < self._min_sites else None
 
     def _too_late(self, sites: Sequence[str]) -> JobFailed | None:
         now = time.monotonic()

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning
@@ -64,8 +64,8 @@ def write_adapter(
     config = wrapped.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
     plain = {key: sorted(value) if isinstance(value, set) else value for key, value in config.items()}
-    write_whole(folder / _CONFIG_FILE, (json.dumps(plain, indent=2, sort_keys=True) + "\n").encode())
-    write_whole(folder / _WEIGHTS_FILE, spec.manifest.encode(tensors))
+    atomic_write(folder / _CONFIG_FILE, (json.dumps(plain, indent=2, sort_keys=True) + "\n").encode())
+    atomic_write(folder / _WEIGHTS_FILE, spec.manifest.encode(tensors))
     generation.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
     card = Card(spec, base.name, rounds, is_merged=False, loader=loader_of(model.config))
@@ -126,7 +126,7 @@ def _how_to_ask(
 
 def _write_tokenizer_and_card(tokenizer: PreTrainedTokenizerFast, card: Card, folder: Path) -> None:
     tokenizer.save_pretrained(folder)
-    write_whole(folder / _CARD_FILE, card.text(_takes_system(tokenizer)).encode())
+    atomic_write(folder / _CARD_FILE, card.text(_takes_system(tokenizer)).encode())
 
 
 def _template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: ChatData | ChoicesData) -> str:

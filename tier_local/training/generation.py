@@ -31,12 +31,12 @@ def ends_of(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, generation: Ge
     return sorted(token for token in found if token is not None)
 
 
-def greedy(most_tokens: int, ends: Sequence[int]) -> GenerationConfig:
+def greedy(max_tokens: int, ends: Sequence[int]) -> GenerationConfig:
     """How answers are written. What a model's maker recommends for sampling has no part in it."""
     from transformers import GenerationConfig
 
     return GenerationConfig(
-        max_new_tokens=most_tokens,
+        max_new_tokens=max_tokens,
         do_sample=False,
         temperature=1.0,
         top_p=1.0,
@@ -71,15 +71,15 @@ def write_answers(
     return answers
 
 
-def _batches(questions: Sequence[NDArray[np.int32]], most_tokens: int) -> Iterator[list[int]]:
+def _batches(questions: Sequence[NDArray[np.int32]], max_tokens: int) -> Iterator[list[int]]:
     """Places of questions of like length, the longest first: what does not fit shows at once."""
     places: list[int] = []
     longest = 0
     for place in sorted(range(len(questions)), key=lambda place: -len(questions[place])):
-        longest = longest or len(questions[place]) + most_tokens
+        longest = longest or len(questions[place]) + max_tokens
         if places and (len(places) == _BATCH_ROWS or (len(places) + 1) * longest > _BATCH_TOKENS):
             yield places
-            places, longest = [], len(questions[place]) + most_tokens
+            places, longest = [], len(questions[place]) + max_tokens
         places.append(place)
     if places:
         yield places

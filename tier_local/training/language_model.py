@@ -113,17 +113,17 @@ class LanguageModel:
         if self._decoder is model:
             raise BadInput(f"a {model.config.model_type} has no decoder apart from its output layer")
         self._answer_type: type[Any] | None = None
-        self._most_packed_tokens = 0
+        self._max_packed_tokens = 0
 
     def pack(self) -> None:
         """From now on read rows that begin alike as one, if this model can."""
         if packing.holds_for(self._read, self._model.device, self._model.dtype):
-            self._most_packed_tokens = packing.most_tokens_of(self._model.config.get_text_config())
+            self._max_packed_tokens = packing.max_tokens_of(self._model.config.get_text_config())
 
     def hidden(self, tokens_BT: Tensor) -> Tensor:
         """The decoder's last hidden states, ``(B, T, H)``; behind a row's end (tokens below 0), any."""
         width = self._model.config.get_text_config().hidden_size
-        packed = packing.Packing.of(tokens_BT, width, self._most_packed_tokens)
+        packed = packing.Packing.of(tokens_BT, width, self._max_packed_tokens)
         if packed is None:
             return self._read(input_ids=tokens_BT.clamp(min=0))
         return packed.unpacked(self._read(**packed.inputs(self._model.dtype)))

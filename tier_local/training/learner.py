@@ -40,7 +40,7 @@ _LOGITS_POSITIONS = 64
 """So many positions get their logits at a time: with a vocabulary of 250,000 they take 64 MB."""
 _LENGTH_POOL_BATCHES = 8
 """So many batches of shuffled examples are sorted by length before they are cut apart."""
-_LEAST_RATE_SHARE = 0.1
+_MIN_RATE_SHARE = 0.1
 """What a falling learning rate comes down to."""
 _MAX_GRADIENT_NORM = 1e15
 """A gradient above this has diverged. The norm of 4,096 smaller ones together is still finite in float32."""
@@ -106,7 +106,7 @@ class Learner:
             parameters, lr=training.learning_rate, weight_decay=training.weight_decay
         )
         rows = [self._objective.to_learn(example) for example in examples]
-        batches = endless_batches(rows, training.batch_records, seed)
+        batches = endless_batches(rows, training.batch_size, seed)
         losses: list[float] = []
         ends = max(1, training.steps // 4)
         first_rows: set[Example] = set()
@@ -238,7 +238,7 @@ class Learner:
         Each of the step's ``step_tokens`` answer tokens counts the same, in whichever part of the batch it is
         computed. ``keep_going`` is called before each part: a task may ask for batches that take hours.
         """
-        at_a_time = self._spec.training.micro_batch_records or len(examples)
+        at_a_time = self._spec.training.micro_batch_size or len(examples)
         losses = []
         for start in range(0, len(examples), at_a_time):
             keep_going()
@@ -338,7 +338,7 @@ def learning_rate(training: Training, step: int) -> float:
     last = schedule.rounds * training.steps
     way = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
     share = (1 + np.cos(np.pi * way)) / 2 if schedule.shape == "cosine" else 1 - way
-    return float(training.learning_rate * (_LEAST_RATE_SHARE + (1 - _LEAST_RATE_SHARE) * share))
+    return float(training.learning_rate * (_MIN_RATE_SHARE + (1 - _MIN_RATE_SHARE) * share))
 
 
 def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
@@ -346,27 +346,25 @@ def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
     return hashlib.sha256(f"{task_seed}\n{site}\n{parent_digest}".encode()).hexdigest()
 
 
-def endless_batches(
-    examples: Sequence[Example], batch_records: int, seed: str
-) -> Iterator[Sequence[Example]]:
+def endless_batches(examples: Sequence[Example], batch_size: int, seed: str) -> Iterator[Sequence[Example]]:
     """Batches for ever: every example once per pass, in an order that ``seed`` decides.
 
     Examples of like length share a batch (little padding); which lengths come when stays random. Fewer
-    examples than ``batch_records`` make smaller batches.
+    examples than ``batch_size`` make smaller batches.
     """
     order = random.Random(seed)
     waiting: list[Example] = []
-    batch_records = min(batch_records, len(examples))
+    batch_size = min(batch_size, len(examples))
     # A pool within one pass: sorted by length, the copies of an example would share a batch.
-    pool_records = batch_records * min(_LENGTH_POOL_BATCHES, len(examples) // batch_records)
+    pool_records = batch_size * min(_LENGTH_POOL_BATCHES, len(examples) // batch_size)
     while True:
         while len(waiting) < pool_records:
             waiting += order.sample(examples, len(examples))
         pool = sorted(waiting[:pool_records], key=lambda example: len(example.tokens))
         waiting = waiting[pool_records:]
-        starts = range(0, pool_records, batch_records)
+        starts = range(0, pool_records, batch_size)
         for start in order.sample(starts, len(starts)):
-            yield pool[start : start + batch_records]
+            yield pool[start : start + batch_size]
 
 
 def _has_diverged(parameters: Sequence[Tensor]) -> bool:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from collegium.system.files import write_whole
+from collegium.system.files import atomic_write
 from collegium.system.privileges import UnsafePath, require_root_only
 from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource, Source, parse_source
 from tier_local.errors import BadInput, ModelMissing
@@ -25,7 +25,7 @@ from tier_local.training.model_sources import fetch, newest, require_usable
 
 _SOURCES_FILE = "sources.json"
 _LOCK_FILE = ".lock"
-_MOST_NAME_CHARACTERS = 100
+_MAX_NAME_CHARACTERS = 100
 
 
 class _Unwritable(BadInput):
@@ -101,7 +101,7 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
                 f"{source} is another model in {cache} already; take this one under a name of its own: "
                 f"collegium local model add folder:NAME --at {folder} --model-cache {cache}"
             )
-        write_whole(cache / _SOURCES_FILE, json.dumps(known | {str(source): digest}, indent=2).encode())
+        atomic_write(cache / _SOURCES_FILE, json.dumps(known | {str(source): digest}, indent=2).encode())
         return digest
 
 
@@ -119,7 +119,7 @@ def named(text: str, cache: Path) -> Source:
     except UnsafePath as error:
         raise BadInput(str(error)) from error
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", path.resolve().name).strip("-._") or "model"
-    source = FolderSource(kind="folder", name=name[:_MOST_NAME_CHARACTERS])
+    source = FolderSource(kind="folder", name=name[:_MAX_NAME_CHARACTERS])
     add(source, cache, path)
     return source
 

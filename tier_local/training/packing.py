@@ -28,7 +28,7 @@ _ROUNDED = {torch.float32: 1e-4, torch.bfloat16: 2e-2, torch.float16: 2e-3}
 """How far the states of both ways may lie apart, by their size."""
 _BLOCK_WIDTHS = 6
 """A token costs a block about 24 H² operations, and 4 H more for each token that its attention goes over."""
-_MOST_TOKENS = 2048
+_MAX_TOKENS = 2048
 """Of a pack: the mask, and in some families the attention's weights, take memory by its square."""
 _BOUND = re.compile(r"(window|window_size|chunk_size|positions|position_embeddings)$")
 
@@ -46,7 +46,7 @@ class Packing:
     where: Tensor
 
     @classmethod
-    def of(cls, tokens_BT: Tensor, hidden_size: int, most_tokens: int) -> Packing | None:
+    def of(cls, tokens_BT: Tensor, hidden_size: int, max_tokens: int) -> Packing | None:
         """What takes the fewest operations; None if that is each row by itself."""
         rows_BT: NDArray[np.int64] = tokens_BT.cpu().numpy()
         count = len(rows_BT)
@@ -69,7 +69,7 @@ class Packing:
             tokens = pack_tokens(rows)
             return packs * tokens * (_BLOCK_WIDTHS * hidden_size + tokens)
 
-        fitting = [rows for rows in range(2, count + 1) if pack_tokens(rows) <= most_tokens]
+        fitting = [rows for rows in range(2, count + 1) if pack_tokens(rows) <= max_tokens]
         rows = min([1, *fitting], key=operations)
         if rows == 1:
             return None
@@ -129,20 +129,20 @@ class Packing:
         return hidden_GNH.flatten(0, 1)[self.where]
 
 
-def most_tokens_of(config: PretrainedConfig) -> int:
+def max_tokens_of(config: PretrainedConfig) -> int:
     """How long a pack may be: within every window in which some blocks look, and every table of positions.
 
     Families name them ``sliding_window``, ``window_size``, ``attention_chunk_size``, ``n_positions``.
     """
     bounds = [value for name, value in vars(config).items() if value and _BOUND.search(name)]
-    return min(_MOST_TOKENS, *bounds) if bounds else 0
+    return min(_MAX_TOKENS, *bounds) if bounds else 0
 
 
 def holds_for(read: Callable[..., Tensor], device: torch.device, dtype: torch.dtype) -> bool:
     """Whether ``read``, a model that gives hidden states, gives about the same for rows that are packed."""
     rows = [[1, 2, 3, 4, 5], [1, 2, 3, 6, 7], [1, 2, 9, 3, 1], [1, 2, 9, 8, 4]]
     tokens_BT = torch.tensor(rows, device=device)
-    packing = Packing.of(tokens_BT, hidden_size=1024, most_tokens=7)
+    packing = Packing.of(tokens_BT, hidden_size=1024, max_tokens=7)
     assert packing is not None
     try:
         with torch.no_grad():

@@ -85,16 +85,16 @@ class StratumSums:
         """Return whether a stratum or the pool holds some records, but fewer than ``min_records``."""
         return any(0 < count < min_records for count in (*self.record_counts, self.pooled_records))
 
-    def strata_with(self, least_records: int) -> int:
-        """How many strata hold at least ``least_records`` records."""
-        return int((self.record_counts >= least_records).sum())
+    def strata_with(self, min_records: int) -> int:
+        """How many strata hold at least ``min_records`` records."""
+        return int((self.record_counts >= min_records).sum())
 
-    def loss_nats(self, least_records: int) -> float:
-        """Return the stratified loss over the pool and the strata with at least ``least_records`` records.
+    def loss_nats(self, min_records: int) -> float:
+        """Return the stratified loss over the pool and the strata with at least ``min_records`` records.
 
         NaN if there is neither.
         """
-        counted_S = self.record_counts >= max(least_records, 1)
+        counted_S = self.record_counts >= max(min_records, 1)
         weight = int(counted_S.sum()) + self.pooled_records / POOLED_RECORDS_PER_STRATUM
         if weight == 0:
             return float("nan")

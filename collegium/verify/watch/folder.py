@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import PARTIAL, write_whole
+from collegium.system.files import PARTIAL, atomic_write
 from collegium.verify.cache import Cache
 from collegium.verify.errors import BadInput
 from collegium.verify.signed_verdict import SignedVerdict
@@ -16,7 +16,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import address_of
 from contracts.sanitize import first_fault
 
-MOST_WITHDRAWN = 10_000
+MAX_WITHDRAWN = 10_000
 """An endpoint can make up a reorganisation for every check."""
 
 
@@ -64,8 +64,8 @@ class Folder:
 
     def save_status(self) -> None:
         """Write the status, and the metrics that follow from it."""
-        write_whole(self._path / "status.json", self.status.model_dump_json(indent=2).encode())
-        write_whole(self._path / "metrics.prom", self.status.metrics().encode())
+        atomic_write(self._path / "status.json", self.status.model_dump_json(indent=2).encode())
+        atomic_write(self._path / "metrics.prom", self.status.metrics().encode())
 
     def signed_before(self, verdict: SignedVerdict) -> SignedVerdict | None:
         """What was signed of the same round and block, withdrawn or not. Raises BadInput: it is damaged."""
@@ -75,14 +75,14 @@ class Folder:
     def sign(self, verdict: SignedVerdict) -> None:
         """Sign a verdict and let it stand."""
         file = self._file("verdicts", verdict)
-        write_whole(file, verdict.to_file(self._private_key))
+        atomic_write(file, verdict.to_file(self._private_key))
         self.verdicts[verdict] = file
         self._file("withdrawn", verdict).unlink(missing_ok=True)
 
     def require_room(self) -> None:
         """Raises BadInput: no more verdicts may be withdrawn."""
         withdrawn = self._path / "withdrawn"
-        if len(list(withdrawn.iterdir())) >= MOST_WITHDRAWN:
+        if len(list(withdrawn.iterdir())) >= MAX_WITHDRAWN:
             raise BadInput(f"{withdrawn} is full: ask another endpoint, and move these files away")
 
     def withdraw(self, verdict: SignedVerdict) -> None:

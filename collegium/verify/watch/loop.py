@@ -10,7 +10,7 @@ from collegium.verify.command import ExitCode
 from collegium.verify.watch.watcher import Watcher
 from contracts.sanitize import printable
 
-_MOST_INTERVALS = 8
+_MAX_INTERVALS = 8
 
 
 def keep_watching(
@@ -36,7 +36,7 @@ def keep_watching(
             )
             return ExitCode.OK if status.ok else ExitCode.NO_VERDICT
         # In trouble every check reads all events, and may fetch a bad artifact again.
-        intervals = 1 if status.ok else min(2 * intervals, _MOST_INTERVALS)
+        intervals = 1 if status.ok else min(2 * intervals, _MAX_INTERVALS)
         wait(intervals * interval_s)
 
 

@@ -32,7 +32,7 @@ def train(context: TrainingContext) -> Tensors:
     schedule = LambdaLR(
         optimizer, lambda step: learning_rate(training, first_step + step) / training.learning_rate
     )
-    micro_batch = min(training.micro_batch_records or training.batch_records, training.batch_records)
+    micro_batch = min(training.micro_batch_size or training.batch_size, training.batch_size)
     trainer = SFTTrainer(
         model=adapter.outer,
         processing_class=load_tokenizer(context.model_folder),
@@ -49,7 +49,7 @@ def train(context: TrainingContext) -> Tensors:
             dataset_kwargs={"skip_prepare_dataset": True},
             max_steps=training.steps,
             per_device_train_batch_size=micro_batch,
-            gradient_accumulation_steps=training.batch_records // micro_batch,
+            gradient_accumulation_steps=training.batch_size // micro_batch,
             activation_checkpointing=training.checkpointing,
             max_grad_norm=training.gradient_clip_norm,
             seed=int(context.seed[:8], 16),

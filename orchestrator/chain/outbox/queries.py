@@ -198,7 +198,7 @@ class OutboxRepository(Repository):
         )
         found: dict[tuple[str, int], list[SignedTransaction]] = {}
         for row in self._session.scalars(query):
-            fees = Fees(row.most_wei, row.tip_wei)
+            fees = Fees(row.max_wei, row.tip_wei)
             transaction = SignedTransaction(row.hash, row.raw, row.nonce, fees)
             found.setdefault((row.sender, row.nonce), []).append(transaction)
         return found

@@ -5,17 +5,17 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query
 
 from contracts.api.base import ListPage
-from contracts.api.ledger import IntentAnswer, IntentStatus
+from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import intent_view
 from orchestrator.common.errors import NotFound
 from orchestrator.common.pages import NEWEST, Page
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInQuery
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=AuthenticatedRoute)
 
 StatusInQuery = Annotated[IntentStatus | None, Query(description="only intents in this status")]
 
@@ -27,7 +27,7 @@ def list_intents(
     paging: PagingOfRequest,
     status: StatusInQuery = None,
     task: TaskInQuery = None,
-) -> ListPage[IntentAnswer]:
+) -> ListPage[IntentResponse]:
     """The hub's transactions, newest first; in one status or of one task, if wanted."""
     listing = Listing(f"intents of {task or 'all'}, {status or 'all'}", (int,))
     before = paging.number(listing, NEWEST)
@@ -41,7 +41,7 @@ def get_intent(
     intent: Annotated[int, Path(ge=1, lt=1 << 63, description="the intent's number")],
     services: ServicesOfApp,
     _: Caller,
-) -> IntentAnswer:
+) -> IntentResponse:
     """One intent."""
     with services.records.read() as unit:
         found = unit[OutboxRepository].by_id(intent)

@@ -18,7 +18,7 @@ from typing import Any
 from pydantic import TypeAdapter
 
 from collegium.system.waits import is_over
-from contracts.api.ledger import IntentAnswer, IntentStatus
+from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain import ports as chain
 from orchestrator.chain.ports import (
     CALLS,
@@ -41,7 +41,7 @@ LONGEST_RETRY_S = 30
 LONGEST_PAYMENT_RETRY_S = 24 * 3600
 """A token may refuse a payee for ever, and no round waits for a payment."""
 
-MOST_REVERTS = 3
+MAX_REVERTS = 3
 """How often an order or the message of a node may revert in its block before it is refused."""
 
 
@@ -138,19 +138,19 @@ def reorganised(intent: Intent, now_unix_s: int) -> Intent:
     )
 
 
-def replacement_fees(paid: Fees, market: FeeMarket, most_wei: int) -> Fees | None:
+def replacement_fees(paid: Fees, market: FeeMarket, max_wei: int) -> Fees | None:
     """What to pay for a transaction that waits although it pays ``paid``.
 
     None where the base fee and the usual tip have not outgrown it, or where the least step that nodes take
-    for a replacement (an eighth, of both) goes beyond ``most_wei`` or would still be too little.
+    for a replacement (an eighth, of both) goes beyond ``max_wei`` or would still be too little.
     """
-    if market.base_fee_wei <= paid.most_wei and market.tip_wei <= paid.tip_wei:
+    if market.base_fee_wei <= paid.max_wei and market.tip_wei <= paid.tip_wei:
         return None
-    least = Fees(_stepped(paid.most_wei), _stepped(paid.tip_wei))
+    least = Fees(_stepped(paid.max_wei), _stepped(paid.tip_wei))
     tip_wei = max(least.tip_wei, market.tip_wei)
-    fees_wei = min(max(least.most_wei, 2 * market.base_fee_wei + tip_wei), most_wei)
+    fees_wei = min(max(least.max_wei, 2 * market.base_fee_wei + tip_wei), max_wei)
     fees = Fees(fees_wei, min(tip_wei, fees_wei))
-    is_enough = fees.most_wei >= max(least.most_wei, market.base_fee_wei) and fees.tip_wei >= least.tip_wei
+    is_enough = fees.max_wei >= max(least.max_wei, market.base_fee_wei) and fees.tip_wei >= least.tip_wei
     return fees if is_enough else None
 
 
@@ -223,6 +223,6 @@ def retry_delay_s(attempts: int, longest_s: int = LONGEST_RETRY_S) -> int:
     return min(1 << min(max(attempts - 1, 0), longest_s.bit_length()), longest_s)
 
 
-def intent_view(intent: Intent) -> IntentAnswer:
+def intent_view(intent: Intent) -> IntentResponse:
     """What may be shown of an intent."""
-    return IntentAnswer.of(intent, intent=intent.id, final=intent.is_final, **vars(subject_of(intent.call)))
+    return IntentResponse.of(intent, intent=intent.id, final=intent.is_final, **vars(subject_of(intent.call)))

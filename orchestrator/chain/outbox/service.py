@@ -12,7 +12,7 @@ from orchestrator.chain.outbox.logs import about, named
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import (
     COMING_BACK,
-    MOST_REVERTS,
+    MAX_REVERTS,
     UNSENT,
     Intent,
     Slot,
@@ -46,9 +46,9 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 
 _REBROADCAST_S = 5
-_MOST_FAILURES = 3
+_MAX_FAILURES = 3
 _FINALISED_IN_A_PASS = 500
-_MOST_IN_A_BATCH = 100
+_MAX_IN_A_BATCH = 100
 
 logger = logging.getLogger(__name__)
 
@@ -129,7 +129,7 @@ class OutboxProcessor:
                 except ChainError as error:
                     logger.warning("the outbox tries again: %s", error)
                     failures += 1
-                    if failures >= _MOST_FAILURES or failures == len(jobs):
+                    if failures >= _MAX_FAILURES or failures == len(jobs):
                         raise
                 except Conflict as error:
                     # Another worker moved it first; the next pass sees its new state.
@@ -178,16 +178,16 @@ class OutboxProcessor:
         if not is_stuck or slot.sender != self.lane.sender:
             return slot
         paid = Fees(
-            max(each.fees.most_wei for each in slot.transactions),
+            max(each.fees.max_wei for each in slot.transactions),
             max(each.fees.tip_wei for each in slot.transactions),
         )
-        fees = replacement_fees(paid, self.lane.market(), self.rules.most_fee_wei)
+        fees = replacement_fees(paid, self.lane.market(), self.rules.max_fee_wei)
         if fees is None:
             logger.warning("nonce %d of %s waits for its block", slot.nonce, slot.sender)
             return slot
         transaction = self.lane.replacement(slot.current, fees)
         logger.warning(
-            "nonce %d of %s is replaced: it pays up to %d wei now", slot.nonce, slot.sender, fees.most_wei
+            "nonce %d of %s is replaced: it pays up to %d wei now", slot.nonce, slot.sender, fees.max_wei
         )
         intents = tuple(
             replace(intent, transaction_hash=transaction.hash, changed_unix_s=now_unix_s)
@@ -307,7 +307,7 @@ class OutboxProcessor:
 
     def _sign(self, intents: Sequence[Intent]) -> SignedBatch:
         if len(intents) > 1:
-            calls = [cast(RoundMessageCall, intent.call) for intent in intents[:_MOST_IN_A_BATCH]]
+            calls = [cast(RoundMessageCall, intent.call) for intent in intents[:_MAX_IN_A_BATCH]]
             return self.lane.sign_batch(calls, self._next_nonce())
         (intent,) = intents
         try:
@@ -422,7 +422,7 @@ def _reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
         return receipt.skipped.get(intent.position)
     may_be_tried_alone = len(slot.intents) > 1 or (
         # After a reorganisation it may have come back before what it builds on, if that went past the hub.
-        intent.nobody_sends_again and intent.attempts < MOST_REVERTS
+        intent.nobody_sends_again and intent.attempts < MAX_REVERTS
     )
     return "" if may_be_tried_alone else "reverted in its block"
 

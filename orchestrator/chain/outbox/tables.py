@@ -60,6 +60,6 @@ class TransactionRow(Base):
     sender: Mapped[str] = mapped_column(Address)
     nonce: Mapped[int]
     raw: Mapped[bytes] = mapped_column(LargeBinary)
-    most_wei: Mapped[int] = mapped_column(BaseUnits)
+    max_wei: Mapped[int] = mapped_column(BaseUnits)
     tip_wei: Mapped[int] = mapped_column(BaseUnits)
     signed_unix_s: Mapped[int]

@@ -32,7 +32,7 @@ from orchestrator.chain.projection.state import (
     key_of_state,
 )
 
-MOST_FUNDERS = 64
+MAX_FUNDERS = 64
 """Of one task, whom the hub remembers and has refunded: anyone may fund, with any amount."""
 
 State = TypeVar("State", bound=Projected)
@@ -252,7 +252,7 @@ def _treasury_after(money: TreasuryState, event: events.TreasuryEvent) -> Treasu
     match event:
         case events.Funded():
             funders = _plus(money.funders, event.funder, event.amount)
-            kept = funders if len(funders) <= MOST_FUNDERS else money.funders
+            kept = funders if len(funders) <= MAX_FUNDERS else money.funders
             return replace(money, funded=money.funded + event.amount, funders=kept)
         case events.Refunded():
             funders = {funder: part for funder, part in money.funders.items() if funder != event.funder}

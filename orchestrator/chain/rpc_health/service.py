@@ -15,7 +15,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Records
 
 CHECKED_EVERY_S = 10
-_MOST_BLOCKS = 50
+_MAX_BLOCKS = 50
 """Compared in one look, the newest when there are more."""
 
 logger = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ class Witnesses:
         sound = [each for each in asked if each.error is None and each.chain_id == self.chain_id]
         heads = [each.head for each in sound if each.head is not None]
         last = min(heads, default=-1) - self.confirmations
-        first = max(self._agreed_to + 1, last - _MOST_BLOCKS + 1, 0)
+        first = max(self._agreed_to + 1, last - _MAX_BLOCKS + 1, 0)
         if len(sound) < 2 or first > last:
             return asked
         pairs = zip(self.witnesses, asked, strict=True)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from collegium.chain.errors import ChainError, QuotaUsedUp
 from orchestrator.chain.rpc_health.tables import Verdict
 
-MOST_LAG_BLOCKS = 5
+MAX_LAG_BLOCKS = 5
 """Blocks that one endpoint may be behind another: they hear of a new one at different times."""
 
 
@@ -52,7 +52,7 @@ def _own_fault(sighting: Sighting, chain_id: int, highest: int) -> str | None:
         return f"the quota of the {name} is used up; get a larger one, or raise poll_s in hub.toml"
     if sighting.error is not None or sighting.head is None:
         return f"the {name} does not answer as it should"
-    if sighting.head + MOST_LAG_BLOCKS < highest:
+    if sighting.head + MAX_LAG_BLOCKS < highest:
         return f"the {name} is {highest - sighting.head} blocks behind another"
     return None
 

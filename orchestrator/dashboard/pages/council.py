@@ -6,7 +6,7 @@ from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
 from contracts.protocol.governance_actions import OrderFile
-from orchestrator.common.errors import Unacceptable
+from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.visit import Visitor, form_at
 from orchestrator.governance.council.routes import OrderInPath
@@ -57,7 +57,7 @@ def hand_in(digest: OrderInPath, visit: Visitor) -> Response:
     def submit() -> str:
         file = OrderFile.parse(visit.form.get("file", ""))
         if file.order.digest != digest:
-            raise Unacceptable("this file holds another order", code="other_order")
+            raise UnprocessableError("this file holds another order", code="other_order")
         return order_page(
             visit.services[OrderService].submit(file, is_admin=visit.session.role == "admin").order
         )

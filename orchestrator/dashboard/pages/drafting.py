@@ -9,7 +9,7 @@ from pydantic import TypeAdapter
 from contracts.api.drafts import DraftFault, DraftPreview, TaskDraft
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
-from orchestrator.common.errors import Unacceptable
+from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import order_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
@@ -22,7 +22,7 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 STEPS = {
     "model": ("name", "purpose", "offer"),
     "records": ("kind", "system", "prompt", "labels", "example_text", "example_answer"),
-    "training": ("steps", "batch_records", "learning_rate", "rule"),
+    "training": ("steps", "batch_size", "learning_rate", "rule"),
     "rounds": (
         *("rounds", "proposers", "voters", "min_seats", "with_money"),
         *("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s", "notice_s"),
@@ -83,14 +83,14 @@ def draft_task(
 
 
 def _with_step(visit: Visit, step: str) -> dict[str, Any]:
-    """What the earlier steps said, and what this one says. Raises Unacceptable."""
+    """What the earlier steps said, and what this one says. Raises UnprocessableError."""
     try:
         values, fields = _VALUES.validate_json(visit.form.get("draft", "")), STEPS[step]
     except (ValueError, KeyError) as error:
-        raise Unacceptable("this is no form of a new task") from error
+        raise UnprocessableError("this is no form of a new task") from error
     is_odd = any(not isinstance(values.get(name) or [], list) for name in _LISTS)
     if is_odd or values.keys() - TaskDraft.model_fields.keys():
-        raise Unacceptable("this is no form of a new task")
+        raise UnprocessableError("this is no form of a new task")
     for name in fields:
         text = visit.form.get(name, "").replace("\r\n", "\n").strip()
         lines = [line.strip() for line in text.split("\n") if line.strip()]

@@ -6,7 +6,7 @@ from fastapi import APIRouter, Query
 from fastapi.responses import Response
 from sqlalchemy import func, select
 
-from contracts.api.enrolment import EnrolmentAnswer
+from contracts.api.enrolment import EnrolmentResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
@@ -44,7 +44,7 @@ def show_networks(visit: Visitor, name: Annotated[str, Query(max_length=100)] = 
             troubles={
                 node: troubles_of_network(node, each, whole.now_unix_s) for node, each in heard.items()
             },
-            asking=list(map(EnrolmentAnswer.model_validate, asking)),
+            asking=list(map(EnrolmentResponse.model_validate, asking)),
         )
 
 

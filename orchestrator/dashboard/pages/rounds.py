@@ -26,7 +26,7 @@ router = APIRouter(
     prefix="/tasks/{task}/rounds/{round_number}", route_class=HtmlRoute, include_in_schema=False
 )
 
-_MOST_EVENTS, _MOST_FAULTS = 400, 100
+_MAX_EVENTS, _MAX_FAULTS = 400, 100
 _HANDED_IN = ("round.proposed", "round.committed", "round.attested")
 
 
@@ -37,7 +37,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> R
     with visit.reading() as whole:
         unit, found = whole.unit, whole.task(task)
         state = round_of_unit(unit, task, round_number)
-        events = unit[StreamRepository].newest(visit.session, _MOST_EVENTS, task, round_number, _HANDED_IN)
+        events = unit[StreamRepository].newest(visit.session, _MAX_EVENTS, task, round_number, _HANDED_IN)
         return visit.page(
             "tasks/round",
             whole=whole,
@@ -69,7 +69,7 @@ def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, vi
             raise NotFound("this network has no fault in that round")
         missed = absences(state, notes_of_rounds(unit, task, round_number, round_number))
         remarks = remarks_of(unit, visit.session, [(task, round_number)])
-        faults = whole.chain.results("fault", (), _MOST_FAULTS, None, node)
+        faults = whole.chain.results("fault", (), _MAX_FAULTS, None, node)
         return visit.page(
             "tasks/fault",
             whole=whole,

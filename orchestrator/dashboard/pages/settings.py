@@ -8,8 +8,8 @@ from fastapi import APIRouter, Path, Query
 from fastapi.responses import JSONResponse, Response
 from sqlalchemy import func, select
 
-from contracts.api.identity import PersonAnswer, TokenSecretAnswer
-from contracts.api.nodes import NodeAnswer
+from contracts.api.identity import PersonResponse, TokenSecretResponse
+from contracts.api.nodes import NodeResponse
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.sign_in import passkeys_of
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
@@ -202,16 +202,16 @@ def _role(visit: Visit) -> dict[str, str | None]:
     return {"role": role, "node": node or None}
 
 
-def _members(visit: Visit) -> list[NodeAnswer]:
+def _members(visit: Visit) -> list[NodeResponse]:
     with visit.reading() as whole:
         return [each for each in whole.nodes.values() if each.admitted]
 
 
-def _link(visit: Visit, person: PersonAnswer) -> Response:
+def _link(visit: Visit, person: PersonResponse) -> Response:
     ticket = visit.services[PeopleService].link(visit.session, person.person)
     link = urljoin(visit.services[AppOptions].public_url, ticket.url)
     return visit.page("settings/secret", kind="link", name=person.name, secret=link, back=_PEOPLE)
 
 
-def _secret(visit: Visit, token: TokenSecretAnswer) -> Response:
+def _secret(visit: Visit, token: TokenSecretResponse) -> Response:
     return visit.page("settings/secret", kind="token", name=token.name, secret=token.secret, back=_ACCESS)

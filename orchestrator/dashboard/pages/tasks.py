@@ -6,10 +6,10 @@ from typing import Annotated, Any
 from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
-from contracts.api.models import EvaluationAnswer
-from contracts.api.tasks import TaskAnswer
+from contracts.api.models import EvaluationResponse
+from contracts.api.tasks import TaskResponse
 from contracts.audit.evidence import MEDIA_TYPE
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.task import TaskSpec
 from contracts.task.example import example_parts
@@ -134,22 +134,22 @@ def export_evidence(task: TaskInPath, visit: Visitor) -> Response:
     return download(visit.request, visit.session, pieces, f"evidence-task-{task}.zip", MEDIA_TYPE)
 
 
-def about(visit: Visit, task: TaskAnswer) -> dict[str, Any]:
+def about(visit: Visit, task: TaskResponse) -> dict[str, Any]:
     """A task's ``spec`` and the parts of its ``example``. One that was ordered past the hub may have none."""
     spec: TaskSpec | None
     try:
         spec = stored_spec(visit.services[ArtifactService].store, task.spec_digest)
-    except (OrchestratorError, ContractViolation):
+    except (OrchestratorError, ProtocolError):
         spec = None
     return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}
 
 
-def curve(whole: Consortium, task: TaskAnswer) -> dict[int, EvaluationAnswer]:
+def curve(whole: Consortium, task: TaskResponse) -> dict[int, EvaluationResponse]:
     """By round, the evaluations of a task's own models that can be compared with the newest one's."""
     return whole.unit[EvaluationRepository].curves([task])[task.task]
 
 
-def accuracies(whole: Consortium, tasks: Sequence[TaskAnswer]) -> dict[int, list[EvaluationAnswer]]:
+def accuracies(whole: Consortium, tasks: Sequence[TaskResponse]) -> dict[int, list[EvaluationResponse]]:
     """By task, the first and the last of its curve."""
     curves = whole.unit[EvaluationRepository].curves(tasks, only_ends=True)
     return {task: list(points.values()) for task, points in curves.items()}

@@ -2,7 +2,7 @@
 // All pages work without this file; passkeys and the chart have their own.
 "use strict";
 (function () {
-  const LEAST_PAUSE_MS = 1000; // between two readings, however much happens
+  const MIN_PAUSE_MS = 1000; // between two readings, however much happens
   const AGE_MS = 20000; // times left go stale without any event
   const RETRY_MS = 3000;
 
@@ -117,7 +117,7 @@
     window.setTimeout(() => {
       isReading = false;
       if (isStale) read();
-    }, LEAST_PAUSE_MS);
+    }, MIN_PAUSE_MS);
   }
 
   function listen() {

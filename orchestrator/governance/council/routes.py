@@ -8,17 +8,17 @@ from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
 from contracts.api.base import ListPage
-from contracts.api.council import CouncilAnswer, OrderAnswer
+from contracts.api.council import CouncilResponse, OrderResponse
 from contracts.digests import Digest
 from contracts.protocol.governance_actions import Action, MemberSignature, OrderFile
 from contracts.protocol.messages import Address
 from orchestrator.governance.council.service import OrderService, orders_of_unit
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1", tags=["council"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1", tags=["council"], route_class=AuthenticatedRoute)
 
 OrderInPath = Annotated[Digest, Path(description="the order's EIP-712 digest")]
 StatusInQuery = Annotated[Literal["waiting"] | None, Query(description="only those that lack signatures")]
@@ -45,7 +45,7 @@ class DraftRequest(Body):
 
 
 @router.get("/council", operation_id="get_council")
-def get_council(services: ServicesOfApp, _: Caller) -> CouncilAnswer:
+def get_council(services: ServicesOfApp, _: Caller) -> CouncilResponse:
     """Who the council's members are, and how many must sign."""
     return services[OrderService].council()
 
@@ -53,7 +53,7 @@ def get_council(services: ServicesOfApp, _: Caller) -> CouncilAnswer:
 @router.get("/orders", operation_id="list_orders")
 def list_orders(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest, status: StatusInQuery = None
-) -> ListPage[OrderAnswer]:
+) -> ListPage[OrderResponse]:
     """Orders, newest first."""
     listing = Listing(f"{status or 'all'} orders", (int,))
     with services.records.read() as unit:
@@ -63,19 +63,19 @@ def list_orders(
 
 
 @router.post("/orders", operation_id="submit_order", status_code=HTTPStatus.ACCEPTED)
-def submit_order(file: OrderFile, services: ServicesOfApp, caller: Caller) -> OrderAnswer:
+def submit_order(file: OrderFile, services: ServicesOfApp, caller: Caller) -> OrderResponse:
     """Hand in an order file; its members' signatures join those known. Only an admin's may be unsigned."""
     return services[OrderService].submit(file, is_admin=caller.role == "admin")
 
 
 @router.post("/order-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
-def draft_order(request: DraftRequest, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+def draft_order(request: DraftRequest, services: ServicesOfApp, _: Caller) -> OrderResponse:
     """Draft any order, such as one that waives a fine. The same request again changes nothing."""
     return services[OrderService].draft_alone(request.action)
 
 
 @router.get("/orders/{digest}", operation_id="get_order")
-def get_order(digest: OrderInPath, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+def get_order(digest: OrderInPath, services: ServicesOfApp, _: Caller) -> OrderResponse:
     """One order, with its signatures."""
     return services[OrderService].get(digest)
 
@@ -89,6 +89,6 @@ def discard_order(digest: OrderInPath, services: ServicesOfApp, _: Caller) -> No
 @router.post("/orders/{digest}/signatures", operation_id="sign_order", status_code=HTTPStatus.ACCEPTED)
 def sign_order(
     digest: OrderInPath, request: OrderSignatureRequest, services: ServicesOfApp, _: Caller
-) -> OrderAnswer:
+) -> OrderResponse:
     """Add a member's signature; it is proof enough, whoever hands it in."""
     return services[OrderService].sign(digest, request.member, request.signature)

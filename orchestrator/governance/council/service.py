@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from contracts.api.council import CouncilAnswer, OrderAnswer
+from contracts.api.council import CouncilResponse, OrderResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (
     Action,
@@ -21,7 +21,7 @@ from contracts.protocol.terms import DAY_S, Terms
 from orchestrator.artifacts.checks import check_stored_task
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import MOST_REVERTS, may_ask_again
+from orchestrator.chain.outbox.rules import MAX_REVERTS, may_ask_again
 from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import ExecuteOrder
 from orchestrator.chain.projection.lookups import chain_time_unix_s, task_of_unit
@@ -50,7 +50,7 @@ from orchestrator.governance.council.rules import (
 from orchestrator.governance.council.tables import OrderRow
 from orchestrator.tasks.responses import task_view
 
-MOST_ORDERS = 1_000
+MAX_ORDERS = 1_000
 """That have not expired; beyond half of them only an admin adds any."""
 DRAFT_LASTS_S = 7 * DAY_S
 _PASSING_REFUSALS = ("OrderUsed", "NotMember", "NotEnoughSignatures")
@@ -67,43 +67,43 @@ class OrderService:
     clock: Clock
     signatures: SignatureService
 
-    def council(self) -> CouncilAnswer:
+    def council(self) -> CouncilResponse:
         """The council as the chain has it. Raises Unavailable."""
         with self.records.read() as unit:
-            return CouncilAnswer.of(_council(unit))
+            return CouncilResponse.of(_council(unit))
 
-    def get(self, digest: str) -> OrderAnswer:
+    def get(self, digest: str) -> OrderResponse:
         """One order. Raises NotFound."""
         with self.records.read() as unit:
             return self._answer(unit, digest)
 
-    def admit(self, action: Admit, name: str) -> OrderAnswer:
+    def admit(self, action: Admit, name: str) -> OrderResponse:
         """Draft a node's admission, and name it. Errors as ``draft`` and ``name_node``."""
         with self.records.write() as unit:
             self.name_node(unit, action.node, name)
             return self.draft(unit, action)
 
-    def create_task(self, name: str, terms: Terms) -> OrderAnswer:
+    def create_task(self, name: str, terms: Terms) -> OrderResponse:
         """Draft a task's creation, and name it. Errors as ``draft`` and ``check_stored_task``."""
         check_stored_task(self.artifacts, terms)
         with self.records.write() as unit:
             unit[NameRepository].set_name(terms.spec_digest, name)
             return self.draft(unit, CreateTask(terms=terms))
 
-    def change_task(self, action: Pause | Unpause | Cancel, expected: frozenset[str] | None) -> OrderAnswer:
+    def change_task(self, action: Pause | Unpause | Cancel, expected: frozenset[str] | None) -> OrderResponse:
         """Draft an order for a task. Raises PreconditionFailed: it has none of the expected versions."""
         with self.records.write() as unit:
             check_version(version_of_task(task_view(unit, task_of_unit(unit, action.task))), expected)
             return self.draft(unit, action)
 
-    def draft_alone(self, action: Action) -> OrderAnswer:
+    def draft_alone(self, action: Action) -> OrderResponse:
         """Draft an order that needs nothing else. Errors as ``draft`` and ``check_stored_task``."""
         if isinstance(action, CreateTask):
             check_stored_task(self.artifacts, action.terms)
         with self.records.write() as unit:
             return self.draft(unit, action)
 
-    def draft(self, unit: Unit, action: Action) -> OrderAnswer:
+    def draft(self, unit: Unit, action: Action) -> OrderResponse:
         """A new order; or the same one that is under way, or that brought the node or task on chain.
 
         Raises:
@@ -118,7 +118,7 @@ class OrderService:
             raise Conflict(f"order {last.order} says otherwise of the same; discard it first")
         expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_LASTS_S
         order = Order.draft(action, self.deployment, expiry_unix_s=expiry_unix_s)
-        return self._answer(unit, self._add(unit, order, MOST_ORDERS).digest)
+        return self._answer(unit, self._add(unit, order, MAX_ORDERS).digest)
 
     def dismiss(self, unit: Unit, node: str) -> str | None:
         """The order that dismisses a node; None if it is not in. Raises Conflict while it comes in."""
@@ -143,14 +143,14 @@ class OrderService:
                 raise Conflict(f"another node is named {name!r}")
             unit[NameRepository].remove(holder)
 
-    def sign(self, digest: str, member: str, signature: str) -> OrderAnswer:
+    def sign(self, digest: str, member: str, signature: str) -> OrderResponse:
         """Add a member's signature to an order. Raises NotFound, BadSignature, and as ``submit``."""
         order = self.get(digest).file.order
         if member not in self.council().members:
             raise BadSignature(f"{member} is no member of the council")
         return self.submit(OrderFile(order=order, signatures={member: signature}), is_admin=False)
 
-    def submit(self, file: OrderFile, *, is_admin: bool) -> OrderAnswer:
+    def submit(self, file: OrderFile, *, is_admin: bool) -> OrderResponse:
         """Keep an order and its members' signatures, beside those known; with enough it goes to the outbox.
 
         One that the chain refused is sent again with a new signature, or when an admin submits it.
@@ -164,7 +164,7 @@ class OrderService:
         new = self._new_signatures(file, is_admin)
         with self.records.write() as unit:
             file.order.require_current(chain_time_unix_s(unit, self.clock))
-            most = MOST_ORDERS if is_admin else MOST_ORDERS // 2
+            most = MAX_ORDERS if is_admin else MAX_ORDERS // 2
             record = unit[OrderRepository].get(digest) or self._add(unit, file.order, most)
             if new:
                 merged = OrderFile(order=file.order, signatures=counted(record.file, _council(unit)) | new)
@@ -204,19 +204,19 @@ class OrderService:
         if unit.count(OrderRow, OrderRow.expiry_unix_s >= chain_unix_s) >= most:
             raise Conflict(f"the hub keeps {most} orders; discard some, or use `collegium council send`")
         if isinstance(order.action, CreateTask):
-            least_s = self.deployment.least_phase_s
-            order.action.terms.require_creatable(least_phase_s=least_s, now_unix_s=chain_unix_s)
+            min_s = self.deployment.min_phase_s
+            order.action.terms.require_creatable(min_phase_s=min_s, now_unix_s=chain_unix_s)
         if not unit[ProjectionRepository].executed_orders([order.digest]):
             check_action(unit, order.action, chain_unix_s)
         record = unit[OrderRepository].save(OrderFile(order=order), self.clock.now_unix_s())
         unit[StreamRepository].append(_announcement("order.drafted", record), record.created_unix_s)
         return record
 
-    def _last_about(self, unit: Unit, topic: str) -> OrderAnswer | None:
+    def _last_about(self, unit: Unit, topic: str) -> OrderResponse | None:
         record = unit[OrderRepository].last_about(topic)
         return None if record is None else _answers(unit, [record], self.clock)[0]
 
-    def _answer(self, unit: Unit, digest: str) -> OrderAnswer:
+    def _answer(self, unit: Unit, digest: str) -> OrderResponse:
         if (record := unit[OrderRepository].get(digest)) is None:
             raise NotFound(f"the hub has no order {digest}")
         return _answers(unit, [record], self.clock)[0]
@@ -224,13 +224,13 @@ class OrderService:
 
 def orders_of_unit(
     unit: Unit, clock: Clock, after: Key | None, limit: int, status: Literal["waiting"] | None
-) -> Page[OrderAnswer]:
+) -> Page[OrderResponse]:
     """Orders, newest first: all, or those that wait for signatures."""
     before = NEWEST if after is None else int(after[0])
     if status is None:
         found = unit[OrderRepository].before(before, limit + 1)
     else:
-        found = unit[OrderRepository].before(before, MOST_ORDERS, valid_unix_s=chain_time_unix_s(unit, clock))
+        found = unit[OrderRepository].before(before, MAX_ORDERS, valid_unix_s=chain_time_unix_s(unit, clock))
     numbers = {record.digest: record.id for record in found}
     answers = [answer for answer in _answers(unit, found, clock) if status in (None, answer.status)]
     return Page.of(answers, limit, lambda answer: (numbers[answer.order],))
@@ -260,13 +260,13 @@ def _call_to_send(
     call, intent = ExecuteOrder(file), unit[OutboxRepository].by_key(INTENT_PREFIX + record.digest)
     if intent is None:
         return call
-    if not intent.may_be_asked_again or (intent.gas_used > 0 and intent.attempts >= MOST_REVERTS):
+    if not intent.may_be_asked_again or (intent.gas_used > 0 and intent.attempts >= MAX_REVERTS):
         return None
     may_pass = intent.error in _PASSING_REFUSALS or (intent.error == "WrongSignature" and call != intent.call)
     return call if is_asked or (may_pass and may_ask_again(intent, now_unix_s)) else None
 
 
-def _answers(unit: Unit, records: Sequence[OrderRecord], clock: Clock) -> list[OrderAnswer]:
+def _answers(unit: Unit, records: Sequence[OrderRecord], clock: Clock) -> list[OrderResponse]:
     council, now_unix_s = (
         unit[ProjectionRepository].council() or CouncilState(),
         chain_time_unix_s(unit, clock),
@@ -274,14 +274,14 @@ def _answers(unit: Unit, records: Sequence[OrderRecord], clock: Clock) -> list[O
     executed = unit[ProjectionRepository].executed_orders([record.digest for record in records])
     intents = unit[OutboxRepository].by_keys([INTENT_PREFIX + record.digest for record in records])
 
-    def answer(record: OrderRecord) -> OrderAnswer:
+    def answer(record: OrderRecord) -> OrderResponse:
         action, done = record.file.order.action, executed.get(record.digest)
         intent = intents.get(INTENT_PREFIX + record.digest)
         task = getattr(action, "task", None)
         if done and isinstance(action, CreateTask):
             of_spec = unit[ProjectionRepository].tasks_of_spec(action.terms.spec_digest)
             task = next((each.task for each in of_spec if each.terms == action.terms), None)
-        return OrderAnswer.of(
+        return OrderResponse.of(
             record,
             order=record.digest,
             kind=action.kind,

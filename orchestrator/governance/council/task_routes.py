@@ -5,17 +5,17 @@ from http import HTTPStatus
 from fastapi import APIRouter
 
 from contracts.api.base import Name
-from contracts.api.council import OrderAnswer
+from contracts.api.council import OrderResponse
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.protocol.terms import Terms
 from orchestrator.governance.council.service import OrderService
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.preconditions import ExpectedVersions
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)
 
 
 class TaskRequest(Body):
@@ -26,7 +26,7 @@ class TaskRequest(Body):
 
 
 @router.post("", operation_id="create_task", status_code=HTTPStatus.ACCEPTED)
-def create_task(request: TaskRequest, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+def create_task(request: TaskRequest, services: ServicesOfApp, _: Caller) -> OrderResponse:
     """Draft the council's order that creates a task. The same request again changes nothing."""
     return services[OrderService].create_task(request.name, request.terms)
 
@@ -34,7 +34,7 @@ def create_task(request: TaskRequest, services: ServicesOfApp, _: Caller) -> Ord
 @router.post("/{task}/pause", operation_id="pause_task", status_code=HTTPStatus.ACCEPTED)
 def pause_task(
     task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
-) -> OrderAnswer:
+) -> OrderResponse:
     """Draft the order to abort the open round, without faults, and open no other."""
     return services[OrderService].change_task(Pause(task=task), expected)
 
@@ -42,7 +42,7 @@ def pause_task(
 @router.delete("/{task}/pause", operation_id="unpause_task", status_code=HTTPStatus.ACCEPTED)
 def unpause_task(
     task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
-) -> OrderAnswer:
+) -> OrderResponse:
     """Draft the order to let rounds be requested again."""
     return services[OrderService].change_task(Unpause(task=task), expected)
 
@@ -50,6 +50,6 @@ def unpause_task(
 @router.post("/{task}/cancellation", operation_id="cancel_task", status_code=HTTPStatus.ACCEPTED)
 def cancel_task(
     task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
-) -> OrderAnswer:
+) -> OrderResponse:
     """Draft the order to end the task, after its open round if there is one."""
     return services[OrderService].change_task(Cancel(task=task), expected)

@@ -15,19 +15,19 @@ from pydantic_core import ErrorDetails
 
 from contracts.aggregation.factors import require_foldable
 from contracts.aggregation.spec import NoOuterOptimiser
-from contracts.api.drafts import DraftFault, FaultCode, OfferAnswer, PlainRule, TaskDraft
-from contracts.errors import ContractViolation
+from contracts.api.drafts import DraftFault, FaultCode, OfferResponse, PlainRule, TaskDraft
+from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.protocol.terms import LATEST_START_S, MAX_ROUNDS, TIMED_TERMS, USUAL_TERMS, Terms
+from contracts.protocol.terms import DEFAULT_TERMS, LATEST_START_S, MAX_ROUNDS, TIMED_TERMS, Terms
 from contracts.sanitize import shown
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _OF_DATA = {"kind", "system", "prompt", "labels", "shown", "strata", "max_tokens", "too_long"}
-_OF_TRAINING = {"steps", "batch_records", "learning_rate"}
-_OF_TERMS = USUAL_TERMS.keys() - {"gate"}
+_OF_TRAINING = {"steps", "batch_size", "learning_rate"}
+_OF_TERMS = DEFAULT_TERMS.keys() - {"gate"}
 _FIELD_AT = {"text": "example_text", "answer": "example_answer", "gate": "notice_s"}
 """The draft's field for a place in spec or terms that has another name."""
 _CODES: dict[str, FaultCode] = {"missing": "missing", "extra_forbidden": "unused"}
@@ -43,7 +43,7 @@ _NAME_STEM_CHARACTERS = 56
 """Leaves room for a number within the 64 of a name."""
 
 
-class InvalidDraft(ContractViolation):
+class InvalidDraft(ProtocolError):
     """A draft gives no task; the message begins with the field's name."""
 
     code = "invalid_draft"
@@ -62,9 +62,9 @@ def draft_in_form(fields: Mapping[str, object]) -> TaskDraft:
         raise _first(_invalid(str(each["loc"][0]), each) for each in error.errors()) from error
 
 
-def offer_of(template: TaskSpec) -> OfferAnswer:
+def offer_of(template: TaskSpec) -> OfferResponse:
     """What a list says of a template."""
-    return OfferAnswer.of(
+    return OfferResponse.of(
         template.training,
         offer=template.digest,
         base_model=str(template.base_model.source),
@@ -91,7 +91,7 @@ def spec_of(draft: TaskDraft, template: TaskSpec, genesis_digest: str) -> TaskSp
     document = json.loads(template.canonical_bytes())
     document = {name: part for name, part in document.items() if name not in ("purpose", "example")}
     document |= _given(draft, {"name", "purpose"}) | {"genesis_digest": genesis_digest}
-    of_model = template.data.model_dump(include={"template", "max_tokens", "least_stratum_records"})
+    of_model = template.data.model_dump(include={"template", "max_tokens", "min_stratum_records"})
     document["data"] = of_model | _given(draft, _OF_DATA)
     document["training"] |= _given(draft, _OF_TRAINING)
     if template.training.schedule.rounds is not None:
@@ -202,13 +202,13 @@ def _refused_by_hospitals(draft: TaskDraft, template: TaskSpec) -> Iterator[Inva
 def _refused_by_chain(
     draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int
 ) -> Iterator[InvalidDraft]:
-    least, least_s = spec.aggregation.least_contributions, deployment.least_phase_s
+    least, min_s = spec.aggregation.min_contributions, deployment.min_phase_s
     for field in ("proposers", "min_seats"):
         if getattr(draft, field) < least:
             yield InvalidDraft(field, "too_small", f"the rule {spec.aggregation.rule} needs {least}", least)
     for field in TIMED_TERMS:
-        if getattr(draft, field) < least_s:
-            yield InvalidDraft(field, "too_small", f"these contracts ask for {least_s} seconds", least_s)
+        if getattr(draft, field) < min_s:
+            yield InvalidDraft(field, "too_small", f"these contracts ask for {min_s} seconds", min_s)
     if draft.not_before_unix_s > (latest := now_unix_s + LATEST_START_S):
         yield InvalidDraft("not_before_unix_s", "too_large", "it is too far from now", latest)
     if draft.with_money and deployment.treasury is None:

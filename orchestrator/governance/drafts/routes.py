@@ -6,25 +6,25 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 
 from contracts.api.base import ListPage
-from contracts.api.council import OrderAnswer
-from contracts.api.drafts import DraftPreview, OfferAnswer, TaskDraft
+from contracts.api.council import OrderResponse
+from contracts.api.drafts import DraftPreview, OfferResponse, TaskDraft
 from contracts.digests import Digest
 from orchestrator.common.pages import Page
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1", tags=["tasks"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1", tags=["tasks"], route_class=AuthenticatedRoute)
 
 OfferInPath = Annotated[Digest, Path(description="the digest of the template's spec")]
 _OFFERS = Listing("offers", (str,))
 
 
 @router.get("/offers")
-def list_offers(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[OfferAnswer]:
+def list_offers(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[OfferResponse]:
     """The base models that a draft can choose from, by digest."""
     with services.records.read() as unit:
         offers = unit[SpecRepository].offers()
@@ -34,7 +34,7 @@ def list_offers(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> 
 
 
 @router.put("/offers/{digest}")
-def put_offer(digest: OfferInPath, services: ServicesOfApp, _: Caller) -> OfferAnswer:
+def put_offer(digest: OfferInPath, services: ServicesOfApp, _: Caller) -> OfferResponse:
     """Offer a stored spec and its first adapter as a template. Both are kept while the offer stands."""
     return services[DraftService].offer(digest)
 
@@ -52,7 +52,7 @@ def preview_draft(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> Draft
 
 
 @router.post("/drafts", status_code=HTTPStatus.ACCEPTED, responses={507: {}})
-def draft_task(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+def draft_task(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> OrderResponse:
     """Store a draft's spec, and draft the council's order that creates the task."""
     return services[DraftService].create(draft)
 

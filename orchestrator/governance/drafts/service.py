@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from contracts.api.council import OrderAnswer
-from contracts.api.drafts import DraftPreview, ExamplePart, OfferAnswer, TaskDraft
+from contracts.api.council import OrderResponse
+from contracts.api.drafts import DraftPreview, ExamplePart, OfferResponse, TaskDraft
 from contracts.digests import digest_of_pieces
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
@@ -18,7 +18,7 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import chain_time_unix_s, task_of_unit
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import Conflict, NotFound, TooLarge, Unacceptable, Unavailable
+from orchestrator.common.errors import Conflict, NotFound, TooLarge, Unavailable, UnprocessableError
 from orchestrator.database import Records, Unit
 from orchestrator.governance.council.queries import OrderRepository
 from orchestrator.governance.council.service import OrderService
@@ -36,9 +36,9 @@ from orchestrator.tasks.tables import SpecNote
 
 logger = logging.getLogger(__name__)
 
-MOST_OFFERS = 100
+MAX_OFFERS = 100
 _SPECS_IN_A_TURN = 5
-_UNUSABLE = (NotFound, Unacceptable, TooLarge, ContractViolation)
+_UNUSABLE = (NotFound, UnprocessableError, TooLarge, ProtocolError)
 """An artifact is not stored, or is not what it is said to be."""
 
 
@@ -61,13 +61,13 @@ class DraftService:
     artifacts: ArtifactStore
     orders: OrderService
 
-    def offer(self, spec_digest: str) -> OfferAnswer:
+    def offer(self, spec_digest: str) -> OfferResponse:
         """Offer a stored spec as a template. Raises Conflict past the bound, else as ``stored_spec``."""
         spec = stored_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.genesis_digest)
         with self.records.write() as unit:
-            if sum(each.offer != spec_digest for each in unit[SpecRepository].offers()) >= MOST_OFFERS:
-                raise Conflict(f"the hub keeps {MOST_OFFERS} offers; withdraw one")
+            if sum(each.offer != spec_digest for each in unit[SpecRepository].offers()) >= MAX_OFFERS:
+                raise Conflict(f"the hub keeps {MAX_OFFERS} offers; withdraw one")
             offer = offer_of(spec)
             unit[SpecRepository].note(spec_digest, spec.purpose).offer = offer.model_dump()
         return offer
@@ -91,7 +91,7 @@ class DraftService:
             terms=made.terms,
         )
 
-    def create(self, draft: TaskDraft) -> OrderAnswer:
+    def create(self, draft: TaskDraft) -> OrderResponse:
         """Store the spec and draft the order. Raises InvalidDraft, and as ``OrderService.create_task``."""
         made = self._make(draft)
         spec, terms = made.spec, made.terms
@@ -115,7 +115,7 @@ class DraftService:
             return self.orders.draft(unit, CreateTask(terms=terms))
 
     def of_task(self, task: int, start_from: str | None = None) -> TaskDraft:
-        """A draft that trains a task again, or goes on from a model. Raises NotFound, Unacceptable."""
+        """A draft that trains a task again, or goes on from a model. Raises NotFound, UnprocessableError."""
         with self.records.read() as unit:
             terms, names = task_of_unit(unit, task).terms, unit[SpecRepository].names()
             asked = unit[SpecRepository].headings([terms.spec_digest])[terms.spec_digest].asked
@@ -206,7 +206,7 @@ def note_new_specs(records: Records, artifacts: ArtifactStore) -> None:
         with records.write() as unit:
             offers = unit[SpecRepository].offers()
             note = unit[SpecRepository].note(digest, None if spec is None else spec.purpose)
-            if spec is None or len(offers) >= MOST_OFFERS:
+            if spec is None or len(offers) >= MAX_OFFERS:
                 continue
             known = {(each.base_model_digest, each.genesis_digest) for each in offers}
             is_trained = unit[ProjectionRepository].final_round_of(spec.genesis_digest) is not None

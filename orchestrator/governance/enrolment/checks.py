@@ -4,11 +4,11 @@ An invite is used up by the statement that it let in. A statement is kept as it 
 whoever wants to say something else needs another invite.
 """
 
-from contracts.api.enrolment import EnrolmentAnswer
+from contracts.api.enrolment import EnrolmentResponse
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import Domain, Enrolment
 from orchestrator.chain.rules import SignatureClaim, require_signed
-from orchestrator.common.errors import Conflict, NotAllowed, Unacceptable, Unauthenticated
+from orchestrator.common.errors import Conflict, NotAllowed, Unauthenticated, UnprocessableError
 from orchestrator.governance.enrolment.tables import InviteRecord
 
 
@@ -32,21 +32,21 @@ def check_statement(
     statement: Enrolment,
     signature: str,
     domain: Domain,
-    others: list[EnrolmentAnswer],
+    others: list[EnrolmentResponse],
     accepted: SignatureClaim | None = None,
 ) -> None:
     """Refuse a statement that is not this invite's, not by its account, or that takes another's key.
 
     Raises:
-        Unacceptable: it names another network or invite.
+        UnprocessableError: it names another network or invite.
         UnprovenSignature: the node's account did not sign it for this registry, nor has its contract
             ``accepted`` it.
         Conflict: account, signing key, Flower key or certificate are in an enrolment that stands.
     """
     if statement.invite != invite.digest:
-        raise Unacceptable("the statement was signed for another invite", code="foreign_invite")
+        raise UnprocessableError("the statement was signed for another invite", code="foreign_invite")
     if statement.network != invite.network:
-        raise Unacceptable(
+        raise UnprocessableError(
             f"the invite is for {invite.network}, the statement of {statement.network}", code="foreign_invite"
         )
     require_signed(

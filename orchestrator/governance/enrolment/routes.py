@@ -7,16 +7,16 @@ from fastapi import APIRouter, Depends, Path
 from pydantic import Field
 
 from contracts.api.base import Integer, ListPage
-from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, InviteAnswer
+from contracts.api.enrolment import EnrolmentApproval, EnrolmentResponse, InviteResponse
 from contracts.protocol.messages import Enrolment, NetworkName, Signature
 from orchestrator.governance.enrolment.service import EnrolmentService
-from orchestrator.web.authorization import Caller, OpenRoute, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
 from orchestrator.web.bodies import Body, WithoutNull
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=AuthenticatedRoute)
 open_router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=OpenRoute)
 """For those who have no token yet: the invite in the body is what they show."""
 
@@ -25,7 +25,7 @@ _ENROLMENTS = Listing("enrolments", (int,))
 EnrolmentInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the enrolment's number at this hub")]
 
 _HOUR_S = 3600
-_MOST_LASTS_S = 30 * 24 * _HOUR_S
+_MAX_LASTS_S = 30 * 24 * _HOUR_S
 
 
 class InviteRequest(Body):
@@ -33,7 +33,7 @@ class InviteRequest(Body):
 
     network: NetworkName
     group: Annotated[Integer, Field(ge=1, lt=1 << 63)]
-    lasts_s: Annotated[Integer, Field(ge=_HOUR_S, le=_MOST_LASTS_S)] = 72 * _HOUR_S
+    lasts_s: Annotated[Integer, Field(ge=_HOUR_S, le=_MAX_LASTS_S)] = 72 * _HOUR_S
 
 
 class EnrolmentRequest(Body):
@@ -57,7 +57,7 @@ class RefusalRequest(Body):
 
 
 @open_router.post("", operation_id="enrol", status_code=HTTPStatus.CREATED)
-def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentAnswer:
+def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentResponse:
     """Hand in a statement that binds a network's keys; the same again changes nothing."""
     return services[EnrolmentService].enrol(request.invite, request.message, request.signature)
 
@@ -68,19 +68,21 @@ def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentAnswer
     status_code=HTTPStatus.CREATED,
     dependencies=[Depends(holds_a_secret)],
 )
-def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Caller) -> InviteAnswer:
+def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Caller) -> InviteResponse:
     """Make an invite that lets one statement of one network in."""
     return services[EnrolmentService].invite(caller, request.network, request.group, request.lasts_s)
 
 
 @router.get("", operation_id="list_enrolments")
-def list_enrolments(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[EnrolmentAnswer]:
+def list_enrolments(
+    services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+) -> ListPage[EnrolmentResponse]:
     """All enrolments, oldest first."""
     return _ENROLMENTS.answer(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
 
 
 @router.get("/{enrolment}", operation_id="get_enrolment")
-def get_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller) -> EnrolmentAnswer:
+def get_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller) -> EnrolmentResponse:
     """One enrolment, its statement and signature as they came."""
     return services[EnrolmentService].get(enrolment)
 
@@ -102,6 +104,6 @@ def end_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller
 @router.post("/{enrolment}/refusal", operation_id="refuse_enrolment")
 def refuse_enrolment(
     enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesOfApp, _: Caller
-) -> EnrolmentAnswer:
+) -> EnrolmentResponse:
     """Say no, and why; the statement is kept."""
     return services[EnrolmentService].refuse(enrolment, request.reason)

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 
 from sqlalchemy import select
 
-from contracts.api.enrolment import EnrolmentAnswer, EnrolmentApproval, EnrolmentStatus, InviteAnswer
+from contracts.api.enrolment import EnrolmentApproval, EnrolmentResponse, EnrolmentStatus, InviteResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Enrolment
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotFound, Unacceptable
+from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
@@ -30,10 +30,10 @@ from orchestrator.web.access.principal import Principal
 _PREFIX = "collegium_invite_"
 _SECRET_BYTES = 32
 _INVITED = "invited network"
-_answer = EnrolmentAnswer.model_validate
+_answer = EnrolmentResponse.model_validate
 
 
-class WrongCheckNumber(Unacceptable):
+class WrongCheckNumber(UnprocessableError):
     """What was read out is not the check number; ``groups`` are those that differ, from 1."""
 
     code = "wrong_check_number"
@@ -53,7 +53,7 @@ class EnrolmentService:
     signatures: SignatureService
     orders: OrderService
 
-    def invite(self, caller: Principal, network: str, group: int, lasts_s: int) -> InviteAnswer:
+    def invite(self, caller: Principal, network: str, group: int, lasts_s: int) -> InviteResponse:
         """A new invite and its secret, which nobody sees again.
 
         Raises:
@@ -66,21 +66,21 @@ class EnrolmentService:
             record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + lasts_s)
             record.issuers = collect_issuers(unit, caller, now_unix_s)
             unit.add(record)
-        return InviteAnswer.of(record, secret=secret)
+        return InviteResponse.of(record, secret=secret)
 
-    def enrol(self, secret: str, statement: Enrolment, signature: str) -> EnrolmentAnswer:
+    def enrol(self, secret: str, statement: Enrolment, signature: str) -> EnrolmentResponse:
         """Keep a network's statement until an admin decides; the same again changes nothing.
 
         Raises:
             Unauthenticated, NotAllowed, Conflict: as ``check_invite``.
-            Unacceptable, BadSignature, Conflict: as ``check_statement``.
+            UnprocessableError, BadSignature, Conflict: as ``check_statement``.
             TooManyRequests, Unavailable: as ``SignatureService.settle``.
         """
         return self.signatures.settle(lambda accepted: self._enrol(secret, statement, signature, accepted))
 
     def _enrol(
         self, secret: str, statement: Enrolment, signature: str, accepted: SignatureClaim | None
-    ) -> EnrolmentAnswer:
+    ) -> EnrolmentResponse:
         now_unix_s = self.clock.now_unix_s()
         with self.records.write() as unit:
             found = unit.scalar(select(InviteRecord).filter_by(digest=invite_digest(secret)))
@@ -105,12 +105,12 @@ class EnrolmentService:
             unit[StreamRepository].append(announcement, now_unix_s)
             return _answer(record)
 
-    def list(self, after: Key | None, limit: int) -> Page[EnrolmentAnswer]:
+    def list(self, after: Key | None, limit: int) -> Page[EnrolmentResponse]:
         """Enrolments, oldest first."""
         with self.records.read() as unit:
             return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).shown_as(_answer)
 
-    def get(self, enrolment: int) -> EnrolmentAnswer:
+    def get(self, enrolment: int) -> EnrolmentResponse:
         """One enrolment. Raises NotFound."""
         with self.records.read() as unit:
             return _answer(_record(unit, enrolment))
@@ -153,7 +153,7 @@ class EnrolmentService:
             order = self.orders.dismiss(unit, record.node)
             return EnrolmentApproval(enrolment=_answer(record), order=order)
 
-    def refuse(self, enrolment: int, reason: str) -> EnrolmentAnswer:
+    def refuse(self, enrolment: int, reason: str) -> EnrolmentResponse:
         """Say no; the statement is kept, and its keys may come again with another invite.
 
         Raises:

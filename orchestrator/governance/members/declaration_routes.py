@@ -5,21 +5,21 @@ from typing import Annotated, Any
 from fastapi import APIRouter, Path, Response
 
 from contracts.api.base import ListPage, Name
-from contracts.api.nodes import NetworkStatusAnswer, PolicyAnswer, SiteEgressAnswer
+from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgressResponse
 from contracts.api.status import EgressSummary, NetworkStatus
 from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.common.pages import Page
 from orchestrator.governance.members.declarations import DeclarationService
 from orchestrator.governance.members.status import NEVER_HEARD, StatusService, egress_of, statuses
 from orchestrator.web.access import permissions
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.preconditions import ExpectedVersions, entity_tag
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route_class=AuthenticatedRoute)
 
 
 class PolicyRequest(Body):
@@ -29,7 +29,7 @@ class PolicyRequest(Body):
 
 
 @router.get("/sites")
-def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> NetworkStatusAnswer:
+def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> NetworkStatusResponse:
     """A network's sites, by name, and what ails them; an operator sees those of its own network."""
     permissions.require_node(caller, node)
     with services.records.read() as unit:
@@ -40,7 +40,7 @@ def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> Net
 @router.put("/sites")
 def declare_sites(
     node: NodeInPath, request: NetworkStatus, services: ServicesOfApp, caller: Caller
-) -> NetworkStatusAnswer:
+) -> NetworkStatusResponse:
     """Replace the status of the operator's own network; a running node does it by itself."""
     return services[StatusService].declare(caller, node, request)
 
@@ -48,7 +48,7 @@ def declare_sites(
 @router.get("/egress")
 def list_egress(
     node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
-) -> ListPage[SiteEgressAnswer]:
+) -> ListPage[SiteEgressResponse]:
     """What left those sites of a network that say it, by name; an operator sees its own network's."""
     permissions.require_node(caller, node)
     listing = Listing(f"egress of {node}", (str,))
@@ -65,17 +65,19 @@ def declare_egress(
     request: EgressSummary,
     services: ServicesOfApp,
     caller: Caller,
-) -> SiteEgressAnswer:
+) -> SiteEgressResponse:
     """Replace the summary of what left a site of the operator's own network."""
     return services[StatusService].declare_egress(caller, node, site, request)
 
 
 @router.get("/policy")
-def get_policy(node: NodeInPath, response: Response, services: ServicesOfApp, caller: Caller) -> PolicyAnswer:
+def get_policy(
+    node: NodeInPath, response: Response, services: ServicesOfApp, caller: Caller
+) -> PolicyResponse:
     """A network's policy as it is now."""
     policy = services[DeclarationService].policy(caller, node)
     response.headers["ETag"] = entity_tag(policy.digest)
-    return PolicyAnswer.model_validate(policy)
+    return PolicyResponse.model_validate(policy)
 
 
 @router.put("/policy")
@@ -86,18 +88,18 @@ def declare_policy(
     services: ServicesOfApp,
     caller: Caller,
     expected: ExpectedVersions,
-) -> PolicyAnswer:
+) -> PolicyResponse:
     """Declare a new version of the policy of the operator's own network; earlier ones stay readable."""
     policy = services[DeclarationService].declare_policy(caller, node, request.document, expected)
     response.headers["ETag"] = entity_tag(policy.digest)
-    return PolicyAnswer.model_validate(policy)
+    return PolicyResponse.model_validate(policy)
 
 
 @router.get("/policy/versions")
 def list_policies(
     node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
-) -> ListPage[PolicyAnswer]:
+) -> ListPage[PolicyResponse]:
     """Every version of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))
     page = services[DeclarationService].policies(caller, node, paging.after(listing), paging.limit)
-    return listing.answer(page.shown_as(PolicyAnswer.model_validate))
+    return listing.answer(page.shown_as(PolicyResponse.model_validate))

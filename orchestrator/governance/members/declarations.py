@@ -15,7 +15,7 @@ from contracts.digests import sha256_digest
 from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotAllowed, NotFound, Unacceptable
+from orchestrator.common.errors import NotAllowed, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
 from orchestrator.common.versions import check_version
 from orchestrator.database import Records, Unit
@@ -25,9 +25,9 @@ from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 
-MOST_POLICY_BYTES = 1 << 16
-MOST_POLICY_LEVELS = 32
-MOST_POLICY_VERSIONS = 100
+MAX_POLICY_BYTES = 1 << 16
+MAX_POLICY_LEVELS = 32
+MAX_POLICY_VERSIONS = 100
 """Of each network, beside those that it approved tasks under."""
 
 
@@ -66,7 +66,7 @@ class DeclarationService:
 
         Raises:
             NotAllowed: somebody else asks. NotFound: it was never admitted.
-            Unacceptable: the document has no canonical form, is too long, or too deep.
+            UnprocessableError: the document has no canonical form, is too long, or too deep.
             PreconditionFailed: the policy was changed meanwhile.
         """
         require_operator(caller, node)
@@ -81,9 +81,9 @@ class DeclarationService:
             version = 1 if newest is None else newest.version + 1
             policy = PolicyVersion(node, version, digest, canonical.decode(), self.clock.now_unix_s())
             unit.add(policy)
-            if version > MOST_POLICY_VERSIONS:
+            if version > MAX_POLICY_VERSIONS:
                 approved = unit[ProjectionRepository].approved_policies(node)
-                is_old = PolicyVersion.version <= version - MOST_POLICY_VERSIONS
+                is_old = PolicyVersion.version <= version - MAX_POLICY_VERSIONS
                 old = delete(PolicyVersion).filter_by(node=node).where(is_old)
                 unit.execute(old.where(PolicyVersion.digest.not_in(approved)))
             told = Announcement("policy.declared", node=node, facts={"version": version, "digest": digest})
@@ -109,22 +109,22 @@ def _canonical(document: dict[str, Any]) -> bytes:
     try:
         canonical = rfc8785.dumps(document)
     except rfc8785.CanonicalizationError as error:
-        raise Unacceptable(
+        raise UnprocessableError(
             f"the document cannot be written as canonical JSON: {error}", code="invalid_policy"
         ) from error
-    if len(canonical) > MOST_POLICY_BYTES:
-        raise Unacceptable(f"a policy has at most {MOST_POLICY_BYTES} bytes", code="invalid_policy")
+    if len(canonical) > MAX_POLICY_BYTES:
+        raise UnprocessableError(f"a policy has at most {MAX_POLICY_BYTES} bytes", code="invalid_policy")
     return canonical
 
 
 def _check_levels(document: dict[str, Any]) -> None:
     """Refuse what is nested so deep that those who read it would give up."""
     level: list[Any] = [document]
-    for _ in range(MOST_POLICY_LEVELS):
+    for _ in range(MAX_POLICY_LEVELS):
         level = [part for value in level for part in _parts(value)]
         if not level:
             return
-    raise Unacceptable(f"a policy has at most {MOST_POLICY_LEVELS} levels", code="invalid_policy")
+    raise UnprocessableError(f"a policy has at most {MAX_POLICY_LEVELS} levels", code="invalid_policy")
 
 
 def _parts(value: Any) -> Iterable[Any]:

@@ -1,11 +1,11 @@
 """Nodes as the API and the pages show them."""
 
-from contracts.api.nodes import NodeAnswer
+from contracts.api.nodes import NodeResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
 from orchestrator.database import Unit
 
 
-def node_view(unit: Unit, node: NodeState, name: str | None) -> NodeAnswer:
+def node_view(unit: Unit, node: NodeState, name: str | None) -> NodeResponse:
     """What may be shown of a node."""
-    return NodeAnswer.of(node, final=unit[ProjectionRepository].is_final(node), name=name)
+    return NodeResponse.of(node, final=unit[ProjectionRepository].is_final(node), name=name)

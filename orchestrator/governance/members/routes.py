@@ -7,9 +7,9 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from contracts.api.base import Integer, ListPage, Name
-from contracts.api.council import OrderAnswer
-from contracts.api.ledger import IntentAnswer
-from contracts.api.nodes import NodeAnswer, SignatureCheckAnswer
+from contracts.api.council import OrderResponse
+from contracts.api.ledger import IntentResponse
+from contracts.api.nodes import NodeResponse, SignatureCheckResponse
 from contracts.digests import Digest
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Address, Signature
@@ -23,13 +23,13 @@ from orchestrator.governance.council.service import OrderService
 from orchestrator.governance.members.responses import node_view
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/nodes", tags=["nodes"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/nodes", tags=["nodes"], route_class=AuthenticatedRoute)
 
 _NODES = Listing("nodes", (str,))
 
@@ -51,7 +51,7 @@ class SignatureCheckRequest(Body):
 
 
 @router.get("")
-def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeAnswer]:
+def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeResponse]:
     """All nodes ever admitted, by address."""
     (after,) = paging.after(_NODES) or ("",)
     with services.records.read() as unit:
@@ -62,13 +62,13 @@ def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)
-def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> OrderAnswer:
+def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> OrderResponse:
     """Draft the council's order that admits a node. The same request again changes nothing."""
     return services[OrderService].admit(Admit(**request.model_dump(exclude={"name"})), request.name)
 
 
 @router.get("/{node}")
-def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeAnswer:
+def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeResponse:
     """One node."""
     with services.records.read() as unit:
         return node_view(unit, node_of_unit(unit, node), unit[NameRepository].names().get(node))
@@ -80,7 +80,7 @@ def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeAnswer
 @router.post("/{node}/rotations", status_code=HTTPStatus.ACCEPTED)
 def rotate_signer(
     node: NodeInPath, call: RelayRotation, services: ServicesOfApp, caller: Caller
-) -> IntentAnswer:
+) -> IntentResponse:
     """Relay the replacement of a node's signing key."""
     permissions.require_node(caller, node)
     return intent_view(services[MessageService].relay_of_node(node, call))
@@ -89,7 +89,7 @@ def rotate_signer(
 @router.post("/{node}/signature-checks")
 def check_signature(
     node: NodeInPath, request: SignatureCheckRequest, services: ServicesOfApp, _: Caller
-) -> SignatureCheckAnswer:
+) -> SignatureCheckResponse:
     """Ask the chain whether a node's signing key, which may be a contract, has signed something."""
     is_accepted = services[MessageService].has_signed(node, request.digest, request.signature)
-    return SignatureCheckAnswer(is_accepted=is_accepted)
+    return SignatureCheckResponse(is_accepted=is_accepted)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import case, select
 
-from contracts.api.nodes import NetworkStatusAnswer, PrivacySpentAnswer, SiteAnswer, SiteEgressAnswer
+from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
 from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, state_of
 from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -18,7 +18,7 @@ from orchestrator.governance.members.declarations import require_operator
 from orchestrator.governance.members.tables import Contact, Site
 from orchestrator.web.access.principal import Principal
 
-NEVER_HEARD = NetworkStatusAnswer(last_contact_unix_s=None, certificate_ends_unix_s=None, sites=())
+NEVER_HEARD = NetworkStatusResponse(last_contact_unix_s=None, certificate_ends_unix_s=None, sites=())
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class StatusService:
     records: Records
     clock: Clock
 
-    def declare(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusAnswer:
+    def declare(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
         """Replace a network's status. Raises NotAllowed, NotFound."""
         require_operator(caller, node)
         now_unix_s = self.clock.now_unix_s()
@@ -57,7 +57,7 @@ class StatusService:
 
     def declare_egress(
         self, caller: Principal, node: str, name: str, summary: EgressSummary
-    ) -> SiteEgressAnswer:
+    ) -> SiteEgressResponse:
         """Replace the summary of a declared site. Raises NotAllowed, NotFound."""
         require_operator(caller, node)
         with self.records.write() as unit:
@@ -66,32 +66,32 @@ class StatusService:
                 raise NotFound(f"{node} has declared no site {name}")
             if site.summary != (text := summary.model_dump_json()):
                 site.summary, site.summary_unix_s = text, self.clock.now_unix_s()
-            return SiteEgressAnswer.of(summary, site=name, declared_unix_s=site.summary_unix_s)
+            return SiteEgressResponse.of(summary, site=name, declared_unix_s=site.summary_unix_s)
 
 
-def statuses(unit: Unit, node: str | None = None) -> dict[str, NetworkStatusAnswer]:
+def statuses(unit: Unit, node: str | None = None) -> dict[str, NetworkStatusResponse]:
     """By node, of all that were ever heard, or of one; sites by name. Two statements."""
     only = {} if node is None else {"node": node}
     sites = defaultdict(list)
     for site in sorted(unit.scalars(select(Site).filter_by(**only)), key=lambda site: site.name):
-        sites[site.node].append(SiteAnswer.of(site, state=state_of(site.ailment)))
+        sites[site.node].append(SiteResponse.of(site, state=state_of(site.ailment)))
     return {
-        contact.node: NetworkStatusAnswer.of(contact, sites=sites[contact.node])
+        contact.node: NetworkStatusResponse.of(contact, sites=sites[contact.node])
         for contact in unit.scalars(select(Contact).filter_by(**only))
     }
 
 
-def egress_of(unit: Unit, node: str) -> list[SiteEgressAnswer]:
+def egress_of(unit: Unit, node: str) -> list[SiteEgressResponse]:
     """The summaries of those sites of a network that share one, by name. One statement."""
     query = select(Site.name, Site.summary_unix_s, Site.summary).filter_by(node=node)
     return [
-        SiteEgressAnswer.of(EgressSummary.model_validate_json(text), site=name, declared_unix_s=unix_s)
+        SiteEgressResponse.of(EgressSummary.model_validate_json(text), site=name, declared_unix_s=unix_s)
         for name, unix_s, text in sorted(unit.execute(query), key=lambda row: str(row.name))
         if text is not None
     ]
 
 
-def privacy_spent(unit: Unit, task: int) -> list[PrivacySpentAnswer]:
+def privacy_spent(unit: Unit, task: int) -> list[PrivacySpentResponse]:
     """Of each network that ever approved a task, for all roles. Three statements. Raises NotFound."""
     digest = task_of_unit(unit, task).terms.spec_digest
     sites: Counter[str] = Counter()
@@ -101,6 +101,6 @@ def privacy_spent(unit: Unit, task: int) -> list[PrivacySpentAnswer]:
         tasks = () if text is None else EgressSummary.model_validate_json(text).tasks
         said[node] += [each for each in tasks if each.spec_digest == digest]
     return [
-        PrivacySpentAnswer.of_sites(node, sites[node], said[node])
+        PrivacySpentResponse.of_sites(node, sites[node], said[node])
         for node in unit[ProjectionRepository].approvals(task)
     ]

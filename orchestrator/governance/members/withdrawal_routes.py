@@ -8,19 +8,19 @@ from pydantic import Field, model_validator
 from sqlalchemy import select
 
 from contracts.api.base import Integer, ListPage, Whole
-from contracts.api.nodes import PrivacySpentAnswer
-from contracts.api.withdrawals import Remedy, WithdrawalAnswer
+from contracts.api.nodes import PrivacySpentResponse
+from contracts.api.withdrawals import Remedy, WithdrawalResponse
 from orchestrator.common.pages import Page
 from orchestrator.governance.members.status import privacy_spent
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import WithdrawalService, with_lineage, withdrawal_of
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1", tags=["withdrawals"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1", tags=["withdrawals"], route_class=AuthenticatedRoute)
 
 _WITHDRAWALS = Listing("withdrawals", (int,))
 _InPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the withdrawal's number")]
@@ -54,7 +54,7 @@ class RemedyRequest(Body):
 @router.post("/nodes/{node}/withdrawals", status_code=HTTPStatus.CREATED)
 def declare_withdrawal(
     node: NodeInPath, request: WithdrawalRequest, services: ServicesOfApp, caller: Caller
-) -> WithdrawalAnswer:
+) -> WithdrawalResponse:
     """Declare that records of the operator's own network were withdrawn; the models that follow from them."""
     return services[WithdrawalService].declare(caller, node, **request.model_dump())
 
@@ -62,7 +62,7 @@ def declare_withdrawal(
 @router.get("/withdrawals")
 def list_withdrawals(
     services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
-) -> ListPage[WithdrawalAnswer]:
+) -> ListPage[WithdrawalResponse]:
     """Withdrawals, oldest first; an operator sees those of its own network."""
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
     with services.records.read() as unit:
@@ -71,7 +71,7 @@ def list_withdrawals(
 
 
 @router.get("/withdrawals/{withdrawal}")
-def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller) -> WithdrawalAnswer:
+def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller) -> WithdrawalResponse:
     """One withdrawal, with the models that follow from it now."""
     with services.records.read() as unit:
         return withdrawal_of(unit, withdrawal, caller.node)
@@ -80,13 +80,15 @@ def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller)
 @router.put("/withdrawals/{withdrawal}/remedy")
 def record_remedy(
     withdrawal: _InPath, request: RemedyRequest, services: ServicesOfApp, _: Caller
-) -> WithdrawalAnswer:
+) -> WithdrawalResponse:
     """Record what was done about a withdrawal."""
     return services[WithdrawalService].record_remedy(withdrawal, **request.model_dump())
 
 
 @router.get("/tasks/{task}/privacy")
-def list_privacy_spent(task: TaskInPath, services: ServicesOfApp, _: Caller) -> ListPage[PrivacySpentAnswer]:
+def list_privacy_spent(
+    task: TaskInPath, services: ServicesOfApp, _: Caller
+) -> ListPage[PrivacySpentResponse]:
     """What each network's hospitals declare of their updates for a task; all on one page."""
     with services.records.read() as unit:
         return ListPage(items=tuple(privacy_spent(unit, task)), next_cursor=None)

@@ -10,11 +10,11 @@ from functools import cache, partial
 from sqlalchemy import select
 
 from contracts.api.lineage import descent
-from contracts.api.withdrawals import ModelPlace, Remedy, WithdrawalAnswer
+from contracts.api.withdrawals import ModelPlace, Remedy, WithdrawalResponse
 from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotFound, Unacceptable
+from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -23,7 +23,7 @@ from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.principal import Principal
 
-MOST_OPEN = 100
+MAX_OPEN = 100
 """Of one network, without a remedy."""
 
 
@@ -36,23 +36,23 @@ class WithdrawalService:
 
     def declare(
         self, caller: Principal, node: str, task: int, first_round: int, records: int
-    ) -> WithdrawalAnswer:
-        """Keep a network's withdrawal. Raises NotAllowed, NotFound, Unacceptable, Conflict."""
+    ) -> WithdrawalResponse:
+        """Keep a network's withdrawal. Raises NotAllowed, NotFound, UnprocessableError, Conflict."""
         require_operator(caller, node)
         with self.records.write() as unit:
             round_of_unit(unit, task, first_round)
             if unit[ProjectionRepository].approval(task, node) is None:
-                raise Unacceptable(f"{node} never approved task {task}", code="not_approved")
-            if unit.count(Withdrawal, Withdrawal.node == node, Withdrawal.remedy.is_(None)) >= MOST_OPEN:
-                raise Conflict(f"{MOST_OPEN} withdrawals of {node} wait for the admin already")
+                raise UnprocessableError(f"{node} never approved task {task}", code="not_approved")
+            if unit.count(Withdrawal, Withdrawal.node == node, Withdrawal.remedy.is_(None)) >= MAX_OPEN:
+                raise Conflict(f"{MAX_OPEN} withdrawals of {node} wait for the admin already")
             row = Withdrawal(node, task, first_round, records, self.clock.now_unix_s())
             unit.add(row)
             return self._told(unit, "withdrawal.declared", row)
 
     def record_remedy(
         self, number: int, remedy: Remedy, next_task: int | None, reason: str | None
-    ) -> WithdrawalAnswer:
-        """Say what was done, in place of what was said before. Raises NotFound, Unacceptable."""
+    ) -> WithdrawalResponse:
+        """Say what was done, in place of what was said before. Raises NotFound, UnprocessableError."""
         with self.records.write() as unit:
             found = withdrawal_of(unit, number)
             if (found.remedy, found.next_task, found.reason) == (remedy, next_task, reason):
@@ -60,16 +60,16 @@ class WithdrawalService:
             if next_task is not None:
                 task_of_unit(unit, next_task)
                 if next_task <= found.task:
-                    raise Unacceptable(f"next_task must be a later task than {found.task}")
+                    raise UnprocessableError(f"next_task must be a later task than {found.task}")
                 if any((model.task, model.round) == (next_task, 0) for model in found.models):
                     words = f"task {next_task} begins with a model that follows from the withdrawn records"
-                    raise Unacceptable(words, code="genesis_is_affected")
+                    raise UnprocessableError(words, code="genesis_is_affected")
             row = unit.get_one(Withdrawal, number)
             row.remedy, row.next_task, row.reason = remedy, next_task, reason
             row.remedied_unix_s = self.clock.now_unix_s()
             return self._told(unit, "withdrawal.remedied", row)
 
-    def _told(self, unit: Unit, kind: str, row: Withdrawal) -> WithdrawalAnswer:
+    def _told(self, unit: Unit, kind: str, row: Withdrawal) -> WithdrawalResponse:
         unit.flush()
         unit.refresh(row)
         told = Announcement(kind, row.task, node=row.node, facts={"withdrawal": row.id})
@@ -77,7 +77,7 @@ class WithdrawalService:
         return with_lineage(unit, [row])[0]
 
 
-def withdrawal_of(unit: Unit, number: int, node: str | None = None) -> WithdrawalAnswer:
+def withdrawal_of(unit: Unit, number: int, node: str | None = None) -> WithdrawalResponse:
     """One withdrawal; with ``node``, only one of that network. Raises NotFound."""
     row = unit.get(Withdrawal, number)
     if row is None or node not in (None, row.node):
@@ -85,15 +85,15 @@ def withdrawal_of(unit: Unit, number: int, node: str | None = None) -> Withdrawa
     return with_lineage(unit, [row])[0]
 
 
-def withdrawals_of_node(unit: Unit, node: str) -> list[WithdrawalAnswer]:
+def withdrawals_of_node(unit: Unit, node: str) -> list[WithdrawalResponse]:
     """A network's newest, newest first."""
-    query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MOST_OPEN)
+    query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MAX_OPEN)
     return with_lineage(unit, unit.scalars(query).all())
 
 
 def withdrawals_touching(
     unit: Unit, *, digest: str | None = None, task: int | None = None
-) -> list[WithdrawalAnswer]:
+) -> list[WithdrawalResponse]:
     """Those that a model follows from, or that a task has to do with; without either, all. Oldest first.
 
     A task has to do with those that were declared for it, that its models follow from, and that it is the
@@ -107,7 +107,7 @@ def withdrawals_touching(
     ]
 
 
-def with_lineage(unit: Unit, rows: Sequence[Withdrawal]) -> list[WithdrawalAnswer]:
+def with_lineage(unit: Unit, rows: Sequence[Withdrawal]) -> list[WithdrawalResponse]:
     """The answers for some rows."""
     if not rows:
         return []
@@ -135,12 +135,12 @@ def with_lineage(unit: Unit, rows: Sequence[Withdrawal]) -> list[WithdrawalAnswe
     proposed = chain.proposal_rounds({row.node for row in rows})
     descent_of = cache(partial(descent, models))
 
-    def answer(row: Withdrawal) -> WithdrawalAnswer:
+    def answer(row: Withdrawal) -> WithdrawalResponse:
         accepted_by_round = proposed.get((row.node, row.task), {})
         published = sorted(number for number in accepted_by_round if number >= row.first_round)
         first = next((number for number in published if accepted_by_round[number]), None)
         before, following = (None, ()) if first is None else descent_of(row.task, first)
-        return WithdrawalAnswer.of(
+        return WithdrawalResponse.of(
             row, models=following, last_model_before=before, published_rounds=tuple(published)
         )
 

@@ -3,15 +3,15 @@
 from collections import Counter
 from typing import get_args
 
-from contracts.api.models import NetworkAnswer
+from contracts.api.models import NetworkResponse
 from contracts.api.processing import (
     Measure,
-    ParticipantAnswer,
-    ProcessingRecordAnswer,
+    ParticipantResponse,
+    ProcessingRecordResponse,
     Recipient,
     Retention,
-    TransferAnswer,
     TransferKind,
+    TransferResponse,
     Unknown,
 )
 from contracts.digests import ZERO_DIGEST
@@ -40,8 +40,8 @@ _TRANSFERS: dict[TransferKind, tuple[Phase, tuple[Recipient, ...]]] = {
 
 def processing_record(
     unit: Unit, artifacts: ArtifactStore, options: AppOptions, task: int
-) -> ProcessingRecordAnswer:
-    """The record; it reads one report of each network. Raises NotFound, Unacceptable without the spec."""
+) -> ProcessingRecordResponse:
+    """The record; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
     state, names = task_of_unit(unit, task), unit[NameRepository].names()
     projection, spec = unit[ProjectionRepository], stored_spec(artifacts, state.terms.spec_digest)
     rounds = projection.rounds_after(task, 0, state.rounds_requested)
@@ -52,7 +52,7 @@ def processing_record(
     newest = {proposal.node: proposal.report_digest for each in rounds for proposal in each.proposals}
     reports = {node: read_report(artifacts, digest) for node, digest in newest.items()}
     is_set_up = {"tls": options.is_https, "single_sign_on": options.identity_provider is not None}
-    return ProcessingRecordAnswer.of(
+    return ProcessingRecordResponse.of(
         state,
         task_name=unit[NameRepository].of_task(state.terms.spec_digest),
         status=task_status(state),
@@ -63,7 +63,7 @@ def processing_record(
         record_kind=spec.data.kind,
         strata=strata_of(spec.data),
         participants=[
-            ParticipantAnswer.of(
+            ParticipantResponse.of(
                 approval,
                 node_name=names.get(node),
                 is_approved=node in state.approved,
@@ -74,9 +74,11 @@ def processing_record(
             )
             for node, approval in projection.approvals(task).items()
         ],
-        members=[NetworkAnswer.of(n, node_name=names.get(n.node)) for n in projection.nodes() if n.admitted],
+        members=[
+            NetworkResponse.of(n, node_name=names.get(n.node)) for n in projection.nodes() if n.admitted
+        ],
         transfers=[
-            TransferAnswer(
+            TransferResponse(
                 kind=kind,
                 count=sent[kind].total(),
                 size_bytes=sent[kind].total() * spec.manifest.file_bytes if kind == "adapter" else None,

@@ -5,7 +5,7 @@ from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
-from contracts.api.processing import ProcessingRecordAnswer
+from contracts.api.processing import ProcessingRecordResponse
 from contracts.audit import evidence
 from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.service import ArtifactService
@@ -14,12 +14,12 @@ from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.processing import processing_record
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1", tags=["papers"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1", tags=["papers"], route_class=AuthenticatedRoute)
 
 
 def _file(media_type: str) -> dict[int | str, dict[str, Any]]:
@@ -40,7 +40,7 @@ def export_audit_log(request: Request, services: ServicesOfApp, caller: Caller) 
 
 
 @router.get("/tasks/{task}/processing-record")
-def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) -> ProcessingRecordAnswer:
+def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) -> ProcessingRecordResponse:
     """What the hub knows for the record of processing activities, and what the controller must add."""
     with services.records.read() as unit:
         return processing_record(unit, services[ArtifactService].store, services[AppOptions], task)

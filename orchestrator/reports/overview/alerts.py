@@ -6,8 +6,8 @@ from typing import Any, get_args
 from sqlalchemy import BigInteger, Select, Text, cast, func, literal, null, select, union_all
 
 from contracts.api.events import DeliveryStatus
-from contracts.api.nodes import NetworkStatusAnswer
-from contracts.api.overview import Concern, OverviewAnswer, TroubleKind
+from contracts.api.nodes import NetworkStatusResponse
+from contracts.api.overview import Concern, OverviewResponse, TroubleKind
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheck
 from orchestrator.chain.rpc_health.tables import Verdict
@@ -29,7 +29,7 @@ LATE_ROUND_S = 30
 SILENT_NETWORK_S = 20 * 60
 """A node declares its status every five minutes."""
 CERTIFICATE_NOTICE_S = 30 * DAY_S
-_MOST_FAULTS = _MOST_ORDERS = 100
+_MAX_FAULTS = _MAX_ORDERS = 100
 _TROUBLES = get_args(TroubleKind)
 _NEEDS = {
     "enrolment": "list_enrolments",
@@ -40,7 +40,7 @@ _NEEDS = {
 _OF_OPERATORS = ("asked", "own_fine", "own_certificate")
 
 
-def overview(whole: Consortium, reader: Principal) -> OverviewAnswer:
+def overview(whole: Consortium, reader: Principal) -> OverviewResponse:
     """An operator gets its own network's decisions; everybody else the admin's."""
     heard = statuses(whole.unit, reader.node) if may(reader, "list_sites") else {}
     found = [*_noted(whole), *_of_tasks(whole, reader), *(() if reader.node else waiting_orders(whole))]
@@ -54,14 +54,14 @@ def overview(whole: Consortium, reader: Principal) -> OverviewAnswer:
         if each.kind not in _TROUBLES and (each.kind in _OF_OPERATORS) == (reader.node is not None)
     ]
     troubles = [each for each in visible if each.kind in _TROUBLES]
-    return OverviewAnswer(
+    return OverviewResponse(
         decisions=sorted(decisions, key=lambda each: (each.until_unix_s or 1 << 62, each.since_unix_s or 0)),
         troubles=sorted(troubles, key=lambda each: _TROUBLES.index(each.kind)),
     )
 
 
 def troubles_of_network(
-    node: str, status: NetworkStatusAnswer, now_unix_s: int, *, is_own: bool = False
+    node: str, status: NetworkStatusResponse, now_unix_s: int, *, is_own: bool = False
 ) -> list[Concern]:
     """The worst first. What a silent network last said of its sites is old, and is left out."""
     if status.last_contact_unix_s is not None and now_unix_s > status.last_contact_unix_s + SILENT_NETWORK_S:
@@ -93,7 +93,7 @@ def _of_tasks(whole: Consortium, reader: Principal) -> Iterator[Concern]:
     has_money = any(task.treasury for task in whole.tasks.values())
     fined = [
         (each, each.fine.appeal_until_unix_s)
-        for each in (whole.chain.newest_faults(_MOST_FAULTS) if has_money else ())
+        for each in (whole.chain.newest_faults(_MAX_FAULTS) if has_money else ())
         if each.fine and not each.fine.is_waived and now_unix_s < each.fine.appeal_until_unix_s
     ]
     about = {(each.task, each.round) for each, _ in fined} | {
@@ -120,7 +120,7 @@ def waiting_orders(whole: Consortium) -> Iterator[Concern]:
     council, head = whole.chain.council(), whole.chain.last_block()
     if council is None or head is None:
         return
-    for record in whole.unit[OrderRepository].unexecuted(head.timestamp_unix_s, _MOST_ORDERS):
+    for record in whole.unit[OrderRepository].unexecuted(head.timestamp_unix_s, _MAX_ORDERS):
         order, lacking = record.file.order, council.threshold - len(counted(record.file, council))
         if lacking > 0:
             yield Concern(

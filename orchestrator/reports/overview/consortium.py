@@ -2,9 +2,9 @@
 
 from functools import cached_property
 
-from contracts.api.nodes import NodeAnswer
-from contracts.api.rounds import RoundAnswer
-from contracts.api.tasks import TaskAnswer
+from contracts.api.nodes import NodeResponse
+from contracts.api.rounds import RoundResponse
+from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -37,46 +37,46 @@ class Consortium:
         return self.unit[NameRepository].of_task(digest) or f"{digest[:6]}…{digest[-4:]}"
 
     @cached_property
-    def nodes(self) -> dict[str, NodeAnswer]:
+    def nodes(self) -> dict[str, NodeResponse]:
         """Every node that was ever admitted, in the order of their names."""
         views = (node_view(self.unit, each, self.name(each.node)) for each in self.chain.nodes())
         return {each.node: each for each in sorted(views, key=lambda view: str(view.name).lower())}
 
     @cached_property
-    def tasks(self) -> dict[int, TaskAnswer]:
+    def tasks(self) -> dict[int, TaskResponse]:
         """Every task, newest first."""
         return {each.task: each for each in task_views(self.unit, self.chain.tasks()[::-1])}
 
-    def task(self, number: int) -> TaskAnswer:
+    def task(self, number: int) -> TaskResponse:
         """One task. Raises NotFound."""
         if number not in self.tasks:
             raise NotFound(f"the chain has no task {number}")
         return self.tasks[number]
 
     @cached_property
-    def open_rounds(self) -> dict[int, RoundAnswer]:
+    def open_rounds(self) -> dict[int, RoundResponse]:
         """By task; without their gas."""
         states = self.chain.open_rounds()
         return {each.task: round_view(self.unit, each, {}, self.now_unix_s) for each in states}
 
-    def asked(self, task: TaskAnswer) -> list[NodeAnswer]:
+    def asked(self, task: TaskResponse) -> list[NodeResponse]:
         """The admitted networks that a task asks, and those that approve it unasked."""
         wanted = {*task.asked, *task.approved}
         return [
             each for each in self.nodes.values() if each.admitted and (not task.asked or each.node in wanted)
         ]
 
-    def is_in_notice(self, task: TaskAnswer, node: NodeAnswer) -> bool:
+    def is_in_notice(self, task: TaskResponse, node: NodeResponse) -> bool:
         """Whether a network came after the task, and still waits for its seat."""
         return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
 
-    def seats_lacking(self, task: TaskAnswer) -> int:
+    def seats_lacking(self, task: TaskResponse) -> int:
         """How many more groups a round needs. Whether their collateral is enough, only the chain can say."""
         approving = (self.nodes[node] for node in task.approved)
         groups = {each.group for each in approving if each.admitted and not self.is_in_notice(task, each)}
         return max(0, task.terms.min_seats - len(groups))
 
-    def stage(self, task: TaskAnswer) -> str:
+    def stage(self, task: TaskResponse) -> str:
         """Its status, told finer: an active task is running or waiting, a finished one may have expired."""
         if task.status == "active":
             return "waiting" if task.open_round is None and self.seats_lacking(task) else "running"

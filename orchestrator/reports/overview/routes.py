@@ -2,17 +2,17 @@
 
 from fastapi import APIRouter
 
-from contracts.api.overview import OverviewAnswer
+from contracts.api.overview import OverviewResponse
 from orchestrator.reports.overview.alerts import overview
 from orchestrator.reports.overview.consortium import Consortium
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/overview", tags=["health"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/overview", tags=["health"], route_class=AuthenticatedRoute)
 
 
 @router.get("")
-def get_overview(services: ServicesOfApp, caller: Caller) -> OverviewAnswer:
+def get_overview(services: ServicesOfApp, caller: Caller) -> OverviewResponse:
     """What waits for the caller's decision, and what is degraded: the dashboard's first page."""
     with services.records.read() as unit:
         return overview(Consortium(unit, services.clock), caller)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from sqlalchemy import select
 
-from contracts.api.absences import AbsenceAnswer
+from contracts.api.absences import AbsenceResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.state import RoundState
@@ -69,7 +69,7 @@ def notes_of_rounds(unit: Unit, task: int, first: int, last: int) -> Sequence[Ab
     return unit.scalars(query).all()
 
 
-def absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceAnswer, ...]:
+def absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:
     """Who missed a phase that is over, and who is kept from the present one; by phase."""
     return tuple(
         absence
@@ -79,14 +79,14 @@ def absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceAn
     )
 
 
-def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> Iterable[AbsenceAnswer]:
+def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> Iterable[AbsenceResponse]:
     note_of = {note.node: note for note in notes if (note.round, note.phase) == (state.round, phase)}
     is_over = _is_over(state, phase)
     for node in state.missing(phase):
         note = note_of.get(node)
         if is_over or (note is not None and note.reason != AbsenceReason.NO_ANSWER):
             why, advice = _UNKNOWN if note is None else _WORDS[AbsenceReason(note.reason)]
-            yield AbsenceAnswer(
+            yield AbsenceResponse(
                 node=node,
                 phase=phase,
                 reason=None if note is None else note.reason,

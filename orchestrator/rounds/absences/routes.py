@@ -17,14 +17,14 @@ from orchestrator.common.errors import NotAllowed
 from orchestrator.database import Unit
 from orchestrator.rounds.absences.responses import absences, notes_of_rounds
 from orchestrator.rounds.absences.tables import AbsenceNote
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
-_MOST_DRAWN = 256
+_MAX_DRAWN = 256
 
 
 class AbsenceNoteBody(Body):
@@ -38,7 +38,7 @@ class AbsenceNoteBody(Body):
 class AbsenceNotes(Body):
     """All notes of a phase, one for a node."""
 
-    items: Annotated[tuple[AbsenceNoteBody, ...], Field(max_length=_MOST_DRAWN)]
+    items: Annotated[tuple[AbsenceNoteBody, ...], Field(max_length=_MAX_DRAWN)]
 
     @field_validator("items")
     @classmethod

@@ -5,13 +5,13 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 
 from contracts.api.base import ListPage
-from contracts.api.comments import RemarkAnswer
+from contracts.api.comments import RemarkResponse
 from orchestrator.rounds.comments.service import RemarkService, RemarkText, remarks_of
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/tasks/{task}", tags=["remarks"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tasks/{task}", tags=["remarks"], route_class=AuthenticatedRoute)
 
 _FAULT = "/rounds/{round_number}/faults/{node}"
 OfRound = Annotated[int, Query(alias="round", ge=0, lt=1 << 32, description="0 for the task itself")]
@@ -20,7 +20,7 @@ OfRound = Annotated[int, Query(alias="round", ge=0, lt=1 << 32, description="0 f
 @router.get("/remarks")
 def list_remarks(
     task: TaskInPath, services: ServicesOfApp, caller: Caller, number: OfRound = 0
-) -> ListPage[RemarkAnswer]:
+) -> ListPage[RemarkResponse]:
     """The remarks on a task or on one of its rounds, all on one page; an operator sees its network's."""
     with services.records.read() as unit:
         return ListPage(items=tuple(remarks_of(unit, caller, [(task, number)])), next_cursor=None)
@@ -29,7 +29,7 @@ def list_remarks(
 @router.put("/refusals/{node}")
 def decline_task(
     task: TaskInPath, node: NodeInPath, said: RemarkText, services: ServicesOfApp, caller: Caller
-) -> RemarkAnswer:
+) -> RemarkResponse:
     """Say why the operator's own network does not take part. It can still approve later."""
     return services[RemarkService].decline(caller, task, node, said)
 
@@ -42,7 +42,7 @@ def explain_fault(
     said: RemarkText,
     services: ServicesOfApp,
     caller: Caller,
-) -> RemarkAnswer:
+) -> RemarkResponse:
     """Say what kept the operator's own network."""
     return services[RemarkService].on_fault(caller, "explained", (task, round_number, node), said)
 
@@ -55,6 +55,6 @@ def uphold_fault(
     said: RemarkText,
     services: ServicesOfApp,
     caller: Caller,
-) -> RemarkAnswer:
+) -> RemarkResponse:
     """Say why a fault stands. To waive its fine is an order of the council."""
     return services[RemarkService].on_fault(caller, "upheld", (task, round_number, node), said)

@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import Field
 from sqlalchemy import select, tuple_
 
-from contracts.api.comments import RemarkAnswer, RemarkKind
+from contracts.api.comments import RemarkKind, RemarkResponse
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -16,7 +16,7 @@ from orchestrator.common.errors import Conflict, NotFound
 from orchestrator.database import Records, Unit
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.rounds.comments.tables import MOST_CHARACTERS, Remark
+from orchestrator.rounds.comments.tables import MAX_CHARACTERS, Remark
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body, WithoutNull
@@ -25,7 +25,7 @@ from orchestrator.web.bodies import Body, WithoutNull
 class RemarkText(Body):
     """A reason, in a few sentences. It must say nothing about a patient."""
 
-    reason: Annotated[str, Field(min_length=1, max_length=MOST_CHARACTERS), WithoutNull]
+    reason: Annotated[str, Field(min_length=1, max_length=MAX_CHARACTERS), WithoutNull]
 
 
 @dataclass(frozen=True)
@@ -35,7 +35,7 @@ class RemarkService:
     records: Records
     clock: Clock
 
-    def decline(self, caller: Principal, task: int, node: str, said: RemarkText) -> RemarkAnswer:
+    def decline(self, caller: Principal, task: int, node: str, said: RemarkText) -> RemarkResponse:
         """A network says that it will not approve a task. Raises Conflict while its approval stands."""
         permissions.require_node(caller, node)
         with self.records.write() as unit:
@@ -46,7 +46,7 @@ class RemarkService:
 
     def on_fault(
         self, caller: Principal, kind: RemarkKind, subject: tuple[int, int, str], said: RemarkText
-    ) -> RemarkAnswer:
+    ) -> RemarkResponse:
         """A network's word on its fault, or an admin's that it stands; ``subject`` is task, round, node."""
         permissions.require_node(caller, subject[2])
         with self.records.write() as unit:
@@ -57,7 +57,7 @@ class RemarkService:
 
     def _keep(
         self, unit: Unit, caller: Principal, kind: RemarkKind, subject: tuple[int, int, str], said: RemarkText
-    ) -> RemarkAnswer:
+    ) -> RemarkResponse:
         (task, number, node), now_unix_s = subject, self.clock.now_unix_s()
         is_new = unit.get(Remark, (task, number, node, kind)) is None
         remark = unit.merge(Remark(task, number, node, kind, said.reason, caller.name[:100], now_unix_s))
@@ -65,14 +65,14 @@ class RemarkService:
         told = Announcement(f"{'fault' if number else 'task'}.{kind}", task, number or None, node)
         if is_new:
             unit[StreamRepository].append(told, now_unix_s)
-        return RemarkAnswer.of(remark)
+        return RemarkResponse.of(remark)
 
 
-def remarks_of(unit: Unit, reader: Principal, rounds: Collection[tuple[int, int]]) -> list[RemarkAnswer]:
+def remarks_of(unit: Unit, reader: Principal, rounds: Collection[tuple[int, int]]) -> list[RemarkResponse]:
     """What a reader may see of the remarks on some (task, round); round 0 is the task itself."""
     if not rounds or not permissions.may(reader, "list_remarks"):
         return []
     query = select(Remark).where(tuple_(Remark.task, Remark.round).in_(rounds)).order_by(Remark.made_unix_s)
     if reader.node is not None:
         query = query.filter_by(node=reader.node)
-    return list(map(RemarkAnswer.of, unit.scalars(query)))
+    return list(map(RemarkResponse.of, unit.scalars(query)))

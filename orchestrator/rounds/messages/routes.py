@@ -5,7 +5,7 @@ from http import HTTPStatus
 
 from fastapi import APIRouter, Response
 
-from contracts.api.ledger import IntentAnswer
+from contracts.api.ledger import IntentResponse
 from orchestrator.chain.outbox.rules import intent_view
 from orchestrator.chain.ports import (
     RelayAttestation,
@@ -16,14 +16,14 @@ from orchestrator.chain.ports import (
     RoundMessageCall,
 )
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.web.authorization import Caller, TokenFirst
+from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.media_types import json_answer
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import Services, ServicesOfApp
 
-router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=TokenFirst)
+router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
-_post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_model=IntentAnswer)
+_post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_model=IntentResponse)
 
 
 @_post_message("/{round_number}/proposals", operation_id="propose")

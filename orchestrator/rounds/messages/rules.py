@@ -52,7 +52,7 @@ def check_round_message(
     Raises:
         Conflict: the round is in another phase or state, or has this message already.
         NotAllowed: the node is not drawn for it.
-        Unacceptable: digests, scores or the signature are wrong.
+        UnprocessableError: digests, scores or the signature are wrong.
     """
     message = call.message
     phase, kind = _PHASE_OF[type(message)], type(message).__name__.lower()
@@ -87,26 +87,26 @@ def check_round_message(
 
 def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> None:
     if opening.seal(state.parent_digest) != seal:
-        raise errors.Unacceptable(
+        raise errors.UnprocessableError(
             f"{opening.node} has no seal over these digests and the round's parent", code="wrong_seal"
         )
     if opening.adapter_digest == state.parent_digest:
-        raise errors.Unacceptable(
+        raise errors.UnprocessableError(
             "the proposal repeats the adapter that the round starts from", code="repeats_parent"
         )
     if ZERO_DIGEST in (opening.adapter_digest, opening.report_digest):
-        raise errors.Unacceptable("a proposal's digests are not zero")
+        raise errors.UnprocessableError("a proposal's digests are not zero")
 
 
 def _check_reveal(reveal: Reveal, state: RoundState) -> None:
     vote = state.vote_of(reveal.node)
     if vote is None or reveal.commitment != vote.commitment:
-        raise errors.Unacceptable(
+        raise errors.UnprocessableError(
             f"{reveal.node} has not committed to these scores and this salt", code="wrong_commitment"
         )
     scores, proposals = len(reveal.scores_micronats), len(state.proposals)
     if scores != proposals:
-        raise errors.Unacceptable(
+        raise errors.UnprocessableError(
             f"the reveal has {scores} scores, the round has {proposals} proposals", code="wrong_score_count"
         )
 
@@ -118,7 +118,7 @@ def check_node_message(
     now_unix_s: int,
     accepted: SignatureClaim | None,
 ) -> None:
-    """Refuse a message without a round, whatever it says. Raises Unacceptable, Conflict."""
+    """Refuse a message without a round, whatever it says. Raises UnprocessableError, Conflict."""
     message, kind = call.message, type(call.message).__name__.lower()
     if isinstance(message, Rotation):
         domain, nonce = deployment.registry_domain, node.registry_nonce
@@ -127,7 +127,7 @@ def check_node_message(
         domain, nonce = deployment.tasks_domain, node.tasks_nonce
         signer, whose = node.signer, "signing key"
     if now_unix_s > message.expiry_unix_s:
-        raise errors.Unacceptable(
+        raise errors.UnprocessableError(
             f"the {kind} expired at {message.expiry_unix_s}; sign it again", code="expired"
         )
     if message.nonce != nonce:
@@ -141,9 +141,9 @@ def check_node_message(
 
 
 def check_rotation(rotation: Rotation, node: NodeState) -> None:
-    """Refuse a key that is none, or is not new. Raises Unacceptable, Conflict."""
+    """Refuse a key that is none, or is not new. Raises UnprocessableError, Conflict."""
     if rotation.signer == ZERO_ADDRESS:
-        raise errors.Unacceptable("the zero address is nobody's signing key")
+        raise errors.UnprocessableError("the zero address is nobody's signing key")
     if rotation.signer == node.signer:
         raise errors.Conflict(f"{rotation.signer} is the node's signing key already", code="nothing_changes")
 
@@ -155,7 +155,7 @@ def check_approval(
 
     Raises:
         Conflict: the task is over, the node is dismissed, or nothing would change.
-        Unacceptable: it approves other terms.
+        UnprocessableError: it approves other terms.
     """
     if task.is_over:
         raise errors.Conflict(f"task {task.task} is over: nobody is drawn for it any more", code="task_over")
@@ -165,7 +165,7 @@ def check_approval(
     elif not node.admitted:
         raise errors.Conflict(f"the council has dismissed {node.node}", code="node_dismissed")
     elif message.terms_digest != task.terms.digest:
-        raise errors.Unacceptable(
+        raise errors.UnprocessableError(
             f"the approval is for terms {message.terms_digest}, not {task.terms.digest}", code="wrong_terms"
         )
     elif node.node in task.approved and message.policy_digest == last_policy:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from contracts.api.ledger import IntentStatus
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.checks import check_stored_adapter, stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
@@ -34,7 +34,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Records, Unit
 from orchestrator.rounds.messages import rules as admission
 
-_MOST_AT_A_TIME = 100
+_MAX_AT_A_TIME = 100
 """Messages that are recorded in one transaction."""
 
 
@@ -64,7 +64,7 @@ class MessageService:
     allowance: GasAllowance
 
     def __post_init__(self) -> None:
-        self._sent: Batcher[_Asked, Intent] = Batcher(self._relay_all, _MOST_AT_A_TIME)
+        self._sent: Batcher[_Asked, Intent] = Batcher(self._relay_all, _MAX_AT_A_TIME)
         self._last_round: dict[tuple[Block | None, int, int], RoundState] = {}
 
     def relay(self, task: int, round_number: int, call: RoundMessageCall) -> Intent:
@@ -72,7 +72,7 @@ class MessageService:
 
         Raises:
             NotFound: the chain has no such round.
-            OrchestratorError, ContractViolation: as ``check_round_message`` and ``SignatureService.settle``;
+            OrchestratorError, ProtocolError: as ``check_round_message`` and ``SignatureService.settle``;
                 for a proposal also what is wrong with its artifacts. Nothing is recorded then.
             Conflict: it is for another round, or the node sent another of its kind in this state.
         """
@@ -125,7 +125,7 @@ class MessageService:
                 else:
                     self._check(unit, asked, nodes.get(asked.call.message.node))
                     outcomes.append(None)
-            except (errors.OrchestratorError, ContractViolation) as error:
+            except (errors.OrchestratorError, ProtocolError) as error:
                 outcomes.append(error)
         return outcomes
 
@@ -210,7 +210,7 @@ class MessageService:
         try:
             self.artifacts.size_bytes(call.report_digest)
         except errors.NotFound as error:
-            raise errors.Unacceptable(
+            raise errors.UnprocessableError(
                 "the proposal's report is not stored; upload it first", code="artifact_missing"
             ) from error
 

@@ -15,7 +15,7 @@ from orchestrator.common.correlation import new_correlation_id
 
 ANONYMOUS, NO_ROLE = "anonymous", "none"
 
-_MOST_TEXT = 200
+_MAX_TEXT = 200
 
 
 @dataclass(frozen=True)
@@ -53,15 +53,15 @@ class Attempt:
         deed = self.deed()
         return AuditEntry(
             time_unix_s=now_unix_s,
-            principal=self.principal[:_MOST_TEXT],
-            role=self.role[:_MOST_TEXT],
-            operation=deed.operation[:_MOST_TEXT],
+            principal=self.principal[:_MAX_TEXT],
+            role=self.role[:_MAX_TEXT],
+            operation=deed.operation[:_MAX_TEXT],
             task=deed.task,
             round=deed.round,
             node=deed.node,
             outcome=outcome,
             reason=self.reason if outcome == "refused" else None,
-            correlation_id=deed.correlation_id[:_MOST_TEXT],
+            correlation_id=deed.correlation_id[:_MAX_TEXT],
             body_digest=deed.body_digest,
         )
 

@@ -16,17 +16,17 @@ from contracts.api.identity import Role
 from orchestrator.web.access.addresses import network_of
 from orchestrator.web.access.principal import Principal
 
-MOST_OF_MEMBERS = 96
-MOST_OF_ONE: dict[Role, int] = {"admin": 32, "conductor": 32, "operator": 8, "auditor": 8}
+MAX_OF_MEMBERS = 96
+MAX_OF_ONE: dict[Role, int] = {"admin": 32, "conductor": 32, "operator": 8, "auditor": 8}
 """The hub's own programs hand in what all networks have signed, and what comes together is done together."""
 
 StrangersWork = Literal["request", "provider"]
-MOST_OF_STRANGERS: dict[StrangersWork, int] = {"request": 8, "provider": 4}
+MAX_OF_STRANGERS: dict[StrangersWork, int] = {"request": 8, "provider": 4}
 """By what it takes: a short look, or an answer of the identity provider."""
-MOST_OF_ONE_STRANGER: dict[StrangersWork, int] = {"request": 2, "provider": 1}
+MAX_OF_ONE_STRANGER: dict[StrangersWork, int] = {"request": 2, "provider": 1}
 LOOKS_AT_ONCE = 16
 """At tokens and sessions, which anybody may have made up: where many come, each address has its turn."""
-THREADS = MOST_OF_MEMBERS + sum(MOST_OF_STRANGERS.values()) + LOOKS_AT_ONCE + 24
+THREADS = MAX_OF_MEMBERS + sum(MAX_OF_STRANGERS.values()) + LOOKS_AT_ONCE + 24
 """One for each who is at work, and some for what streams read."""
 
 
@@ -34,7 +34,7 @@ THREADS = MOST_OF_MEMBERS + sum(MOST_OF_STRANGERS.values()) + LOOKS_AT_ONCE + 24
 class _Place:
     """A request that waits for its turn."""
 
-    most_each: int
+    max_each: int
     wakes: asyncio.Future[None]
     is_given: bool = False
 
@@ -59,21 +59,21 @@ class Turns:
         self._lock = threading.Lock()
 
     @asynccontextmanager
-    async def of(self, principal: str, most_each: int) -> AsyncIterator[None]:
-        """A block of a principal's work, of which ``most_each`` are under way at a time."""
-        await self._begin(principal, most_each)
+    async def of(self, principal: str, max_each: int) -> AsyncIterator[None]:
+        """A block of a principal's work, of which ``max_each`` are under way at a time."""
+        await self._begin(principal, max_each)
         try:
             yield
         finally:
             with self._lock:
                 self._end(principal)
 
-    async def _begin(self, principal: str, most_each: int) -> None:
+    async def _begin(self, principal: str, max_each: int) -> None:
         with self._lock:
-            if principal not in self._waiting and self._may_begin(principal, most_each):
+            if principal not in self._waiting and self._may_begin(principal, max_each):
                 self._at_work[principal] += 1
                 return
-            place = _Place(most_each, asyncio.get_running_loop().create_future())
+            place = _Place(max_each, asyncio.get_running_loop().create_future())
             self._waiting.setdefault(principal, deque()).append(place)
         try:
             await place.wakes
@@ -85,8 +85,8 @@ class Turns:
                     self._leave(principal, place)
             raise
 
-    def _may_begin(self, principal: str, most_each: int) -> bool:
-        return self._at_work.total() < self._most and self._at_work[principal] < most_each
+    def _may_begin(self, principal: str, max_each: int) -> bool:
+        return self._at_work.total() < self._most and self._at_work[principal] < max_each
 
     def _end(self, principal: str) -> None:
         """Give a place back, and to whoever's turn it is."""
@@ -94,7 +94,7 @@ class Turns:
         if not self._at_work[principal]:
             del self._at_work[principal]
         for waiting, places in self._waiting.items():
-            if self._may_begin(waiting, places[0].most_each):
+            if self._may_begin(waiting, places[0].max_each):
                 self._at_work[waiting] += 1
                 place = places[0]
                 self._leave(waiting, place)
@@ -114,8 +114,8 @@ class Places:
     """Places for who has shown a good credential, others for strangers: neither waits for the other."""
 
     def __init__(self) -> None:
-        self._members = Turns(MOST_OF_MEMBERS)
-        self._strangers = {work: Turns(most) for work, most in MOST_OF_STRANGERS.items()}
+        self._members = Turns(MAX_OF_MEMBERS)
+        self._strangers = {work: Turns(most) for work, most in MAX_OF_STRANGERS.items()}
         self._looks = Turns(LOOKS_AT_ONCE)
 
     def of_look(self, address: str) -> AbstractAsyncContextManager[None]:
@@ -124,8 +124,8 @@ class Places:
 
     def of_member(self, principal: Principal) -> AbstractAsyncContextManager[None]:
         """A block of work for somebody known."""
-        return self._members.of(principal.account, MOST_OF_ONE[principal.role])
+        return self._members.of(principal.account, MAX_OF_ONE[principal.role])
 
     def of_stranger(self, address: str, work: StrangersWork = "request") -> AbstractAsyncContextManager[None]:
         """A block of work for somebody who has shown nothing yet."""
-        return self._strangers[work].of(network_of(address), MOST_OF_ONE_STRANGER[work])
+        return self._strangers[work].of(network_of(address), MAX_OF_ONE_STRANGER[work])

@@ -5,7 +5,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 
-MOST_KEYS = 20_000
+MAX_KEYS = 20_000
 """Keys may be invented (addresses, names). Who has not come for the longest time is forgotten first."""
 
 
@@ -16,12 +16,12 @@ class Pace:
         self,
         at_once: int,
         pause_s: float,
-        most_keys: int = MOST_KEYS,
+        max_keys: int = MAX_KEYS,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._allowance_s = (at_once - 1) * pause_s
         self._pause_s = pause_s
-        self._most_keys = most_keys
+        self._max_keys = max_keys
         self._now_s = now_s
         self._due_s: OrderedDict[str, float] = OrderedDict()
         """When all that a key was let through would have been, had it made every pause."""
@@ -39,7 +39,7 @@ class Pace:
             if wait_s <= longest_wait_s:
                 self._due_s[key] = due_s + cost * self._pause_s
                 self._due_s.move_to_end(key)
-                if len(self._due_s) > self._most_keys:
+                if len(self._due_s) > self._max_keys:
                     self._due_s.popitem(last=False)
         return wait_s
 

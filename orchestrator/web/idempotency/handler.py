@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from fastapi import Request, Response
 from fastapi.concurrency import run_in_threadpool
 
-from orchestrator.common.errors import Unacceptable
+from orchestrator.common.errors import UnprocessableError
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.problems import as_problem
 
@@ -36,7 +36,7 @@ async def answered_once(
     if request.method != "POST" or key is None:
         return await handle(request)
     if not re.fullmatch(KEY_PATTERN, key):
-        raise Unacceptable(
+        raise UnprocessableError(
             f"{KEY_HEADER} has 1 to 200 visible ASCII characters", code="invalid_idempotency_key"
         )
     asked = f"{request.url.path}?{request.url.query}\n".encode() + await request.body()

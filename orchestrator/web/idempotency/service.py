@@ -7,14 +7,14 @@ from hashlib import sha256
 from sqlalchemy import delete
 
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, TooManyRequests, Unacceptable
+from orchestrator.common.errors import Conflict, TooManyRequests, UnprocessableError
 from orchestrator.database import Records
 from orchestrator.web.access.attempts import asker
 from orchestrator.web.idempotency.tables import KeptRequest
 
 KEPT_S = 24 * 3600
 """How long an answer is given again."""
-MOST_KEYS = 10_000
+MAX_KEYS = 10_000
 """What is kept of one caller at a time."""
 RUNNING_S = 120
 """After this time a request that gave no answer is taken for dead, and its key may be used again."""
@@ -31,7 +31,7 @@ class IdempotencyService:
         """The request with the answer that it got before, or without one: claimed, to be answered now.
 
         Raises:
-            Unacceptable: the owner used the key of this operation for another request.
+            UnprocessableError: the owner used the key of this operation for another request.
             Conflict: the same request is being answered, or was answered with a secret.
             TooManyRequests: so many of the caller's are kept already.
         """
@@ -42,7 +42,7 @@ class IdempotencyService:
         with self.records.write() as unit:
             unit.execute(delete(KeptRequest).where(KeptRequest.claimed_unix_s <= now_unix_s - KEPT_S))
             known = unit.get(KeptRequest, scope)
-            if known is None and unit.count(KeptRequest, KeptRequest.account == account) >= MOST_KEYS:
+            if known is None and unit.count(KeptRequest, KeptRequest.account == account) >= MAX_KEYS:
                 raise TooManyRequests(
                     "too many of your Idempotency-Keys are kept; send none",
                     3600,
@@ -51,7 +51,7 @@ class IdempotencyService:
             if known is None or (known.status is None and now_unix_s >= known.claimed_unix_s + RUNNING_S):
                 return unit.merge(KeptRequest(scope, secrets.token_hex(16), account, fingerprint, now_unix_s))
         if known.fingerprint != fingerprint:
-            raise Unacceptable(
+            raise UnprocessableError(
                 "this Idempotency-Key was sent with another request before", code="idempotency_key_reused"
             )
         if known.status is None:

@@ -150,7 +150,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
             *("hub", "init", f"--public-url=http://127.0.0.1:{port}", f"--rpc-url={chain.rpc_url}"),
             *(f"--set={name}={value}" for name, value in settings.items()),
             *(f"--member={member}" for member in MEMBERS),
-            *(f"--threshold={THRESHOLD}", "--least-phase-s=1"),
+            *(f"--threshold={THRESHOLD}", "--min-phase-s=1"),
         )
         # This test conducts the rounds itself.
         written = (tmp_path / "hub.toml").read_text()

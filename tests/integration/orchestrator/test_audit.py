@@ -17,7 +17,7 @@ from sqlalchemy.exc import IntegrityError
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
-from orchestrator.audit.refusals import MOST_TOLD_APART, WINDOW_S, RefusalLog, write_counts
+from orchestrator.audit.refusals import MAX_TOLD_APART, WINDOW_S, RefusalLog, write_counts
 from orchestrator.audit.routes import _short_digest
 from orchestrator.audit.service import AuditService, logged_digest
 from orchestrator.audit.tables import AuditRowRow
@@ -243,7 +243,7 @@ def test_a_search_looks_at_so_many_rows_for_a_page(rig: Rig, monkeypatch: pytest
             unit[AuditRepository].append(
                 ENTRY.model_copy(update={"operation": "rare" if number == 23 else "usual"})
             )
-    monkeypatch.setattr("orchestrator.audit.service.MOST_SEARCHED", 10)
+    monkeypatch.setattr("orchestrator.audit.service.MAX_SEARCHED", 10)
     pages, cursor = [], ""
     while cursor is not None:
         page = rig.get(f"/v1/audit?operation=rare{cursor and '&cursor=' + cursor}")
@@ -304,17 +304,17 @@ def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
 def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None:
     audit = AuditService(rig.records, rig.clock, RefusalLog(rig.records, rig.clock))
     for _ in range(3):
-        for task in range(1, MOST_TOLD_APART + 6):
+        for task in range(1, MAX_TOLD_APART + 6):
             audit.refuse(attempt("aurora", task, "not_found"))
     audit.refuse(attempt("borealis"))
     audit.close()
     rows = rows_of(rig)
-    assert [task for principal, task, _ in rows if principal == "aurora"] == [*range(1, MOST_TOLD_APART + 2)]
+    assert [task for principal, task, _ in rows if principal == "aurora"] == [*range(1, MAX_TOLD_APART + 2)]
     assert ("borealis", 1, "unauthenticated") in rows, "others have rows of their own"
     rig.clock.unix_s += WINDOW_S
     write_counts(rig.records, rig.clock.unix_s)
     counts = [int((reason or "").split()[1]) for _, _, reason in rows_of(rig)[len(rows) :]]
-    assert len(rows) + sum(counts) == 3 * (MOST_TOLD_APART + 5) + 1, "nobody's refusal is lost"
+    assert len(rows) + sum(counts) == 3 * (MAX_TOLD_APART + 5) + 1, "nobody's refusal is lost"
 
 
 def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
@@ -337,11 +337,11 @@ def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
     for name in names:
         secret = TokenService(rig.records, rig.clock).issue("operator", name, node=node)
         token = {"Authorization": f"Bearer {secret}"}
-        for task in range(1, MOST_TOLD_APART // 2 + 1):
+        for task in range(1, MAX_TOLD_APART // 2 + 1):
             assert rig.anonymous.post(f"/v1/tasks/{task}/pause", headers=token).status_code == 403
     rig.app.state.services[AuditService].close()
     rows = [row for row in rows_of(rig) if row[0] in names]
-    assert len(rows) == MOST_TOLD_APART + 1
+    assert len(rows) == MAX_TOLD_APART + 1
 
 
 def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
@@ -355,9 +355,9 @@ def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
 
     refusals = RefusalLog(cast(Records, Counted()), rig.clock, lambda: 0.0)
     audit = AuditService(rig.records, rig.clock, refusals)
-    for task in range(1, 5 * MOST_TOLD_APART):
+    for task in range(1, 5 * MAX_TOLD_APART):
         audit.refuse(attempt("aurora", task))
-    assert writes <= MOST_TOLD_APART + 1
+    assert writes <= MAX_TOLD_APART + 1
 
 
 def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
@@ -366,9 +366,9 @@ def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
     audit = AuditService(
         rig.records, rig.clock, RefusalLog(rig.records, rig.clock, monotonic_s=lambda: passed_s[0])
     )
-    tasks = range(1, MOST_TOLD_APART + 3)
+    tasks = range(1, MAX_TOLD_APART + 3)
     for task in tasks:
-        if task == MOST_TOLD_APART + 1:
+        if task == MAX_TOLD_APART + 1:
             passed_s[0] += WINDOW_S
             rig.clock.unix_s += WINDOW_S
             write_counts(rig.records, rig.clock.unix_s)

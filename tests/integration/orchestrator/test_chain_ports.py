@@ -99,7 +99,7 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
 def real_chain(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Chain:
     key, helper = RICH_KEYS[0], address_of(RICH_KEYS[0])
     deployment = deploy(
-        anvil.rpc_url, key, MEMBERS, THRESHOLD, helper=helper, least_phase_s=1, test_token_holder=helper
+        anvil.rpc_url, key, MEMBERS, THRESHOLD, helper=helper, min_phase_s=1, test_token_holder=helper
     )
     reader = open_reader(anvil.rpc_url, deployment)
     return Chain(
@@ -292,7 +292,7 @@ def test_a_replacement_takes_the_place_of_what_fees_outgrew(chain: Chain) -> Non
     first = lane.sign(chain.order(admission(0)), nonce)
     lane.broadcast(first)
     assert lane.knows(first.hash)
-    chain.set_base_fee(4 * first.fees.most_wei)
+    chain.set_base_fee(4 * first.fees.max_wei)
     chain.mine()
     assert lane.receipt(first.hash) is None
     fees = replacement_fees(first.fees, lane.market(), 10**15)

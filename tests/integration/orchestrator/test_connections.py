@@ -13,7 +13,7 @@ import pytest
 
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.web import connections
-from orchestrator.web.access.concurrency_limiter import MOST_OF_ONE_STRANGER
+from orchestrator.web.access.concurrency_limiter import MAX_OF_ONE_STRANGER
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.connections import Connections
 from orchestrator.web.heads import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
@@ -24,7 +24,7 @@ from tests.support.orchestrator_server import serving
 
 DEADLINE_S = 60.0
 MOST = 12
-MOST_OF_ONE = 4
+MAX_OF_ONE = 4
 HEAD = b"GET /v1/tasks HTTP/1.1\r\nHost: hub\r\n"
 
 
@@ -42,8 +42,8 @@ def port(rig: Rig) -> Iterator[int]:
         patch.setattr(connections, "HEAD_DEADLINE_S", 0.5)
         patch.setattr(connections, "IDLE_S", 0.5)
         patch.setattr(connections, "_LOOK_EVERY_S", 0.05)
-        patch.setattr(connections, "MOST_OF_ONE_STRANGER", MOST_OF_ONE)
-        patch.setattr(connections, "MOST_OF_ONE", dict.fromkeys(connections.MOST_OF_ONE, MOST_OF_ONE))
+        patch.setattr(connections, "MAX_OF_ONE_STRANGER", MAX_OF_ONE)
+        patch.setattr(connections, "MAX_OF_ONE", dict.fromkeys(connections.MAX_OF_ONE, MAX_OF_ONE))
         yield int(url.rpartition(":")[2])
 
 
@@ -165,7 +165,7 @@ def test_the_rest_of_a_body_that_nobody_wants_is_not_waited_for(port: int) -> No
 def test_requests_that_are_sent_ahead_are_few(port: int) -> None:
     with dial(port) as connection:
         connection.sendall((HEAD + b"\r\n") * 1000)
-        assert rest(connection).count(b"HTTP/1.1 ") <= connections.MOST_PIPELINED + 1
+        assert rest(connection).count(b"HTTP/1.1 ") <= connections.MAX_PIPELINED + 1
 
 
 def test_nonsense_is_told_so(port: int) -> None:
@@ -181,8 +181,8 @@ def test_an_address_with_too_many_connections_keeps_none_of_its_others_out(port:
     with ExitStack() as stack:
         member = stack.enter_context(dial(port))
         ask(member, rig)
-        greedy = [stack.enter_context(dial(port)) for _ in range(3 * MOST_OF_ONE)]
-        eventually(lambda: sum(map(is_open, greedy)) <= MOST_OF_ONE)
+        greedy = [stack.enter_context(dial(port)) for _ in range(3 * MAX_OF_ONE)]
+        eventually(lambda: sum(map(is_open, greedy)) <= MAX_OF_ONE)
         ask(member, rig)
         ask(stack.enter_context(dial(port)), rig)
 
@@ -201,7 +201,7 @@ def test_strangers_with_many_addresses_give_way_to_members(port: int, rig: Rig) 
 
 def test_a_member_with_too_many_connections_loses_its_own(port: int, rig: Rig) -> None:
     with ExitStack() as stack:
-        mine = [stack.enter_context(dial(port)) for _ in range(MOST_OF_ONE)]
+        mine = [stack.enter_context(dial(port)) for _ in range(MAX_OF_ONE)]
         for connection in mine:
             ask(connection, rig)
         ask(stack.enter_context(dial(port)), rig)
@@ -258,7 +258,7 @@ def test_who_leaves_before_its_turn_is_not_waited_for(rig: Rig, monkeypatch: pyt
                 connection.sendall(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
                 time.sleep(0.02)
         go_on.set()
-    assert len(entered) == MOST_OF_ONE_STRANGER["request"]
+    assert len(entered) == MAX_OF_ONE_STRANGER["request"]
 
 
 def test_a_wrong_token_is_recorded_although_its_sender_leaves(

@@ -18,7 +18,7 @@ from orchestrator.app import create_app
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignature
-from orchestrator.chain.signatures import MOST_AT_A_TIME, SignatureService
+from orchestrator.chain.signatures import MAX_AT_A_TIME, SignatureService
 from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.errors import TooManyRequests, Unavailable
 from orchestrator.governance.enrolment.service import invite_digest
@@ -139,10 +139,10 @@ def test_few_questions_wait_at_a_time() -> None:
     nested = Nested()
     with pytest.raises(Unavailable, match="too many"):
         nested.service.settle(doubted)
-    assert nested.depth == MOST_AT_A_TIME
+    assert nested.depth == MAX_AT_A_TIME
     with pytest.raises(Unavailable):
         nested.service.settle(doubted)
-    assert nested.depth == 2 * MOST_AT_A_TIME, "the places are free again"
+    assert nested.depth == 2 * MAX_AT_A_TIME, "the places are free again"
 
 
 def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:

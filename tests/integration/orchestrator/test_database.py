@@ -33,7 +33,7 @@ pytestmark = pytest.mark.both_databases
 NODE = "0x" + "ab" * 20
 OTHER = "0x" + "cd" * 20
 DIGEST = "0x" + "ef" * 32
-MOST_BASE_UNITS = (1 << 256) - 1
+MAX_BASE_UNITS = (1 << 256) - 1
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_a_key_is_taken_once(records: DatabaseRecords) -> None:
 
 def test_amounts_of_256_bits_survive(records: DatabaseRecords) -> None:
     group, terms = (1 << 64) - 1, task_terms()
-    money = TreasuryState(funded=MOST_BASE_UNITS, claimed={group: MOST_BASE_UNITS - 1})
+    money = TreasuryState(funded=MAX_BASE_UNITS, claimed={group: MAX_BASE_UNITS - 1})
     state = TaskState(1, terms, terms.genesis_digest, points={group: -1}, treasury=money)
     with records.write() as unit:
         unit[ProjectionRepository].save(state)
@@ -98,7 +98,7 @@ def test_amounts_of_256_bits_survive(records: DatabaseRecords) -> None:
 
 
 def test_the_newest_faults_are_by_block_and_not_by_task(records: DatabaseRecords) -> None:
-    older = ResultState(2, 1, NODE, 1, 0, Fault.BROKEN, Fine(MOST_BASE_UNITS, 9), changed_block=1)
+    older = ResultState(2, 1, NODE, 1, 0, Fault.BROKEN, Fine(MAX_BASE_UNITS, 9), changed_block=1)
     newer = replace(older, task=1, changed_block=2)
     with records.write() as unit:
         unit[ProjectionRepository].save(older, newer, replace(newer, round=2, points=5, fault=Fault.NONE))

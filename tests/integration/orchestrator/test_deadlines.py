@@ -25,7 +25,7 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.council.service import OrderService
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.concurrency_limiter import MOST_OF_ONE
+from orchestrator.web.access.concurrency_limiter import MAX_OF_ONE
 from orchestrator.web.deadlines import DeadlineMiddleware
 from orchestrator.web.idempotency.service import RUNNING_S
 from tests.support.orchestrator_double_rig import Rig
@@ -135,7 +135,7 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
 
     monkeypatch.setattr("orchestrator.governance.members.routes.node_of_unit", hanging)
     node = NETWORKS[0].address
-    headers, most = rig.operator(node).headers, MOST_OF_ONE["operator"]
+    headers, most = rig.operator(node).headers, MAX_OF_ONE["operator"]
 
     def ask(_: int) -> int:
         return httpx.get(f"{url}/v1/nodes/{node}", headers=headers, timeout=DEADLINE_S).status_code

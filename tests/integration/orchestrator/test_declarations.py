@@ -17,7 +17,7 @@ from tests.support.orchestrator_rig import NETWORKS
 NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
 SITES, POLICY = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/policy"
 TWO_SITES = {"sites": [{"name": "clinic b"}, {"name": "clinic a", "ailment": "stopped"}]}
-DOCUMENT = {"least_epsilon": 4, "tasks": ["coding"], "Ä": None}
+DOCUMENT = {"min_epsilon": 4, "tasks": ["coding"], "Ä": None}
 
 
 @pytest.fixture

@@ -105,7 +105,7 @@ def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
 
 
 def test_offers_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "MOST_OFFERS", 1)
+    monkeypatch.setattr(service, "MAX_OFFERS", 1)
     assert [offer(rig, spec).status_code for spec in (TEMPLATE, task_spec("more"), TEMPLATE)] == [
         200,
         409,

@@ -111,8 +111,8 @@ def test_a_stream_ends_with_its_credential_and_delivers_nothing_later(
 
 def test_streams_over_the_limit_are_refused_and_closed(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Refused connections that stayed open used to push the accepted streams out of the connection limit."""
-    monkeypatch.setitem(feed_module.MOST_OF_ONE, "auditor", 3)
-    monkeypatch.setitem(connections.MOST_OF_ONE, "auditor", 24)
+    monkeypatch.setitem(feed_module.MAX_OF_ONE, "auditor", 3)
+    monkeypatch.setitem(connections.MAX_OF_ONE, "auditor", 24)
     token = rig.auditor.headers["Authorization"]
     statuses, streams = Counter[bytes](), []
     with serving(rig) as url, ExitStack() as stack:
@@ -136,7 +136,7 @@ def test_streams_over_the_limit_are_refused_and_closed(rig: Rig, monkeypatch: py
 
 
 def test_downloads_that_begin_together_respect_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(downloads.MOST_OF_ONE, "admin", 1)
+    monkeypatch.setitem(downloads.MAX_OF_ONE, "admin", 1)
     limiter = downloads.Downloads()
     first, second, third = (limiter.counted(ADMIN, (piece for piece in [b"data"])) for _ in range(3))
     next(first)

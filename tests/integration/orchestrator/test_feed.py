@@ -179,7 +179,7 @@ def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch
 
 def test_signs_of_life_and_room(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.01)
-    setting.feed.most_followers = 1
+    setting.feed.max_followers = 1
 
     async def work() -> None:
         follower = setting.feed.follow(0, READER)
@@ -196,7 +196,7 @@ def test_signs_of_life_and_room(setting: Setting, monkeypatch: pytest.MonkeyPatc
 def test_one_member_follows_a_bounded_number_of_times(
     setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(feed_module.MOST_OF_ONE, "operator", 2)
+    monkeypatch.setitem(feed_module.MAX_OF_ONE, "operator", 2)
     setting.happen(1)
     node, other = "0x" + "11" * 20, "0x" + "22" * 20
 

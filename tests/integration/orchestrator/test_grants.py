@@ -8,8 +8,8 @@ import pytest
 
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import MAX_REPORT_BYTES
-from orchestrator.artifacts.grants import MOST_FILES
-from orchestrator.audit.usage import MOST_CHANGES
+from orchestrator.artifacts.grants import MAX_FILES
+from orchestrator.audit.usage import MAX_CHANGES
 from orchestrator.web.access.principal import GRANT
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
@@ -77,9 +77,9 @@ def test_who_does_not_propose_stores_nothing(rig: Rig) -> None:
 
 def test_new_grants_give_no_more_room_in_a_round(rig: Rig) -> None:
     node = rig.get(ROUND)["proposers"][0]
-    files = [f"file {number}".encode() for number in range(MOST_FILES + 1)]
+    files = [f"file {number}".encode() for number in range(MAX_FILES + 1)]
     first = grant(rig, node)
-    assert [put(rig, grant(rig, node), data).status_code for data in files] == [201] * MOST_FILES + [403]
+    assert [put(rig, grant(rig, node), data).status_code for data in files] == [201] * MAX_FILES + [403]
     assert put(rig, grant(rig, node), files[0]).status_code == 200, "the same file may come again"
     assert get(rig, first, GENESIS).status_code == 401
 
@@ -114,7 +114,7 @@ def test_grants_are_for_drawn_nodes_of_open_rounds(rig: Rig) -> None:
 def test_a_thief_among_its_operators_does_not_keep_a_node_from_storing(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(MOST_CHANGES, "operator", 2)
+    monkeypatch.setitem(MAX_CHANGES, "operator", 2)
     node = rig.get(ROUND)["proposers"][0]
     headers, thief = grant(rig, node), rig.operator(node)
     (number,) = (each["token"] for each in rig.get("/v1/tokens")["items"] if each["name"] == GRANT)

@@ -13,7 +13,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.hardening import weaknesses
 from orchestrator.options import AppOptions
 from orchestrator.settings import Settings, SettingsError
-from orchestrator.web.headers import USUAL_HEADERS
+from orchestrator.web.headers import DEFAULT_HEADERS
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
 WEBHOOK_KEY = "0f1e2d3c4b5a69788796a5b4c3d2e1f00112233445566778899aabbccddeeff0"
@@ -40,7 +40,7 @@ def client_of(rig: Rig, options: AppOptions, like: TestClient | None = None) -> 
 def test_every_answer_carries_the_headers(rig: Rig, path: str) -> None:
     for public_url, is_https in (("http://hub.test", False), ("https://hub.test", True)):
         answer = client_of(rig, AppOptions(public_url)).get(path)
-        for name in USUAL_HEADERS:
+        for name in DEFAULT_HEADERS:
             assert answer.headers[name], name
         policy = answer.headers["content-security-policy"]
         assert "default-src 'none'" in policy

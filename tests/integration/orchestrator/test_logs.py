@@ -52,7 +52,7 @@ class Heard(logging.Handler):
 def test_strangers_cannot_fill_the_log(
     rig: Rig, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(observation, "MOST_STRANGERS_LINES", 3)
+    monkeypatch.setattr(observation, "MAX_STRANGERS_LINES", 3)
     caplog.set_level(logging.INFO, observation.__name__)
     # Other loggers, the test client's among them, have whatever level earlier tests left.
     monkeypatch.setattr(caplog.handler, "filters", [logging.Filter(observation.__name__)])

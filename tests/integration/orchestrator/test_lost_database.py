@@ -24,7 +24,7 @@ from tests.support.postgresql_pool import DatabasePool
 
 pytestmark = pytest.mark.both_databases
 
-MOST_CONNECTIONS = 15
+MAX_CONNECTIONS = 15
 """SQLAlchemy's own, of one process."""
 
 
@@ -112,7 +112,7 @@ def test_who_waits_to_write_takes_no_connection_from_who_reads(
             unit[StreamRepository].append(Announcement("something"), 0)
 
     holder = open_records(database_url)
-    writers = [threading.Thread(target=write) for _ in range(2 * MOST_CONNECTIONS)]
+    writers = [threading.Thread(target=write) for _ in range(2 * MAX_CONNECTIONS)]
     with holder.write() as held:
         assert held[StreamRepository].last_id() == 0
         for writer in writers:
@@ -131,7 +131,7 @@ def test_who_finds_no_connection_is_told_so(
 ) -> None:
     monkeypatch.setattr(records._reading.pool, "_timeout", 0.01)
     with ExitStack() as readers:
-        for _ in range(MOST_CONNECTIONS):
+        for _ in range(MAX_CONNECTIONS):
             readers.enter_context(records.read())[StreamRepository].last_id()
         with pytest.raises(RecordsUnavailable):
             lines(records)

@@ -11,7 +11,7 @@ from contracts.protocol.events import Proposed
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
 from tests.support.databases import Databases
-from tests.support.orchestrator_chain_double import GAS, MOST_IN_A_BATCH
+from tests.support.orchestrator_chain_double import GAS, MAX_IN_A_BATCH
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS
 
@@ -49,10 +49,10 @@ def test_what_waits_together_is_one_transaction_and_settles_apart(rig: Rig) -> N
     rig.chain.mine()
     rig.worker.run_once()
     mined = proposals(rig)
-    assert [each.status for each in mined] == [IntentStatus.MINED] * MOST_IN_A_BATCH
-    assert [each.position for each in mined] == list(range(MOST_IN_A_BATCH))
+    assert [each.status for each in mined] == [IntentStatus.MINED] * MAX_IN_A_BATCH
+    assert [each.position for each in mined] == list(range(MAX_IN_A_BATCH))
     assert len({each.transaction_hash for each in mined}) == 1
-    assert rig.get("/v1/tasks/1/rounds/1")["gas"]["proposal"] == MOST_IN_A_BATCH * GAS
+    assert rig.get("/v1/tasks/1/rounds/1")["gas"]["proposal"] == MAX_IN_A_BATCH * GAS
 
 
 def test_what_does_not_fit_goes_into_the_next_transaction(rig: Rig) -> None:

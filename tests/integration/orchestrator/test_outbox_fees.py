@@ -14,7 +14,7 @@ from tests.support.databases import Databases, open_quick_records
 from tests.support.orchestrator_chain_double import LaneDouble
 from tests.support.outbox_rig import (
     CONFIRMATIONS,
-    MOST_FEE_WEI,
+    MAX_FEE_WEI,
     STUCK_AFTER_S,
     Fuse,
     Killed,
@@ -38,7 +38,7 @@ def get_stuck(setting: Setting, processor: OutboxProcessor) -> Intent:
     processor.run_once()
     (sent,) = setting.intents()
     (transaction,) = setting.transactions(sent)
-    setting.chain.base_fee_wei = 2 * transaction.fees.most_wei
+    setting.chain.base_fee_wei = 2 * transaction.fees.max_wei
     setting.chain.mine()
     setting.clock.unix_s += STUCK_AFTER_S
     return sent
@@ -52,7 +52,7 @@ def test_a_stuck_transaction_is_replaced_at_its_nonce(setting: Setting) -> None:
     first, second = setting.transactions(replaced)
     assert (replaced.status, replaced.nonce) == (IntentStatus.SENT, sent.nonce)
     assert (replaced.transaction_hash, second.nonce) == (second.hash, first.nonce)
-    assert 8 * second.fees.most_wei >= 9 * first.fees.most_wei
+    assert 8 * second.fees.max_wei >= 9 * first.fees.max_wei
     assert 8 * second.fees.tip_wei >= 9 * first.fees.tip_wei
     setting.finish(processor)
     (final,) = setting.intents()
@@ -68,7 +68,7 @@ def test_it_waits_for_the_deadline_and_for_fees_that_grew(setting: Setting) -> N
     assert len(setting.transactions(sent)) == 1, "the deadline has not passed"
     setting.clock.unix_s += 1 + STUCK_AFTER_S
     (transaction,) = setting.transactions(sent)
-    setting.chain.base_fee_wei = transaction.fees.most_wei
+    setting.chain.base_fee_wei = transaction.fees.max_wei
     processor.run_once()
     assert len(setting.transactions(sent)) == 1, "it pays enough, only no block was made"
 
@@ -117,16 +117,16 @@ def test_after_a_reorganisation_either_transaction_settles_the_intent(setting: S
 def test_no_replacement_pays_more_than_the_limit(setting: Setting, caplog: pytest.LogCaptureFixture) -> None:
     processor = setting.processor()
     sent = get_stuck(setting, processor)
-    setting.chain.base_fee_wei = MOST_FEE_WEI + 1
+    setting.chain.base_fee_wei = MAX_FEE_WEI + 1
     for _ in range(5):
         processor.run_once()
         setting.clock.unix_s += STUCK_AFTER_S
     assert len(setting.transactions(sent)) == 1
     assert "waits for its block" in caplog.text
-    setting.chain.base_fee_wei = MOST_FEE_WEI
+    setting.chain.base_fee_wei = MAX_FEE_WEI
     setting.finish(processor)
     (final,) = setting.intents()
-    assert max(each.fees.most_wei for each in setting.transactions(final)) == MOST_FEE_WEI
+    assert max(each.fees.max_wei for each in setting.transactions(final)) == MAX_FEE_WEI
     assert effects(setting, TaskCreated) == 1
 
 
@@ -159,7 +159,7 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
 
 
 @pytest.mark.parametrize(
-    ("paid", "base_fee_wei", "tip_wei", "most_wei", "wanted"),
+    ("paid", "base_fee_wei", "tip_wei", "max_wei", "wanted"),
     [
         (Fees(208, 8), 208, 8, 10_000, None),
         (Fees(208, 8), 209, 8, 10_000, Fees(427, 9)),
@@ -173,6 +173,6 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
     ],
 )
 def test_what_a_replacement_pays(
-    paid: Fees, base_fee_wei: int, tip_wei: int, most_wei: int, wanted: Fees | None
+    paid: Fees, base_fee_wei: int, tip_wei: int, max_wei: int, wanted: Fees | None
 ) -> None:
-    assert replacement_fees(paid, FeeMarket(base_fee_wei, tip_wei), most_wei) == wanted
+    assert replacement_fees(paid, FeeMarket(base_fee_wei, tip_wei), max_wei) == wanted

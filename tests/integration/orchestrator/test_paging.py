@@ -32,7 +32,7 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.web.paging import MOST_ITEMS
+from orchestrator.web.paging import MAX_ITEMS
 from orchestrator.webhooks.tables import Delivery, Subscription
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
@@ -171,7 +171,7 @@ def pages(rig: Rig, path: str, limit: int) -> list[list[Any]]:
 def test_pages_hold_every_item_once_and_in_order(rig: Rig, path: str, limit: int) -> None:
     found = pages(rig, path, limit)
     whole = [item for page in found for item in page]
-    assert whole == rig.get(f"{path}{'&' if '?' in path else '?'}limit={MOST_ITEMS}")["items"]
+    assert whole == rig.get(f"{path}{'&' if '?' in path else '?'}limit={MAX_ITEMS}")["items"]
     assert len(whole) == COUNT + BEFORE.get(path, 0)
     # A page is full unless it is the last, and the last is never empty.
     assert [len(page) for page in found[:-1]] == [limit] * (len(found) - 1)
@@ -181,9 +181,9 @@ def test_pages_hold_every_item_once_and_in_order(rig: Rig, path: str, limit: int
 
 
 def test_a_page_has_few_rounds_whatever_is_asked(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.rounds.routes.MOST_ROUNDS", 3)
+    monkeypatch.setattr("orchestrator.rounds.routes.MAX_ROUNDS", 3)
     # A limit of its own: answers are cached.
-    found = pages(rig, "/v1/tasks/1/rounds", MOST_ITEMS - 1)
+    found = pages(rig, "/v1/tasks/1/rounds", MAX_ITEMS - 1)
     assert [[item["round"] for item in page] for page in found] == [[1, 2, 3], [4, 5, 6], [7]]
 
 
@@ -275,7 +275,7 @@ def test_a_cursor_is_for_its_own_list(rig: Rig) -> None:
         assert (response.status_code, response.json()["code"]) == (422, "invalid_cursor")
 
 
-@pytest.mark.parametrize("limit", ["0", "-1", str(MOST_ITEMS + 1), "1.5", "x", "", "9" * 5_000])
+@pytest.mark.parametrize("limit", ["0", "-1", str(MAX_ITEMS + 1), "1.5", "x", "", "9" * 5_000])
 def test_limits_that_are_none(rig: Rig, limit: str) -> None:
     response = rig.admin.get("/v1/nodes", params={"limit": limit})
     assert (response.status_code, response.json()["code"]) == (422, "invalid_request")

@@ -70,10 +70,10 @@ def test_a_bundle_is_never_in_memory(rig: Rig, monkeypatch: pytest.MonkeyPatch) 
     pieces = rig.app.state.services[EvidenceService].bundle(1)
     tracemalloc.start()
     try:
-        size_bytes, (_, most_bytes) = sum(map(len, pieces)), tracemalloc.get_traced_memory()
+        size_bytes, (_, max_bytes) = sum(map(len, pieces)), tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert most_bytes < 4 << 20 < 32 << 20 < size_bytes
+    assert max_bytes < 4 << 20 < 32 << 20 < size_bytes
 
 
 @pytest.mark.parametrize("media_type", [evidence.MEDIA_TYPE, export.MEDIA_TYPE, "text/plain"])

@@ -60,7 +60,7 @@ def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
 
 
 def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(people, "MOST_PEOPLE", 2)
+    monkeypatch.setattr(people, "MAX_PEOPLE", 2)
     bodies = [("a", "admin", None), ("a", "auditor", None), ("b", "operator", None), ("b", "operator", ONE)]
     bodies += [("b", "conductor", None), ("\u0430", "auditor", None)]
     bodies += [("Jürg D'Aragón", "auditor", None), ("c", "auditor", None)]
@@ -119,7 +119,7 @@ def test_any_order_is_drafted_once(rig: Rig) -> None:
 
 
 def test_the_log_is_read_backwards_in_windows(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit, "MOST_SEARCHED", 3)
+    monkeypatch.setattr(audit, "MAX_SEARCHED", 3)
     for number in range(7):
         rig.post("/v1/people" if number % 3 == 0 else "/v1/tokens", {"name": f"n{number}", "role": "auditor"})
     numbers, cursor = [], ""

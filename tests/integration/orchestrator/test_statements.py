@@ -19,7 +19,7 @@ from tests.support.orchestrator_double_rig import Rig
 from tests.support.postgresql_pool import DatabasePool
 
 ROUNDS = 25
-MOST_STATEMENTS = 30
+MAX_STATEMENTS = 30
 PAGES = (
     "/v1/tasks/1/rounds",
     "/v1/points",
@@ -68,7 +68,7 @@ def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
     rig.start_task(rounds=1)
     silent = rig.round_in("training")["voters"][0]
     of_one = counted(rig, rig.play_round(1, silent)["aggregate_digest"])
-    assert all(0 < count <= MOST_STATEMENTS for count in of_one.values()), of_one
+    assert all(0 < count <= MAX_STATEMENTS for count in of_one.values()), of_one
     model = repeat_first_round(rig)
     assert counted(rig, model) == of_one
     assert len(rig.get(f"/v1/models/{model}")["lineage"]) == ROUNDS + 1

@@ -10,8 +10,8 @@ import pytest
 from collegium.client.api import Client
 from collegium.client.errors import HubUnavailable
 from contracts.api.status import (
-    MOST_SITES,
-    MOST_SUMMARY_TASKS,
+    MAX_SITES,
+    MAX_SUMMARY_TASKS,
     NEWS,
     NEWS_FILE,
     EgressSummary,
@@ -105,13 +105,13 @@ def test_sites_and_summaries_are_bounded(rig: Rig) -> None:
     declare(rig, NODE, a=None)
     operator, (task,) = rig.operator(NODE), summary(1.0)["tasks"]
     for sites in (
-        [{"name": f"s{number}"} for number in range(MOST_SITES + 1)],
+        [{"name": f"s{number}"} for number in range(MAX_SITES + 1)],
         [{"name": "a"}, {"name": "a"}],
         [{"name": "a", "ailment": "<script>"}],
         [{"name": "a", "certificate_ends_unix_s": 1 << 40}],
     ):
         assert operator.put(SITES, json={"sites": sites}).status_code == 422
-    many = [task | {"spec_digest": sha256_digest(bytes(number))} for number in range(MOST_SUMMARY_TASKS + 1)]
+    many = [task | {"spec_digest": sha256_digest(bytes(number))} for number in range(MAX_SUMMARY_TASKS + 1)]
     for tasks in (many, [task, task]):
         assert operator.put(f"{SITES}/a/egress", json={"tasks": tasks, "budget": None}).status_code == 422
     assert operator.put(f"{SITES}/b/egress", json=summary(1.0)).status_code == 404

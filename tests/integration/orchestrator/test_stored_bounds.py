@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from contracts.digests import sha256_digest
-from orchestrator.artifacts.receiving import MOST_PARTS
+from orchestrator.artifacts.receiving import MAX_PARTS
 from orchestrator.audit import usage
-from orchestrator.common.errors import Unacceptable
+from orchestrator.common.errors import UnprocessableError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members import declarations
@@ -58,7 +58,7 @@ def declare(rig: Rig, node: str, number: int) -> Any:
 
 
 def test_a_callers_changes_of_a_day_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(usage, "MOST_CHANGES", {"operator": FEW})
+    monkeypatch.setattr(usage, "MAX_CHANGES", {"operator": FEW})
     answers = [declare(rig, NODE, number) for number in range(FEW + 1)]
     assert [answer.status_code for answer in answers] == [200] * FEW + [429]
     assert answers[-1].json()["code"] == "daily_limit"
@@ -92,15 +92,15 @@ def test_uploads_that_were_begun_are_bounded(rig: Rig) -> None:
         headers = {"Content-Range": "bytes 0-0/2"}
         return int(client.put(f"/v1/artifacts/{digest}", content=b"x", headers=headers).status_code)
 
-    assert {begin(rig.conductor, number) for number in range(MOST_PARTS)} == {202}
-    assert begin(rig.conductor, MOST_PARTS) == 409
-    assert begin(rig.admin, MOST_PARTS) == 202
+    assert {begin(rig.conductor, number) for number in range(MAX_PARTS)} == {202}
+    assert begin(rig.conductor, MAX_PARTS) == 409
+    assert begin(rig.admin, MAX_PARTS) == 202
 
 
 def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tokens, "MOST_TOKENS_OF_A_NODE", FEW)
+    monkeypatch.setattr(tokens, "MAX_TOKENS_OF_A_NODE", FEW)
     operator, body = rig.operator(NODE), {"name": "more", "role": "operator", "node": NODE, "lasts_s": 60}
     answers = [operator.post("/v1/tokens", json=body).status_code for _ in range(FEW)]
     assert answers == [201] * (FEW - 1) + [409], "the first is the operator's own"
@@ -111,7 +111,7 @@ def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
 
 
 def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idempotency, "MOST_KEYS", FEW)
+    monkeypatch.setattr(idempotency, "MAX_KEYS", FEW)
 
     def ask(node: str, key: int) -> int:
         headers = {"Idempotency-Key": str(key)}
@@ -129,7 +129,7 @@ def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyP
 
 
 def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(declarations, "MOST_POLICY_VERSIONS", FEW)
+    monkeypatch.setattr(declarations, "MAX_POLICY_VERSIONS", FEW)
     for number in range(FEW + 2):
         declare(rig, NODE, number)
     kept = rig.get(f"/v1/nodes/{NODE}/policy/versions")["items"]
@@ -137,7 +137,7 @@ def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPa
 
 
 def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(evaluations, "MOST_OF_A_ROUND", FEW)
+    monkeypatch.setattr(evaluations, "MAX_OF_A_ROUND", FEW)
     rig.order_task()
     rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
     body = {"digest": sha256_digest(GENESIS), "records": 10, "correct": 5, "loss_nats": 1.0}
@@ -151,11 +151,11 @@ def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.Monkey
 
 
 def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(webhooks, "MOST_SUBSCRIPTIONS", FEW)
+    monkeypatch.setattr(webhooks, "MAX_SUBSCRIPTIONS", FEW)
     service = webhooks.WebhookService(rig.records, ReceiversDouble(), webhooks.WebhookKey(b"k"), rig.clock)
     for _ in range(FEW):
         service.subscribe(ADMIN, "https://receiver.test", ())
-    with pytest.raises(Unacceptable, match="remove one first"):
+    with pytest.raises(UnprocessableError, match="remove one first"):
         service.subscribe(ADMIN, "https://receiver.test", ())
 
 

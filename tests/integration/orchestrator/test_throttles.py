@@ -26,15 +26,15 @@ from orchestrator.web.access import throttle as throttles
 from orchestrator.web.access.addresses import network_of
 from orchestrator.web.access.concurrency_limiter import (
     LOOKS_AT_ONCE,
-    MOST_OF_ONE,
-    MOST_OF_ONE_STRANGER,
+    MAX_OF_ONE,
+    MAX_OF_ONE_STRANGER,
     Turns,
 )
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.rate_limiter import Pace
 from orchestrator.web.access.throttle import Limits, Throttle
 from orchestrator.web.deadlines import PIECE_BYTES, DeadlineMiddleware
-from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MOST_HEADERS, MOST_PARAMETERS, URL_LIMIT_BYTES
+from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
 from orchestrator.web.limits import BODY_LIMIT_BYTES, STRANGERS_BODY_LIMIT_BYTES
 from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -193,7 +193,7 @@ def test_an_address_of_ipv6_counts_by_its_64_bits(address: str, network: str) ->
 
 def test_the_throttles_memory_is_bounded() -> None:
     now_s = 0.0
-    pace = Pace(1, 60.0, most_keys=100, now_s=lambda: now_s)
+    pace = Pace(1, 60.0, max_keys=100, now_s=lambda: now_s)
     for number in range(1000):
         assert pace.take(f"invented {number}") == 0
     assert len(pace) == 100
@@ -214,9 +214,9 @@ def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest
 
     monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", slow)
     greedy = rig.operator(NETWORKS[0].address)
-    with ThreadPoolExecutor(3 * MOST_OF_ONE["operator"]) as threads:
-        asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MOST_OF_ONE["operator"])]
-        for _ in range(MOST_OF_ONE["operator"]):
+    with ThreadPoolExecutor(3 * MAX_OF_ONE["operator"]) as threads:
+        asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MAX_OF_ONE["operator"])]
+        for _ in range(MAX_OF_ONE["operator"]):
             assert at_work.acquire(timeout=DEADLINE_S)
         assert rig.operator(NETWORKS[1].address).get("/v1/nodes").status_code == 200
         assert not at_work.acquire(blocking=False), "the others wait for their turn"
@@ -237,7 +237,7 @@ def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.
     body = {"node": NETWORKS[0].address}
     with ThreadPoolExecutor(21) as threads:
         asked = [threads.submit(rig.anonymous.post, "/v1/sign-in/challenges", json=body) for _ in range(20)]
-        for _ in range(MOST_OF_ONE_STRANGER["request"]):
+        for _ in range(MAX_OF_ONE_STRANGER["request"]):
             assert at_work.acquire(timeout=DEADLINE_S)
         assert rig.auditor.get("/v1/nodes").status_code == 200
         other = TestClient(rig.app, client=("192.0.2.7", 1))
@@ -298,7 +298,7 @@ def test_a_members_body_has_a_bound(rig: Rig) -> None:
         for _ in range(3):
             yield b" " * (BODY_LIMIT_BYTES // 2)
 
-    many = b"[" + b"0," * limits.MOST_VALUES + b"0]"
+    many = b"[" + b"0," * limits.MAX_VALUES + b"0]"
     for content in (b" " * BODY_LIMIT_BYTES + b"{}", pieces(), many):
         answer = rig.admin.post("/v1/nodes", content=content, headers=JSON)
         assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
@@ -367,7 +367,7 @@ def test_a_member_that_takes_many_artifacts_slowly_has_a_few(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each holds a file and a connection, which behind a proxy is the proxy's."""
-    monkeypatch.setitem(downloads.MOST_OF_ONE, "conductor", 1)
+    monkeypatch.setitem(downloads.MAX_OF_ONE, "conductor", 1)
     path = f"/v1/artifacts/{rig.put(b'an artifact')}"
     authorization = rig.conductor.headers["Authorization"]
 
@@ -441,9 +441,9 @@ def test_a_cookie_of_backslashes_costs_nothing(rig: Rig, monkeypatch: pytest.Mon
     ("path", "headers", "status"),
     [
         ("/v1/tasks?cursor=" + "x" * URL_LIMIT_BYTES, {}, 414),
-        ("/v1/tasks?" + "a&" * MOST_PARAMETERS, {}, 414),
+        ("/v1/tasks?" + "a&" * MAX_PARAMETERS, {}, 414),
         ("/v1/tasks", {"X-Long": "x" * HEADERS_LIMIT_BYTES}, 431),
-        ("/v1/tasks", {f"X-{number}": "" for number in range(MOST_HEADERS)}, 431),
+        ("/v1/tasks", {f"X-{number}": "" for number in range(MAX_HEADERS)}, 431),
     ],
 )
 def test_a_head_has_bounds(rig: Rig, path: str, headers: dict[str, str], status: int) -> None:

@@ -24,7 +24,7 @@ from orchestrator.database.lease.service import LeaseLost
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.webhooks.addresses import Address, is_public
-from orchestrator.webhooks.deliveries import CLAIM_S, MOST_ATTEMPTS, WebhookDeliveries, pause_s
+from orchestrator.webhooks.deliveries import CLAIM_S, MAX_ATTEMPTS, WebhookDeliveries, pause_s
 from orchestrator.webhooks.http import HttpReceivers
 from orchestrator.webhooks.ports import WebhookFailed
 from orchestrator.webhooks.service import WebhookKey, is_kind_pattern
@@ -191,16 +191,16 @@ def _tried(rig: Rig, made: Any, attempts: int) -> bool:
 
 
 def test_what_keeps_failing_dies_and_can_be_replayed(rig: Rig, receiver: Receiver) -> None:
-    receiver.statuses = [503] * MOST_ATTEMPTS
+    receiver.statuses = [503] * MAX_ATTEMPTS
     made = subscribe(rig, receiver.url)
     happen(rig, "round.final")
-    for attempt in range(1, MOST_ATTEMPTS + 1):
+    for attempt in range(1, MAX_ATTEMPTS + 1):
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
         rig.clock.unix_s += pause_s(attempt)
     (delivery,) = log_of(rig, made["id"])
     assert (delivery["status"], delivery["error"]) == ("dead", "the receiver answered with 503")
     deliveries_of(rig).run_once()
-    assert len(receiver.got) == MOST_ATTEMPTS
+    assert len(receiver.got) == MAX_ATTEMPTS
     metrics = rig.auditor.get("/metrics").text
     assert 'collegium_webhook_deliveries{status="dead"} 1.0' in metrics
     rig.post(f"/v1/webhooks/{made['id']}/deliveries/{delivery['id']}/replay", {})

@@ -138,7 +138,7 @@ def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
 
 
 def test_open_withdrawals_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(withdrawals, "MOST_OPEN", 1)
+    monkeypatch.setattr(withdrawals, "MAX_OPEN", 1)
     assert [declare(rig, 1, node).status_code for node in (NODE, NODE, OTHER)] == [201, 409, 201]
     rig.admin.put("/v1/withdrawals/1/remedy", json={"remedy": "kept", "reason": "why not"})
     assert declare(rig, 1).status_code == 201

@@ -23,7 +23,7 @@ from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening, Prop
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import NodeView
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
-from tests.chain.world import Script, World, usual_adapter
+from tests.chain.world import Script, World, default_adapter
 from tests.support.flower_rig import until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
@@ -460,7 +460,7 @@ def test_a_node_hands_in_every_answer_without_the_hub(
             world.close_phase(task)
 
     assert "recorded no answer for phase training" in hand_in()
-    digest = world.store(usual_adapter(node, 1))
+    digest = world.store(default_adapter(node, 1))
     opening = Opening(**header(), adapter_digest=digest, report_digest=digest)
     keep(StoredProposal(opening=opening, report="", seconds={}))
     assert "wei for gas" in hand_in(payer=key_file)

@@ -49,7 +49,7 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
             "purpose": "Sorts.",
             "offer": offer["offer"],
             "steps": 1,
-            "batch_records": 2,
+            "batch_size": 2,
         }
         draft |= {
             "kind": "choices",

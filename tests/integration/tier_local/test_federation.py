@@ -52,7 +52,7 @@ from tier_local.runners.network_status import status_of
 from tier_local.runners.participant import LOG_FILE, AlreadyRunning, running_process, serve
 
 DEADLINE_SECONDS = 300.0
-MOST_SERVER_BYTES = 256 << 20
+MAX_SERVER_BYTES = 256 << 20
 """Of any of its processes; an honest round takes less than half of it."""
 
 
@@ -220,7 +220,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
 
 @pytest.mark.fault
 def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
-    network = federation.network_file("patient.json", least_sites=1, answer_seconds=90)
+    network = federation.network_file("patient.json", min_sites=1, answer_seconds=90)
     process_file = federation.site_file("hospital-2").process_file
     process_file.unlink(missing_ok=True)
     job = start(arguments(federation, tmp_path / "without", "round-3", network))
@@ -245,7 +245,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
 @pytest.mark.fault
 def test_a_site_whose_work_dies_is_left_out_of_the_one_job(federation: Federation, tmp_path: Path) -> None:
     """NVFlare would end the job, which the other site can do alone."""
-    network = federation.network_file("patient.json", least_sites=1, answer_seconds=90)
+    network = federation.network_file("patient.json", min_sites=1, answer_seconds=90)
     with federation.session() as session:
         jobs_before = len(session.list_jobs())
     process_file = federation.site_file("hospital-2").process_file
@@ -276,12 +276,12 @@ def test_a_finished_job_whose_files_are_lost_is_run_again(federation: Federation
 
 def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: Path) -> None:
     """Refused by a rule, refused without a policy, and permitted again under what the network approved."""
-    federation.change_policy("hospital-2", least_records=25)
+    federation.change_policy("hospital-2", min_records=25)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
-    said = "site hospital-2: policy rule least_records: there are fewer records than the policy demands"
+    said = "site hospital-2: policy rule min_records: there are fewer records than the policy demands"
     assert (refused.returncode, refused.stderr) == (3, f"tier_local: {said}\n")
     failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
-    assert failure == {"message": said, "rule": "least_records", "site": "hospital-2"}
+    assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
     assert _last_departure(federation, "hospital-2").parts[0].what == "refusal"
 
     site, folder = federation.site_file("hospital-2"), federation.kits["hospital-2"].site_files_folder
@@ -306,7 +306,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     assert (departure.recipient, departure.parts[0].what) == ("the server of aurora", "adapter")
     assert departure.policy_digest == digests["hospital-2"]
 
-    federation.change_policy("hospital-2", least_records=2)
+    federation.change_policy("hospital-2", min_records=2)
     try:
         changed = run(*arguments(federation, tmp_path / "changed", "round-6", network), *approved)
     finally:
@@ -413,7 +413,7 @@ def test_a_hostile_hospital_is_refused_and_ends_no_round(
     """It is to take part in a round; one of the others is held up until it has tried everything."""
     kit = another_kit(federation.world.folder / "federation", "aurora", "hospital-3")
     sites = [{"name": site} for site in (*SITES, kit.name)]
-    network = federation.network_file("hostile.json", sites=sites, least_sites=2, answer_seconds=200)
+    network = federation.network_file("hostile.json", sites=sites, min_sites=2, answer_seconds=200)
     port = own_listener(federation.kits["hospital-2"])
     hostile = subprocess.Popen(
         [sys.executable, "-m", "tests.support.hostile_hospital", kit.folder, "hospital-2", str(port)],
@@ -464,7 +464,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
     federation: Federation, willing: Kit, simulated: Path, tmp_path: Path, attack: str
 ) -> None:
     sites = [{"name": site} for site in (*SITES, willing.name)]
-    network = federation.network_file("willing.json", sites=sites, least_sites=1, answer_seconds=100)
+    network = federation.network_file("willing.json", sites=sites, min_sites=1, answer_seconds=100)
     times_let_in = federation.times_let_in(willing.name)
     hostile = subprocess.Popen(
         [sys.executable, "-m", "tests.support.willing_hospital", willing.folder, attack],
@@ -479,7 +479,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
         memory_bytes = [0]
 
         def is_over() -> bool:
-            memory_bytes.append(federation.most_memory_bytes("server"))
+            memory_bytes.append(federation.max_memory_bytes("server"))
             return job.poll() is not None
 
         wait_until(is_over, "the round ends")
@@ -491,7 +491,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
     assert told != [], "it did not attack"
     assert report_in(tmp_path)["sites_left_out"].keys() == {willing.name}
     assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
-    assert max(memory_bytes) < MOST_SERVER_BYTES
+    assert max(memory_bytes) < MAX_SERVER_BYTES
     ended = (FORGED, "Exception in thread")
     assert [line for line in federation.logged_lines("server") if line.startswith(ended)] == []
 
@@ -519,7 +519,7 @@ def _job(federation: Federation, folder: Path) -> Path:
         parent_digest=federation.world.spec.genesis_digest,
         round_number=1,
         sites=("hospital-1", "hospital-2"),
-        least_sites=2,
+        min_sites=2,
         answer_by_unix_s=None,
         adapters={},
     )

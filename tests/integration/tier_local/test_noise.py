@@ -55,7 +55,7 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
         spec,
         adapter={"method": "lora", "rank": 2, "alpha": 1e-30, "modules": ["q_proj"], "blocks": [0]},
         manifest={"tensors": tensors},
-        training={"steps": 1, "batch_records": 8, "learning_rate": 0.01, "seed": 1}
+        training={"steps": 1, "batch_size": 8, "learning_rate": 0.01, "seed": 1}
         | {"schedule": {"warmup_steps": 10}},
     )
     (tmp_path / "policy.json").write_text(

@@ -52,14 +52,14 @@ def approved_digest(folders: list[Path]) -> str:
 
 
 def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_path: Path) -> None:
-    folders = [give_policy(world, 1), give_policy(world, 2, least_records=25, summary_may_leave=True)]
+    folders = [give_policy(world, 1), give_policy(world, 2, min_records=25, summary_may_leave=True)]
     out = tmp_path / "out"
     done = run(*world.job("train", out, "--policy-digest", approved_digest(folders)))
     assert done.returncode == 3, done.stderr
-    said = "site hospital-2: policy rule least_records: there are fewer records than the policy demands"
+    said = "site hospital-2: policy rule min_records: there are fewer records than the policy demands"
     assert done.stderr == f"tier_local: {said}\n"
     failure = json.loads((out / "failure.json").read_bytes())
-    assert failure == {"message": said, "rule": "least_records", "site": "hospital-2"}
+    assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
     assert not (out / "adapter.safetensors").exists()
     assert "24 records" in (folders[1] / "state" / "site.log").read_text()
     entries = [row.entry for row in read_rows(folders[1] / "state")]
@@ -73,7 +73,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
 def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(
     world: LocalWorld, tmp_path: Path
 ) -> None:
-    memory = {"most_memory_bytes": 6 << 30, "gpu_memory_share": None}
+    memory = {"max_memory_bytes": 6 << 30, "gpu_memory_share": None}
     for number in (1, 2):
         give_policy(world, number, privacy=FLOOR, resources=memory)
     folders = [world.folder / "sites" / f"hospital-{number}" for number in (1, 2)]

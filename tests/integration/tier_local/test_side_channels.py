@@ -139,7 +139,7 @@ def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task:
 
 
 def test_a_record_that_overflows_adds_nothing_to_a_training_that_goes_on(task: Task) -> None:
-    training = {"steps": 1, "batch_records": 8, "learning_rate": 0.01, "seed": 1}
+    training = {"steps": 1, "batch_size": 8, "learning_rate": 0.01, "seed": 1}
     # So small a scale keeps the other records' gradients finite.
     adapter = task.spec.adapter.model_dump(mode="json") | {"alpha": 1e-30}
     spec, trap = changed(task.spec, training=training, adapter=adapter), task.build_trap()
@@ -172,7 +172,7 @@ def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_pa
 def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["c", "d"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
-    for kind, rule in (("train", Rule.LEAST_RECORDS), ("evaluate", None)):
+    for kind, rule in (("train", Rule.MIN_RECORDS), ("evaluate", None)):
         one, other = (ask(site, spec, task.genesis, kind) for site in sites)
         assert one == other
         assert refused_rule_in(one) is rule
@@ -197,13 +197,13 @@ def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path)
 
 
 def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:
-    spec = changed(task.spec, training={"steps": 1, "batch_records": 4, "learning_rate": 0.01, "seed": 1})
+    spec = changed(task.spec, training={"steps": 1, "batch_size": 4, "learning_rate": 0.01, "seed": 1})
     reply = reply_in(ask(make_site(tmp_path, task, line("mnopx")), spec, task.genesis, "train"))
     assert (reply.records, reply.learnt_tokens, reply.first_loss_nats) == (20, 0, None)
 
 
 def test_the_tokens_learnt_do_not_give_the_exact_number_of_records(task: Task, tmp_path: Path) -> None:
-    spec = changed(task.spec, training={"steps": 1, "batch_records": 64, "learning_rate": 0.01, "seed": 1})
+    spec = changed(task.spec, training={"steps": 1, "batch_size": 64, "learning_rate": 0.01, "seed": 1})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
     assert [reply_in(ask(site, spec, task.genesis, "train")).learnt_tokens for site in sites] == [20, 20]
 
@@ -232,7 +232,7 @@ def assert_indistinguishable(sites: Sequence[SiteFile], spec: TaskSpec, parent: 
 
 def test_under_noise_no_threshold_tells_whether_a_record_fits_the_task(task: Task, tmp_path: Path) -> None:
     sites = [
-        make_site(tmp_path / label, task, line("mnopx", label), least_records=21, privacy=FLOOR)
+        make_site(tmp_path / label, task, line("mnopx", label), min_records=21, privacy=FLOOR)
         for label in ("a", "rare")
     ]
     assert_indistinguishable(sites, task.spec, task.genesis)

@@ -288,4 +288,4 @@ def test_parameters_that_no_round_can_meet_are_refused(rule: Any, words: str) ->
     ],
 )
 def test_a_rule_says_how_many_it_needs(rule: dict[str, Any], least: int) -> None:
-    assert RULES.validate_python(rule).least_contributions == least
+    assert RULES.validate_python(rule).min_contributions == least

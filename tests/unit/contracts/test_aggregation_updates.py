@@ -44,7 +44,7 @@ def mean_update(adapters: list[dict[str, FloatArray]]) -> NDArray[np.float64]:
     return np.mean([flat(each) for each in adapters], axis=0)
 
 
-def least_distance(target: NDArray[np.float64]) -> float:
+def min_distance(target: NDArray[np.float64]) -> float:
     """How near any adapter of the rank can come to these updates (Eckart and Young 1936)."""
     squares, start = 0.0, 0
     for outputs, inputs in MODULES.values():
@@ -61,7 +61,7 @@ def test_the_fold_is_nearly_as_near_to_the_mean_update_as_any_can_be(drift: floa
     target = mean_update(adapters)
     contributions = [Contribution(f"0x{n + 1:x}", f"digest {n}", each) for n, each in enumerate(adapters)]
     of_factors = aggregate(READER.validate_python({"rule": "mean"}), contributions, parent=PARENT)
-    least = least_distance(target)
+    least = min_distance(target)
     lost = np.linalg.norm(flat(folded(adapters)) - target) - least
     assert lost <= 0.02 * least
     assert lost <= 0.2 * (np.linalg.norm(flat(of_factors) - target) - least)
@@ -114,7 +114,7 @@ def test_float16_is_folded_as_exactly_as_it_can_be_kept() -> None:
     result = folded(adapters, {name: tensor.astype(np.float16) for name, tensor in PARENT.items()})
     assert {tensor.dtype for tensor in result.values()} == {np.dtype(np.float16)}
     target = mean_update(adapters)
-    assert np.linalg.norm(flat(result) - target) <= 1.02 * least_distance(target)
+    assert np.linalg.norm(flat(result) - target) <= 1.02 * min_distance(target)
 
 
 @pytest.mark.parametrize("rule", ["mean", "norm_clipped_mean", "krum", "geometric_median"])
@@ -167,7 +167,7 @@ def test_clipped_updates_are_no_longer_than_the_bound() -> None:
     result = folded(adapters, rule="norm_clipped_mean", max_norm_millionths=int(bound * 1e6))
     clipped = [change * bound / np.linalg.norm(change) for change in changes]
     target = flat(PARENT) + np.mean(clipped, axis=0)
-    assert np.linalg.norm(flat(result) - target) <= 1.05 * least_distance(target)
+    assert np.linalg.norm(flat(result) - target) <= 1.05 * min_distance(target)
 
 
 def test_products_are_exact_at_the_limit() -> None:

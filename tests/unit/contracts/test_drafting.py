@@ -27,7 +27,7 @@ TEMPLATE = task_spec(
     example={"text": "x", "answer": "a"},
     training={
         "steps": 3,
-        "batch_records": 2,
+        "batch_size": 2,
         "learning_rate": 0.1,
         "seed": 1,
         "schedule": {"shape": "cosine", "rounds": 20},
@@ -36,7 +36,7 @@ TEMPLATE = task_spec(
 CHOICES: dict[str, Any] = {"kind": "choices", "labels": ["yes", "no"]}
 NODES = ["0x" + digits * 20 for digits in ("Aa", "bB", "cc", "dd")]
 GROUPS = dict(zip(NODES, (1, 2, 3, 3), strict=True))
-NO_MONEY = DEPLOYMENT.model_copy(update={"treasury": None, "least_phase_s": 60})
+NO_MONEY = DEPLOYMENT.model_copy(update={"treasury": None, "min_phase_s": 60})
 
 
 def made(draft: TaskDraft, template: TaskSpec = TEMPLATE) -> tuple[TaskSpec, Terms]:

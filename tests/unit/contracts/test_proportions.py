@@ -2,8 +2,8 @@
 
 import pytest
 
-from contracts.api.comparison import ComparisonAnswer
-from contracts.api.models import ResultsAnswer
+from contracts.api.comparison import ComparisonResponse
+from contracts.api.models import ResultsResponse
 from contracts.api.proportions import newcombe, wilson
 
 
@@ -28,14 +28,14 @@ def test_an_interval_holds_its_share_at_the_ends() -> None:
     assert {(wilson(0, records)[0], wilson(records, records)[1]) for records in range(1, 200)} == {(0.0, 1.0)}
 
 
-def results(*correct: int, **changes: object) -> ResultsAnswer:
+def results(*correct: int, **changes: object) -> ResultsResponse:
     strata = [{"name": str(place), "records": 20, "correct": each} for place, each in enumerate(correct)]
     fields = {"task": 1, "round": 1, "name": "test", "digest": "0x", "loss_nats": 2.0, "strata": strata}
-    return ResultsAnswer.model_validate(fields | {"records": 60, "correct": sum(correct)} | changes)
+    return ResultsResponse.model_validate(fields | {"records": 60, "correct": sum(correct)} | changes)
 
 
 def test_what_is_more_than_chance() -> None:
-    found = ComparisonAnswer.between([results(2, 7, 10)], [results(name="other"), results(18, 14, 8)])
+    found = ComparisonResponse.between([results(2, 7, 10)], [results(name="other"), results(18, 14, 8)])
     assert found.overall is not None
     assert (found.overall.difference, found.overall.is_beyond_chance) == (pytest.approx(0.35), True)
     assert [(e.difference, e.is_beyond_chance, e.is_beyond_chance_among_strata) for e in found.strata] == [
@@ -49,12 +49,12 @@ def test_what_is_more_than_chance() -> None:
     "other",
     [results(1, 1, 1, name="other"), results(records=61), results(1, 1), results(test_set_digest="0x1")],
 )
-def test_other_test_sets_give_no_difference(other: ResultsAnswer) -> None:
-    found = ComparisonAnswer.between([results(1, 1, 1)], [other])
+def test_other_test_sets_give_no_difference(other: ResultsResponse) -> None:
+    found = ComparisonResponse.between([results(1, 1, 1)], [other])
     assert (found.basis, found.b, found.overall, found.strata) == ("different_test_sets", other, None, ())
 
 
 def test_without_an_accuracy_or_an_evaluation() -> None:
-    found = ComparisonAnswer.between([results(1, 1, 1)], [results(correct=None, loss_nats=1.5)])
+    found = ComparisonResponse.between([results(1, 1, 1)], [results(correct=None, loss_nats=1.5)])
     assert (found.basis, found.overall, found.loss_difference_nats) == ("same_test_set", None, -0.5)
-    assert ComparisonAnswer.between([results()], []).basis == "not_evaluated"
+    assert ComparisonResponse.between([results()], []).basis == "not_evaluated"

@@ -90,12 +90,12 @@ def test_no_default_changes() -> None:
     spaces = {f"{rule.__name__}.space": "factors" for rule in RULES}
     assert defaults == spaces | {
         "BaseModelSpec.precision": "float32",
-        "ChatData.least_stratum_records": 1,
+        "ChatData.min_stratum_records": 1,
         "ChatData.strata": None,
         "ChatData.system": None,
         "ChatData.template": "model",
         "ChatData.too_long": "skip",
-        "ChoicesData.least_stratum_records": 1,
+        "ChoicesData.min_stratum_records": 1,
         "ChoicesData.prompt": "{text}",
         "ChoicesData.shown": None,
         "ChoicesData.system": None,
@@ -115,7 +115,7 @@ def test_no_default_changes() -> None:
         "TaskSpec.purpose": None,
         "Training.checkpointing": False,
         "Training.gradient_clip_norm": 1.0,
-        "Training.micro_batch_records": None,
+        "Training.micro_batch_size": None,
         "Training.schedule": Schedule(),
         "Training.trainer": "builtin",
         "Training.weight_decay": 0.0,

@@ -69,7 +69,7 @@ def test_only_with_money_the_notice_must_cover_the_appeal() -> None:
 @pytest.mark.parametrize("name", DURATIONS)
 def test_a_phase_is_no_shorter_than_the_deployment_allows(name: str) -> None:
     with pytest.raises(InvalidTerms, match=f"{name}: .* at least 600 seconds"):
-        terms_with(**{name: 599}).require_creatable(least_phase_s=600, now_unix_s=TERMS.not_before_unix_s)
+        terms_with(**{name: 599}).require_creatable(min_phase_s=600, now_unix_s=TERMS.not_before_unix_s)
 
 
 def test_terms_come_back_from_json() -> None:

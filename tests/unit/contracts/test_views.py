@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.protocol.codec import encoded
-from contracts.protocol.views import MOST_ANSWER_BYTES, InvalidView, NodeView, Views
+from contracts.protocol.views import MAX_ANSWER_BYTES, InvalidView, NodeView, Views
 from tests.support.protocol_examples import DEPLOYMENT, address
 
 NODE = "0x5FC8d32690cc91D4c39d9d3abcBD16989F875707"
@@ -16,7 +16,7 @@ def test_an_answer_comes_from_the_right_contract_with_checksummed_addresses() ->
 
 
 @pytest.mark.parametrize(
-    "answer", [b"", ANSWER[:-1], b"\xff" * 4096, ANSWER + bytes(MOST_ANSWER_BYTES)], ids=len
+    "answer", [b"", ANSWER[:-1], b"\xff" * 4096, ANSWER + bytes(MAX_ANSWER_BYTES)], ids=len
 )
 def test_what_is_no_answer_is_refused(answer: bytes) -> None:
     views = Views(DEPLOYMENT, lambda *_: answer)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from orchestrator.settings import SettingsError, load_settings
 
 
@@ -56,5 +56,5 @@ def test_deployment_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Non
     with pytest.raises(SettingsError, match="hub init"):
         load_settings().deployment()
     file.write_text("{}")
-    with pytest.raises(ContractViolation):
+    with pytest.raises(ProtocolError):
         load_settings().deployment()

@@ -87,10 +87,10 @@ def test_the_event_is_asked_for_by_its_topics() -> None:
     ]
 
 
-@pytest.mark.parametrize("most_blocks", [500, 2_000, 10_000])
+@pytest.mark.parametrize("max_blocks", [500, 2_000, 10_000])
 @pytest.mark.parametrize("approved_in", [7, 61_000, 100_000, None])
 def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
-    most_blocks: int, approved_in: int | None
+    max_blocks: int, approved_in: int | None
 ) -> None:
     """As providers do: a chain that grows would keep all nodes out otherwise."""
     head = 100_000
@@ -101,8 +101,8 @@ def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
         (wanted,) = asked["params"]
         last = int(wanted["toBlock"], 16)
         blocks = range(int(wanted["fromBlock"], 16), last + 1)
-        if len(blocks) > most_blocks:
-            return rpc(error={"code": -32602, "message": f"more than {most_blocks} blocks"})
+        if len(blocks) > max_blocks:
+            return rpc(error={"code": -32602, "message": f"more than {max_blocks} blocks"})
         return rpc(result=[log(approved_in, 0, NEW)] if approved_in in blocks else [])
 
     view = view_of(answer)

@@ -11,7 +11,7 @@ from pydantic import TypeAdapter, ValidationError
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import Opening
 from contracts.protocol.phase import Phase
-from contracts.sanitize import MOST_LOGGED_CHARACTERS, first_fault
+from contracts.sanitize import MAX_LOGGED_CHARACTERS, first_fault
 from tests.support.global_sim import Sim, SimMailbox
 from tier_global.coordinator.mailbox import Arrival
 from tier_global.logs import BoundedFormatter
@@ -92,6 +92,6 @@ def test_an_entry_is_bounded_and_its_traceback_begins_no_line(log: io.StringIO) 
     except ValueError:
         logger.exception("it failed: %s", "\nforged" * MEGABYTE)
     first, *traceback = log.getvalue().splitlines()
-    assert len(log.getvalue()) < 4 * MOST_LOGGED_CHARACTERS
+    assert len(log.getvalue()) < 4 * MAX_LOGGED_CHARACTERS
     assert "more characters" in first
     assert all(line.startswith("  ") for line in traceback)

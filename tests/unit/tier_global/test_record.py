@@ -8,9 +8,9 @@ import pytest
 from contracts.protocol.messages import Reveal
 from tests.support.global_sim import SimClock, SimNode
 from tier_global.node.record import (
-    MOST_FAILURES,
-    MOST_REASON_CHARACTERS,
-    MOST_REFUSED_BUNDLES,
+    MAX_FAILURES,
+    MAX_REASON_CHARACTERS,
+    MAX_REFUSED_BUNDLES,
     NodeRecord,
     StoredVote,
 )
@@ -82,17 +82,17 @@ def test_others_cannot_read_the_salts(tmp_path: Path) -> None:
 
 def test_only_the_newest_failures_are_kept(tmp_path: Path) -> None:
     with NodeRecord(tmp_path / "record.sqlite") as record:
-        for round_number in range(1, MOST_FAILURES + 3):
+        for round_number in range(1, MAX_FAILURES + 3):
             record.note_failure(1, round_number, Stage.TRAIN, "inner_failed", "x" * 10_000)
-        record.note_failure(1, MOST_FAILURES + 2, Stage.TRAIN, "too_late", "the time was up")
+        record.note_failure(1, MAX_FAILURES + 2, Stage.TRAIN, "too_late", "the time was up")
         failures = record.failures()
-    assert len(failures) == MOST_FAILURES
-    assert (failures[0].round, len(failures[0].reason)) == (3, MOST_REASON_CHARACTERS)
+    assert len(failures) == MAX_FAILURES
+    assert (failures[0].round, len(failures[0].reason)) == (3, MAX_REASON_CHARACTERS)
     assert failures[-1].code == "too_late"
 
 
 def test_refused_bundles_are_counted_and_only_the_newest_are_kept(tmp_path: Path) -> None:
-    digests = [f"0x{number:064x}" for number in range(MOST_REFUSED_BUNDLES + 5)]
+    digests = [f"0x{number:064x}" for number in range(MAX_REFUSED_BUNDLES + 5)]
     with NodeRecord(tmp_path / "record.sqlite") as record:
         for digest in digests:
             record.note_refused_bundle(digest)
@@ -100,5 +100,5 @@ def test_refused_bundles_are_counted_and_only_the_newest_are_kept(tmp_path: Path
 
     with NodeRecord(tmp_path / "record.sqlite") as record:
         refused = {digest: messages for digest, messages, _ in record.refused_bundles()}
-    assert len(refused) == MOST_REFUSED_BUNDLES
+    assert len(refused) == MAX_REFUSED_BUNDLES
     assert refused[digests[-1]] == 2

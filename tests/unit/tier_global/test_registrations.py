@@ -47,7 +47,7 @@ def test_a_node_that_cannot_be_written_down_is_not_registered(
 ) -> None:
     state = started()
     with monkeypatch.context() as full:
-        full.setattr("tier_global.superlink.registrations.write_whole", _no_space)
+        full.setattr("tier_global.superlink.registrations.atomic_write", _no_space)
         with pytest.raises(OSError, match="full"):
             state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     assert state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.adapter.manifest import adapter_digest
-from contracts.api.rounds import RoundAnswer
+from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidMessage, WrongParent
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
@@ -89,7 +89,7 @@ def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
             return AttestReply(task=1, round=2, attestation=message, signature=signature, seconds={})
 
 
-def check(answer: Reply, view: RoundAnswer = VIEW) -> tuple[bytes, str] | None:
+def check(answer: Reply, view: RoundResponse = VIEW) -> tuple[bytes, str] | None:
     return check_reply(answer, NODE, view, DOMAIN)
 
 

@@ -21,7 +21,7 @@ from flwr.superlink import extensions
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
 from tier_global.superlink import daemon as superlink_daemon
 from tier_global.superlink.chunks import Pieces
-from tier_global.superlink.daemon import MOST_LOGGED_ALIKE, FewWords, fault_of, main
+from tier_global.superlink.daemon import MAX_LOGGED_ALIKE, LogRateLimitFilter, fault_of, main
 
 NODE, RUN = 5, 7
 ROOT, LEFT, RIGHT, LEAF = (digit * 64 for digit in "abcd")
@@ -162,7 +162,7 @@ def test_only_a_whole_letter_of_the_hub_can_be_received(store: Pieces) -> None:
 
 
 def test_the_log_repeats_little_of_what_others_send() -> None:
-    words, line = FewWords(), "[Fleet.GetRun] Requesting `Run`"
+    words, line = LogRateLimitFilter(), "[Fleet.GetRun] Requesting `Run`"
 
     def entry(message: str, place: int = 1) -> logging.LogRecord:
         made = logging.LogRecord("flwr", logging.ERROR, __file__, place, message, (), None)
@@ -173,8 +173,8 @@ def test_the_log_repeats_little_of_what_others_send() -> None:
     assert words.filter(long)
     assert len(long.getMessage()) < 1_100
     assert long.getMessage().isprintable()
-    written = [words.filter(entry(line)) for _ in range(MOST_LOGGED_ALIKE + 9)]
-    assert sum(written) == MOST_LOGGED_ALIKE
+    written = [words.filter(entry(line)) for _ in range(MAX_LOGGED_ALIKE + 9)]
+    assert sum(written) == MAX_LOGGED_ALIKE
     assert words.filter(entry("a run began", place=2))
 
 

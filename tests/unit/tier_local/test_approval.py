@@ -24,7 +24,7 @@ from tier_local.provisioning.hospital import Hospital, first_policy, settings_te
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 
-TRAINING = {"steps": 10, "batch_records": 16, "learning_rate": 0.002, "seed": 1}
+TRAINING = {"steps": 10, "batch_size": 16, "learning_rate": 0.002, "seed": 1}
 ADAPTER = {"method": "lora", "rank": 16, "alpha": 32}
 DATA = {"kind": "choices", "labels": ["a", "b"], "max_tokens": 96}
 
@@ -137,7 +137,7 @@ def test_the_server_cannot_choose_what_a_script_approves(hospital: Hospital, tmp
 
 
 def test_approving_changes_nothing_else_of_the_policy(hospital: Hospital, tmp_path: Path) -> None:
-    set_policy(hospital, tasks=[OTHER.digest], least_records=7)
+    set_policy(hospital, tasks=[OTHER.digest], min_records=7)
     hospital.policy_file.chmod(0o640)
     before = read_policy(hospital.policy_file)
     (file := tmp_path / "task.json").write_text(json.dumps(json.loads(SPEC.canonical_bytes()), indent=2))
@@ -147,7 +147,7 @@ def test_approving_changes_nothing_else_of_the_policy(hospital: Hospital, tmp_pa
     assert after == before.model_copy(update={"tasks": (OTHER.digest, SPEC.digest)})
     assert hospital.policy_file.stat().st_mode & 0o777 == 0o640
     assert after.digest == before.digest, "the network's approval of the first task still holds"
-    set_policy(hospital, tasks="any", least_records=7)
+    set_policy(hospital, tasks="any", min_records=7)
     assert read_policy(hospital.policy_file).digest != before.digest
 
 
@@ -165,7 +165,7 @@ def test_any_task_is_an_opt_in_that_the_doctor_points_out(hospital: Hospital, tm
 
 
 def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: Hospital) -> None:
-    set_policy(hospital, tasks=[SPEC.digest], summary_may_leave=True, least_records=1000)
+    set_policy(hospital, tasks=[SPEC.digest], summary_may_leave=True, min_records=1000)
     assert news_in(hospital.name, send(hospital, SPEC)).summary is not None
     assert news_in(hospital.name, send(hospital, OTHER)).summary is None
     assert run("fetch-model").exit_code == ExitCode.REFUSED
@@ -193,8 +193,8 @@ def test_a_round_number_that_no_task_has_is_refused(hospital: Hospital) -> None:
     ("parts", "codes"),
     [
         ({}, []),
-        ({"training": TRAINING | {"steps": 1, "batch_records": 4096}}, ["few_steps"]),
-        ({"training": TRAINING | {"steps": 1000, "batch_records": 1}}, ["few_examples"]),
+        ({"training": TRAINING | {"steps": 1, "batch_size": 4096}}, ["few_steps"]),
+        ({"training": TRAINING | {"steps": 1000, "batch_size": 1}}, ["few_examples"]),
         ({"training": TRAINING | {"gradient_clip_norm": 1e-9}}, ["extreme_clipping"]),
         ({"training": TRAINING | {"gradient_clip_norm": 1000}}, ["extreme_clipping"]),
         ({"training": TRAINING | {"learning_rate": 1}}, ["extreme_learning_rate"]),

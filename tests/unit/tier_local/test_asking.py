@@ -76,7 +76,7 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
     [
         {},
         {
-            "micro_batch_records": 2,
+            "micro_batch_size": 2,
             "checkpointing": True,
             "schedule": {"warmup_steps": 3, "shape": "cosine", "rounds": 5},
         },
@@ -84,13 +84,13 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
 )
 def test_the_report_says_how_it_was_trained(options: commands.JobOptions, said: dict[str, object]) -> None:
     task = json.loads(options.spec_file.read_bytes())
-    task["training"] |= {"batch_records": 8} | said
+    task["training"] |= {"batch_size": 8} | said
     options.spec_file.write_text(json.dumps(task))
     commands.train(options)
     report = json.loads((options.out_folder / REPORT_FILE).read_bytes())
     wanted = {
-        "batch_records": 8,
-        "micro_batch_records": 8,
+        "batch_size": 8,
+        "micro_batch_size": 8,
         "checkpointing": False,
         "learning_rate": 0.1,
         "schedule": {"warmup_steps": 0, "shape": "constant", "rounds": None},

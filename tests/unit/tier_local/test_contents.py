@@ -31,8 +31,8 @@ from tests.support.hostile_hospital import echoed_file, repeated_cookie, written
 from tests.support.local_gate import restore_nvflare
 from tier_local.nvflare_patches.filtered_cell import _describe_by_name
 from tier_local.nvflare_patches.inbound_limiter import (
-    MOST_GREETING_BYTES,
-    MOST_NAME_CHARACTERS,
+    MAX_GREETING_BYTES,
+    MAX_NAME_CHARACTERS,
     keep_no_figures,
     keep_one_name,
 )
@@ -130,7 +130,7 @@ def test_of_a_connection_the_server_keeps_one_name_until_it_ends(manager: ConnMa
     first = connection(manager, 1)
     manager.update_endpoint(first, {"endpoint_name": "one", "more": bytes(1000)})
     assert manager.find_endpoint("one").properties == {}
-    for name in ("one.J", "one", "x" * (MOST_NAME_CHARACTERS + 1), None):
+    for name in ("one.J", "one", "x" * (MAX_NAME_CHARACTERS + 1), None):
         with pytest.raises(CommError):
             manager.update_endpoint(first, {"endpoint_name": name})
     second = connection(manager, 2)
@@ -143,7 +143,7 @@ def test_of_a_connection_the_server_keeps_one_name_until_it_ends(manager: ConnMa
 
 def test_a_connection_greets_shortly(manager: ConnManager) -> None:
     """What it says is read before it is judged, and can become seventy times as large."""
-    for size_bytes, is_read in ((100, True), (MOST_GREETING_BYTES, False)):
+    for size_bytes, is_read in ((100, True), (MAX_GREETING_BYTES, False)):
         greeting = msgpack.packb({"endpoint_name": "one", "more": bytes(size_bytes)})
         prefix = Prefix(length=PREFIX_LEN + len(greeting))
         with nullcontext() if is_read else pytest.raises(CommError):

@@ -14,21 +14,21 @@ from tests.support.global_sim import SPEC
 from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused, RefusedBySite
 from tier_local.job.controller import InnerRoundController, _usable
 from tier_local.job.exchange import OUTCOME_FILE, JobFile, Meta, Outcome, Reply, failure_meta, reply_meta
-from tier_local.job.site_replies import SiteAnswer
+from tier_local.job.site_replies import SiteResponse
 from tier_local.rules import Rule
 
-ANSWER = SiteAnswer(meta={})
-REFUSAL = SiteAnswer(failure_meta(Refused(Rule.HOURS, "it is 17:03")))
+ANSWER = SiteResponse(meta={})
+REFUSAL = SiteResponse(failure_meta(Refused(Rule.HOURS, "it is 17:03")))
 
 
-def make_job(least_sites: int) -> JobFile:
+def make_job(min_sites: int) -> JobFile:
     return JobFile(
         kind="train",
         spec_file="spec.json",
         parent_digest=ZERO_DIGEST,
         round_number=1,
         sites=("one", "two", "three"),
-        least_sites=least_sites,
+        min_sites=min_sites,
         answer_by_unix_s=None,
         adapters={},
     )
@@ -50,7 +50,7 @@ def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
 @pytest.mark.parametrize("error", [BadInput("line 3"), JobFailed("no memory")])
 def test_the_first_site_by_name_says_why(error: InnerRoundError) -> None:
     with pytest.raises(type(error), match=f"site one: {error}"):
-        _usable(make_job(3), {"one": SiteAnswer(failure_meta(error)), "two": REFUSAL, "three": ANSWER})
+        _usable(make_job(3), {"one": SiteResponse(failure_meta(error)), "two": REFUSAL, "three": ANSWER})
 
 
 @pytest.mark.parametrize(("answer_by_unix_s", "is_said"), [(None, True), (1e11, True), (1.0, False)])

@@ -145,9 +145,9 @@ def work_limits(**limits: Any) -> dict[str, Any]:
         ({"tasks": ["0x" + "ee" * 32]}, Rule.TASKS),
         ({"base_models": ["0x" + "ee" * 32]}, Rule.BASE_MODELS),
         ({"data_sets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATA_SETS),
-        (work_limits(most_steps_per_round=9), Rule.STEPS_PER_ROUND),
-        (work_limits(most_steps_per_day=9), Rule.STEPS_PER_DAY),
-        (work_limits(most_steps_per_task=9), Rule.STEPS_PER_TASK),
+        (work_limits(max_steps_per_round=9), Rule.STEPS_PER_ROUND),
+        (work_limits(max_steps_per_day=9), Rule.STEPS_PER_DAY),
+        (work_limits(max_steps_per_task=9), Rule.STEPS_PER_TASK),
         (
             {
                 "hours": {
@@ -157,7 +157,7 @@ def work_limits(**limits: Any) -> dict[str, Any]:
             },
             Rule.HOURS,
         ),
-        ({"privacy": FLOOR | {"most_epsilon_per_year": 1.0}}, Rule.PRIVACY_BUDGET),
+        ({"privacy": FLOOR | {"max_epsilon_per_year": 1.0}}, Rule.PRIVACY_BUDGET),
         ({"unheard_of": 1}, Rule.POLICY_FILE),
     ],
 )
@@ -169,8 +169,8 @@ def test_before_records_are_opened(hospital: Hospital, changes: dict[str, Any], 
 @pytest.mark.parametrize(
     ("changes", "rule"),
     [
-        ({"least_records": 25}, Rule.LEAST_RECORDS),
-        (work_limits(most_epochs_per_round=1.66), Rule.EPOCHS_PER_ROUND),
+        ({"min_records": 25}, Rule.MIN_RECORDS),
+        (work_limits(max_epochs_per_round=1.66), Rule.EPOCHS_PER_ROUND),
     ],
 )
 def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], rule: Rule) -> None:
@@ -182,7 +182,7 @@ def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], r
 
 
 def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> None:
-    hospital.permit(most_answer_tokens=20)
+    hospital.permit(max_answer_tokens=20)
     guard = hospital.guard()
     guard.admit(hospital.spec)
     assert guard.learnable([20, 21, 0]) == [True, False, True]
@@ -192,7 +192,7 @@ def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> 
 
 
 def test_epochs_count_what_a_step_really_takes(hospital: Hospital) -> None:
-    hospital.permit(**work_limits(most_epochs_per_round=10))
+    hospital.permit(**work_limits(max_epochs_per_round=10))
     guard = hospital.guard()
     guard.admit(hospital.spec)
     guard.begin(2)  # batches of 2 at most: 10 steps are 10 epochs
@@ -200,7 +200,7 @@ def test_epochs_count_what_a_step_really_takes(hospital: Hospital) -> None:
 
 @pytest.mark.parametrize(
     "changes",
-    [{"tasks": ["0x" + "ee" * 32]}, {"least_records": 25}, {"site": "hospital-2"}, {"unheard_of": 1}],
+    [{"tasks": ["0x" + "ee" * 32]}, {"min_records": 25}, {"site": "hospital-2"}, {"unheard_of": 1}],
 )
 def test_a_policy_that_was_tightened_meanwhile_holds_the_answer_back(
     hospital: Hospital, changes: dict[str, Any]
@@ -245,7 +245,7 @@ def test_hours_that_end_stop_the_work(hospital: Hospital) -> None:
 def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) -> None:
     approved = read_policy(hospital.policy_file).digest
     hospital.guard(approved_policy_digest=approved).admit(hospital.spec)
-    hospital.permit(least_records=2)
+    hospital.permit(min_records=2)
     assert refused(hospital.guard(approved_policy_digest=approved).admit, hospital.spec) is Rule.APPROVED
     hospital.permit()
     (hospital.folder / "STOP").touch()
@@ -257,7 +257,7 @@ def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) ->
 
 
 def test_steps_of_a_day_are_counted_from_what_was_begun(hospital: Hospital) -> None:
-    hospital.permit(**work_limits(most_steps_per_day=25))
+    hospital.permit(**work_limits(max_steps_per_day=25))
     for _ in range(2):
         guard = hospital.guard()
         guard.admit(hospital.spec)
@@ -268,7 +268,7 @@ def test_steps_of_a_day_are_counted_from_what_was_begun(hospital: Hospital) -> N
 
 
 def test_steps_of_a_task_are_counted_for_ever_and_of_others_not_at_all(hospital: Hospital) -> None:
-    hospital.permit(**work_limits(most_steps_per_task=25))
+    hospital.permit(**work_limits(max_steps_per_task=25))
     train(hospital)
     train(hospital)
     hospital.now_unix_s += 1000 * DAY_S
@@ -277,7 +277,7 @@ def test_steps_of_a_task_are_counted_for_ever_and_of_others_not_at_all(hospital:
 
 
 def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> None:
-    hospital.permit(**work_limits(most_steps_per_day=15))
+    hospital.permit(**work_limits(max_steps_per_day=15))
     one, other = hospital.guard(), hospital.guard()
     one.admit(hospital.spec)
     other.admit(hospital.spec)
@@ -286,7 +286,7 @@ def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> Non
 
 
 def test_an_evaluation_takes_no_steps(hospital: Hospital) -> None:
-    hospital.permit(**work_limits(most_steps_per_round=1, most_steps_per_day=1, most_epochs_per_round=0.1))
+    hospital.permit(**work_limits(max_steps_per_round=1, max_steps_per_day=1, max_epochs_per_round=0.1))
     evaluate(hospital)
 
 
@@ -349,7 +349,7 @@ def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
 
 
 def test_the_same_bytes_again_cost_nothing(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR | {"most_epsilon_per_year": 10.0})
+    hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 10.0})
     first = train(hospital)
     again = train(hospital)
     assert all(np.array_equal(first.adapter[n], again.adapter[n]) for n in PARENT)  # type: ignore[index]
@@ -371,7 +371,7 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
     def dies(*_: object) -> None:
         raise Killed
 
-    monkeypatch.setattr("tier_local.policy.egress.write_whole", dies)
+    monkeypatch.setattr("tier_local.policy.egress.atomic_write", dies)
     with pytest.raises(Killed):
         guard.let_out(PARENT, answer())
     monkeypatch.undo()
@@ -385,7 +385,7 @@ def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospi
     guard = hospital.guard()
     guard.admit(hospital.spec)
     guard.begin(24)
-    hospital.permit(privacy=FLOOR | {"most_epsilon_per_year": 4.0})
+    hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 4.0})
     assert refused(guard.let_out, PARENT, answer()) is Rule.PRIVACY_BUDGET
 
 
@@ -403,13 +403,13 @@ def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
 
 
 def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
-    hospital.permit(least_records=1000, logs_may_leave=False)
+    hospital.permit(min_records=1000, logs_may_leave=False)
     guard = hospital.guard()
     guard.admit(hospital.spec)
     with pytest.raises(Refused) as caught:
         guard.begin(24)
     said = guard.words_for(caught.value)
-    assert str(said) == "policy rule least_records: there are fewer records than the policy demands"
+    assert str(said) == "policy rule min_records: there are fewer records than the policy demands"
     assert "24" in (hospital.state / "site.log").read_text()
     assert "24" not in str(said)
     (departure,) = (row.entry for row in rows(hospital))
@@ -417,7 +417,7 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
     assert [part.what for part in departure.parts] == ["refusal"]
     meta = failure_meta(said)
     assert failure_in(meta) == (ExitCode.REFUSED, str(said))
-    assert refused_rule_in(meta) is Rule.LEAST_RECORDS
+    assert refused_rule_in(meta) is Rule.MIN_RECORDS
 
 
 @pytest.mark.parametrize(
@@ -480,7 +480,7 @@ sys.path.insert(0, {repository!r})
 from tier_local.policy.schema import Resources
 from tier_local.policy.resources import limit_memory, refusal_of
 import torch
-limit_memory(Resources(most_memory_bytes={most}, gpu_memory_share=None))
+limit_memory(Resources(max_memory_bytes={most}, gpu_memory_share=None))
 torch.ones(1024, 1024)
 try:
     torch.ones(1 << 29)
@@ -501,7 +501,7 @@ def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
         "from tier_local.policy.schema import Resources\n"
         "from tier_local.policy.resources import limit_memory, refusal_of\n"
         "import numpy\n"
-        "limit_memory(Resources(most_memory_bytes=1 << 29, gpu_memory_share=None))\n"
+        "limit_memory(Resources(max_memory_bytes=1 << 29, gpu_memory_share=None))\n"
         "try:\n    numpy.ones(1 << 27)\n"
         "except MemoryError as error:\n"
         "    print(refusal_of(error).rule.value, repr(os.environ['CUDA_VISIBLE_DEVICES']))\n"
@@ -529,7 +529,7 @@ def test_more_than_the_machine_has_is_refused_before_the_kernel_kills() -> None:
 def test_without_a_limit_nothing_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     before = resource.getrlimit(resource.RLIMIT_DATA)
-    resources.limit_memory(Resources(most_memory_bytes=None, gpu_memory_share=0.5))
+    resources.limit_memory(Resources(max_memory_bytes=None, gpu_memory_share=0.5))
     assert resource.getrlimit(resource.RLIMIT_DATA) == before
     assert "CUDA_VISIBLE_DEVICES" not in os.environ
 
@@ -543,8 +543,8 @@ def test_the_gpus_share_is_told_to_torch_where_there_is_one(
     told: list[float] = []
     monkeypatch.setattr(torch.cuda, "is_available", lambda: available)
     monkeypatch.setattr(torch.cuda, "set_per_process_memory_fraction", told.append)
-    resources.limit_gpu(Resources(most_memory_bytes=None, gpu_memory_share=0.25))
-    resources.limit_gpu(Resources(most_memory_bytes=None, gpu_memory_share=None))
+    resources.limit_gpu(Resources(max_memory_bytes=None, gpu_memory_share=0.25))
+    resources.limit_gpu(Resources(max_memory_bytes=None, gpu_memory_share=None))
     assert told == ([0.25] if available else [])
 
 

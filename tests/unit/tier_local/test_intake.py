@@ -26,12 +26,12 @@ from tests.support.local_gate import restore_nvflare
 from tests.unit.tier_local.test_gate import SERVER, in_pieces, message
 from tier_local.nvflare_patches.filtered_cell import close_gate
 from tier_local.nvflare_patches.inbound_limiter import (
-    MOST_FRAME_BYTES,
-    MOST_FRAMES,
-    MOST_MESSAGE_BYTES,
-    MOST_MESSAGES,
-    MOST_UNREAD,
-    MOST_WHOLE_BYTES,
+    MAX_FRAME_BYTES,
+    MAX_FRAMES,
+    MAX_MESSAGE_BYTES,
+    MAX_MESSAGES,
+    MAX_UNREAD,
+    MAX_WHOLE_BYTES,
 )
 from tier_local.provisioning.kit import Kit, Role
 
@@ -105,15 +105,15 @@ def whole(site: str, number: int) -> Message:
 def test_a_hospital_that_ends_no_message_has_a_few_and_others_are_heard(
     server: Server, sequence: int
 ) -> None:
-    for number in range(3 * MOST_MESSAGES):
+    for number in range(3 * MAX_MESSAGES):
         server.take(piece("one", number, sequence))
-    assert server.waits_for("one") == MOST_MESSAGES
+    assert server.waits_for("one") == MAX_MESSAGES
     server.take(piece("two", 1))
     assert server.waits_for("two") == 1
 
 
 def test_messages_that_come_whole_are_never_too_many(server: Server) -> None:
-    for number in range(3 * MOST_MESSAGES):
+    for number in range(3 * MAX_MESSAGES):
         server.take(whole("one", number))
         server.read.get(timeout=10)
     server.take(piece("one", -1))
@@ -121,31 +121,31 @@ def test_messages_that_come_whole_are_never_too_many(server: Server) -> None:
 
 
 def test_a_message_without_end_is_not_kept(server: Server) -> None:
-    half = bytes(MOST_MESSAGE_BYTES // 2)
+    half = bytes(MAX_MESSAGE_BYTES // 2)
     for sequence in range(5):
         server.take(piece("one", 1, sequence, payload=half))
     (task,) = RxTask.rx_task_map.values()
-    assert task.received_offset == MOST_MESSAGE_BYTES
+    assert task.received_offset == MAX_MESSAGE_BYTES
 
 
 def test_the_server_takes_no_memory_for_what_a_hospital_only_announces(server: Server) -> None:
-    server.take(piece("one", 1, sm__sz=MOST_MESSAGE_BYTES + 1))
+    server.take(piece("one", 1, sm__sz=MAX_MESSAGE_BYTES + 1))
     assert server.waits_for("one") == 0
-    assert socket_conn.MAX_FRAME_SIZE == MOST_FRAME_BYTES
+    assert socket_conn.MAX_FRAME_SIZE == MAX_FRAME_BYTES
 
 
 def test_a_site_keeps_no_task_without_end_and_fetches_no_arrays(site: Server) -> None:
     """Its server could use up the hospital's memory."""
     site.cell.requests_dict["Q"] = cell_module.SimpleWaiter("Q", "server.J", None)
-    half = bytes(MOST_MESSAGE_BYTES // 2)
+    half = bytes(MAX_MESSAGE_BYTES // 2)
     for sequence in range(5):
         task = in_pieces("server.J", "one.J", "return_only", "server_command:get_task", sm__ri="Q", sm__id=1)
         task.add_headers({"sm__sq": sequence, "sm__dt": _CHUNK})
         task.payload = half
         site.take(task)
     (kept,) = RxTask.rx_task_map.values()
-    assert kept.received_offset == MOST_MESSAGE_BYTES
-    assert socket_conn.MAX_FRAME_SIZE == MOST_FRAME_BYTES
+    assert kept.received_offset == MAX_MESSAGE_BYTES
+    assert socket_conn.MAX_FRAME_SIZE == MAX_FRAME_BYTES
     assert "server_command" in site.cell.decode_pass_through_channels
 
 
@@ -177,25 +177,25 @@ def test_who_never_says_that_an_answer_came_gets_few(server: Server, monkeypatch
         for number in questions:
             server.take(piece(site, number, kind=_LAST, sm__ri=f"Q{number}"))
 
-    ask("one", range(2 * MOST_UNREAD))
-    assert asked == [f"Q{number}" for number in range(MOST_UNREAD)]
+    ask("one", range(2 * MAX_UNREAD))
+    assert asked == [f"Q{number}" for number in range(MAX_UNREAD)]
     ask("two", range(1))
     for answered in range(3):
         sent: Any = SimpleNamespace(sid=-1, target="one.J", headers={"sm__ri": f"Q{answered}"}, cell=None)
         sent.channel = sent.topic = None
         TxTask.remove_task(sent)
     ask("one", range(100, 110))
-    assert asked[MOST_UNREAD:] == ["Q0", "Q100", "Q101", "Q102"]
+    assert asked[MAX_UNREAD:] == ["Q0", "Q100", "Q101", "Q102"]
 
 
 def test_who_sends_faster_than_it_is_read_waits(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether or not it wants answers, and whatever numbers it gives its messages."""
     go_on = threading.Event()
     monkeypatch.setattr(cell_module, "decode_payload", lambda *_message, **_more: go_on.wait(10))
-    for number in range(2 * MOST_UNREAD):
+    for number in range(2 * MAX_UNREAD):
         server.take(whole("one", number % 2))
     go_on.set()
-    for _ in range(MOST_UNREAD):
+    for _ in range(MAX_UNREAD):
         server.read.get(timeout=10)
     server.take(whole("two", 0))
     assert server.read.get(timeout=10).get_header("cn__origin") == "two.J"
@@ -207,11 +207,11 @@ def test_what_does_not_come_in_pieces_is_short(server: Server, monkeypatch: pyte
     monkeypatch.setattr(
         CoreCell, "process_message", lambda _cell, _end, _by, _id, taken: came.append(len(taken.payload))
     )
-    for size_bytes in (MOST_WHOLE_BYTES, MOST_WHOLE_BYTES + 1):
+    for size_bytes in (MAX_WHOLE_BYTES, MAX_WHOLE_BYTES + 1):
         sent = message("one.J", "server.J", "aux_communication", "__job_heartbeat__")
         sent.payload = bytes(size_bytes)
         server.take(sent)
-    assert came == [MOST_WHOLE_BYTES]
+    assert came == [MAX_WHOLE_BYTES]
 
 
 def test_who_sends_fast_waits_for_its_own_and_nobody_waits_behind_it(server: Server) -> None:
@@ -228,15 +228,15 @@ def test_who_sends_fast_waits_for_its_own_and_nobody_waits_behind_it(server: Ser
     )
 
     def send() -> None:
-        for frame in range(MOST_FRAMES + 1):
+        for frame in range(MAX_FRAMES + 1):
             ConnManager.process_frame(manager, fast[frame % 2], frame)
 
     sender = threading.Thread(target=send)
     sender.start()
     sender.join(0.5)
-    assert len(waiting) == MOST_FRAMES
+    assert len(waiting) == MAX_FRAMES
     ConnManager.process_frame(manager, other, -1)
-    assert len(waiting) == MOST_FRAMES + 1
+    assert len(waiting) == MAX_FRAMES + 1
     waiting[0]()
     sender.join()
-    assert (done, len(waiting)) == ([0], MOST_FRAMES + 2)
+    assert (done, len(waiting)) == ([0], MAX_FRAMES + 2)

@@ -210,7 +210,7 @@ def test_a_server_needs_its_name(tmp_path: Path) -> None:
 
 def test_the_log_of_a_kit_has_a_bound(site: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
     """Who writes it goes on, and the last part stays."""
-    monkeypatch.setattr(participant, "MOST_LOG_BYTES", 10)
+    monkeypatch.setattr(participant, "MAX_LOG_BYTES", 10)
     log = site.folder / LOG_FILE
     begin_log_anew(site)
     with log.open("ab", buffering=0) as file:

@@ -64,7 +64,7 @@ def test_who_connects_and_says_nothing_keeps_no_hospital_out(port: Port) -> None
 
 
 def test_strangers_without_end_are_ended(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listener, "MOST_HANDSHAKES", 2)
+    monkeypatch.setattr(listener, "MAX_HANDSHAKES", 2)
     strangers = [port.stranger() for _ in range(3)]
     assert strangers[0].recv(1) == b""
     for stranger in strangers:
@@ -80,14 +80,14 @@ def test_a_handshake_ends_in_time(port: Port, monkeypatch: pytest.MonkeyPatch) -
 def test_a_hospital_with_too_many_connections_loses_its_oldest(
     port: Port, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listener, "MOST_CONNECTIONS", 1)
+    monkeypatch.setattr(listener, "MAX_CONNECTIONS", 1)
     with port.member() as oldest, port.member():
         assert oldest.recv(1) == b""
 
 
 def test_nobody_waits_for_a_hospital_that_reads_nothing(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
     frame = bytes(8 << 20)  # more than a socket holds
-    monkeypatch.setattr(listener, "MOST_UNREAD_BYTES", len(frame))
+    monkeypatch.setattr(listener, "MAX_UNREAD_BYTES", len(frame))
     silent, to_silent = port.both_ends()
     with silent:
         to_silent.send_frame(frame)
@@ -105,7 +105,7 @@ def test_what_one_job_of_the_server_has_not_read_ends_no_other(
     port: Port, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     frame = bytes(8 << 20)  # more than a socket holds
-    monkeypatch.setattr(listener, "MOST_UNREAD_BYTES", len(frame))
+    monkeypatch.setattr(listener, "MAX_UNREAD_BYTES", len(frame))
     monkeypatch.setattr(listener.UnreadConnection, "server", "localhost")
     (busy, to_busy), (reader, to_reader) = port.both_ends(), port.both_ends()
     with busy, reader:

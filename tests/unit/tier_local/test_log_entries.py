@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tier_local.nvflare_patches.log_escaping import MOST_CHARACTERS, keep_entries_apart
+from tier_local.nvflare_patches.log_escaping import MAX_CHARACTERS, keep_entries_apart
 
 
 @pytest.fixture
@@ -37,4 +37,4 @@ def test_no_words_of_others_begin_a_line(logged: tuple[logging.Logger, io.String
 def test_an_entry_has_a_length(logged: tuple[logging.Logger, io.StringIO]) -> None:
     log, stream = logged
     log.warning("x" * 1_000_000)
-    assert len(stream.getvalue()) < MOST_CHARACTERS + 100
+    assert len(stream.getvalue()) < MAX_CHARACTERS + 100

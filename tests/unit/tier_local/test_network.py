@@ -33,7 +33,7 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
     deployed = {"name": "aurora", "environment": "production", "admin_kit": "admin", "sites": sites}
     assert read(tmp_path, deployed).admin_kit == tmp_path.resolve() / "admin"
     assert read(tmp_path, deployed).sites_that_must_answer == 3
-    patient = read(tmp_path, deployed | {"least_sites": 2, "answer_seconds": 60})
+    patient = read(tmp_path, deployed | {"min_sites": 2, "answer_seconds": 60})
     assert patient.sites_that_must_answer == 2
 
 
@@ -52,8 +52,8 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
         ({"environment": "poc", "sites": [{"name": "a"}]}, "the poc needs the data_folder of 'a'"),
         ({"model_cache": None}, "model_cache"),
         ({"sites": [{"name": "a"}]}, "data_folder of 'a'"),
-        ({"least_sites": 2}, "there are fewer sites"),
-        ({"least_sites": 1, "sites": [{"name": n, "data_folder": "x"} for n in "ab"]}, "answer_seconds"),
+        ({"min_sites": 2}, "there are fewer sites"),
+        ({"min_sites": 1, "sites": [{"name": n, "data_folder": "x"} for n in "ab"]}, "answer_seconds"),
         ({"tracking": "ftp:curves"}, "tracking"),
         ({"secret": 1}, "secret"),
     ],

@@ -41,7 +41,7 @@ def test_the_job_that_is_written_here_passes(tmp_path: Path) -> None:
         parent_digest=PARENT_DIGEST,
         round_number=1,
         sites=("one",),
-        least_sites=1,
+        min_sites=1,
         answer_by_unix_s=None,
         adapters={},
     )

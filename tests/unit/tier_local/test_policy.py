@@ -14,7 +14,7 @@ from tests.support.local_policies import policy_fields
 from tests.support.paths import REPOSITORY
 from tier_local.errors import ExitCode, Refused
 from tier_local.policy.schema import (
-    MOST_POLICY_BYTES,
+    MAX_POLICY_BYTES,
     Hours,
     Policy,
     Wish,
@@ -93,7 +93,7 @@ def test_the_digest_is_of_what_it_says_and_not_of_how_it_is_written(tmp_path: Pa
     one = read_policy(write(tmp_path / "one.json", json.dumps(fields)))
     other = read_policy(write(tmp_path / "other.json", json.dumps(dict(reversed(fields.items())), indent=4)))
     assert one.digest == other.digest
-    assert policy_of(tmp_path, least_records=2).digest != one.digest
+    assert policy_of(tmp_path, min_records=2).digest != one.digest
 
 
 @pytest.mark.parametrize("name", sorted(policy_fields(Path("/"))))
@@ -108,15 +108,15 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
     [
         ({"unheard_of": True}, "unheard_of"),
         ({"schema": "collegium.policy/2"}, "schema"),
-        ({"least_records": 0}, "least_records"),
-        ({"least_records": True}, "least_records"),
-        ({"least_records": 1.5}, "least_records"),
-        ({"least_records": "5"}, "least_records"),
-        ({"least_records": 10**4000}, "least_records"),
+        ({"min_records": 0}, "min_records"),
+        ({"min_records": True}, "min_records"),
+        ({"min_records": 1.5}, "min_records"),
+        ({"min_records": "5"}, "min_records"),
+        ({"min_records": 10**4000}, "min_records"),
         ({"base_models": []}, "base_models"),
         ({"precisions": ["float8"]}, "precisions"),
         ({"trainers": []}, "trainers"),
-        ({"most_answer_tokens": 0}, "most_answer_tokens"),
+        ({"max_answer_tokens": 0}, "max_answer_tokens"),
         ({"tasks": ["0x00"]}, "tasks"),
         ({"tasks": "some"}, "tasks"),
         ({"logs_may_leave": "no"}, "logs_may_leave"),
@@ -130,8 +130,8 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
         ({"hours": {"time_zone": "Mars/Olympus", "windows": []}}, "time_zone"),
         ({"hours": {"time_zone": "../../etc/passwd", "windows": []}}, "time_zone"),
         ({"hours": {"time_zone": "UTC", "windows": []}}, "windows"),
-        ({"resources": {"most_memory_bytes": 1, "gpu_memory_share": None}}, "most_memory_bytes"),
-        ({"resources": {"most_memory_bytes": None, "gpu_memory_share": 1.1}}, "gpu_memory_share"),
+        ({"resources": {"max_memory_bytes": 1, "gpu_memory_share": None}}, "max_memory_bytes"),
+        ({"resources": {"max_memory_bytes": None, "gpu_memory_share": 1.1}}, "gpu_memory_share"),
     ],
 )
 def test_what_is_not_the_schema_permits_nothing(tmp_path: Path, changes: dict[str, Any], field: str) -> None:
@@ -140,12 +140,12 @@ def test_what_is_not_the_schema_permits_nothing(tmp_path: Path, changes: dict[st
 
 @pytest.mark.parametrize("number", ["NaN", "Infinity", "-Infinity", "1e400", "0", "-1", "1" + "0" * 5000])
 def test_no_number_loosens_the_floor(tmp_path: Path, number: str) -> None:
-    for name in ("clip_norm", "noise_multiplier", "delta", "most_epsilon_per_year"):
+    for name in ("clip_norm", "noise_multiplier", "delta", "max_epsilon_per_year"):
         floor = {
             "clip_norm": 1,
             "noise_multiplier": 1,
             "delta": 1e-6,
-            "most_epsilon_per_year": 1,
+            "max_epsilon_per_year": 1,
             "figures": "exact",
         }
         text = json.dumps(policy_fields(tmp_path, privacy=floor | {name: "NUMBER"}))
@@ -165,12 +165,12 @@ def test_bytes_that_are_no_text_permit_nothing(file: Path) -> None:
 
 
 def test_a_field_that_appears_twice_permits_nothing(file: Path) -> None:
-    file.write_text(file.read_text().replace('"least_records": 1', '"least_records": 9, "least_records": 1'))
+    file.write_text(file.read_text().replace('"min_records": 1', '"min_records": 9, "min_records": 1'))
     assert "twice" in refused(file)
 
 
 def test_a_policy_has_a_largest_size(file: Path) -> None:
-    file.write_text(file.read_text() + " " * MOST_POLICY_BYTES)
+    file.write_text(file.read_text() + " " * MAX_POLICY_BYTES)
     assert "at most" in refused(file)
 
 
@@ -240,7 +240,7 @@ def test_an_open_policy_refuses_nothing(tmp_path: Path) -> None:
 
 
 def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
-    work = policy_fields(tmp_path)["work"] | {"most_steps_per_round": 9}
+    work = policy_fields(tmp_path)["work"] | {"max_steps_per_round": 9}
     for changes, rule in [
         ({"tasks": [OTHER_DIGEST]}, Rule.TASKS),
         ({"base_models": [OTHER_DIGEST]}, Rule.BASE_MODELS),
@@ -276,7 +276,7 @@ def test_a_link_to_another_folder_is_another_folder(tmp_path: Path) -> None:
 
 
 def test_withheld_figures_leave_nothing_to_evaluate(tmp_path: Path) -> None:
-    floor = {"clip_norm": 1.0, "noise_multiplier": 1.0, "delta": 1e-6, "most_epsilon_per_year": 1.0}
+    floor = {"clip_norm": 1.0, "noise_multiplier": 1.0, "delta": 1e-6, "max_epsilon_per_year": 1.0}
     assert rules(policy_of(tmp_path, privacy=floor | {"figures": "withheld"}), wish(use="evaluate")) == [
         Rule.FIGURES
     ]

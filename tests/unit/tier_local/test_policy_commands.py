@@ -81,9 +81,7 @@ def test_every_limit_is_said_in_words(hospital: Hospital) -> None:
     assert "no limit" in open_words
     assert "without noise" in open_words
     window = {"days": ["monday"], "begins": "20:00", "ends": "06:00"}
-    hospital.permit(
-        privacy=FLOOR, hours={"time_zone": "Europe/Berlin", "windows": [window]}, least_records=77
-    )
+    hospital.permit(privacy=FLOOR, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77)
     words = run("policy", "explain", hospital.policy_file).stdout
     for said in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "(4.89, 1e-06)-private", "10 departures"):
         assert said in words
@@ -94,7 +92,7 @@ def test_the_departures_of_a_year_are_as_many_as_the_budget_bears() -> None:
         floor = PrivacyFloor.model_validate(FLOOR | {"noise_multiplier": noise_multiplier})
         departures = departures_of_a_year(floor)
         spent = [epsilon_of((departures + more) * mu_squared(floor), floor.delta) for more in (0, 1)]
-        assert spent[0] <= floor.most_epsilon_per_year < spent[1]
+        assert spent[0] <= floor.max_epsilon_per_year < spent[1]
 
 
 # egress

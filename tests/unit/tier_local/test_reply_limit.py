@@ -70,5 +70,5 @@ def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) 
 @pytest.mark.parametrize(("records", "pooled"), [(4, 20), (20, 4)])
 def test_no_sum_below_the_minimum_group_size_leaves(tmp_path: Path, records: int, pooled: int) -> None:
     guard = opened(Hospital(tmp_path).permit(min_group_records=5))
-    with pytest.raises(Refused, match=Rule.LEAST_RECORDS.value):
+    with pytest.raises(Refused, match=Rule.MIN_RECORDS.value):
         vote(guard, records, pooled)

@@ -28,7 +28,7 @@ from tier_local.job.exchange import (
     failure_meta,
     reply_meta,
 )
-from tier_local.job.site_replies import SiteAnswer, StoredAdapter, fetch, write_mean
+from tier_local.job.site_replies import SiteResponse, StoredAdapter, fetch, write_mean
 from tier_local.training.scoring import StratumSums
 
 SPEC = make_spec()
@@ -42,13 +42,13 @@ def make_job(kind: JobKind) -> JobFile:
         parent_digest=ZERO_DIGEST,
         round_number=1,
         sites=("one",),
-        least_sites=1,
+        min_sites=1,
         answer_by_unix_s=None,
         adapters={"parent": ("a",), "without-0": ("b",)},
     )
 
 
-def fetched(reply: Reply, wire: WireDouble, folder: Path, kind: JobKind = "train") -> SiteAnswer:
+def fetched(reply: Reply, wire: WireDouble, folder: Path, kind: JobKind = "train") -> SiteResponse:
     return fetch(reply_meta(reply), make_job(kind), SPEC, folder, wire)
 
 
@@ -63,7 +63,7 @@ def stored(tensors: Tensors, folder: Path, manifest: Manifest = MANIFEST) -> Sto
     return StoredAdapter(file, manifest)
 
 
-def failure_of(answer: SiteAnswer) -> str:
+def failure_of(answer: SiteResponse) -> str:
     failure = failure_in(answer.meta)
     assert failure is not None
     assert failure[0] is ExitCode.FAILED

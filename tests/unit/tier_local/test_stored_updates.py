@@ -17,7 +17,7 @@ from tier_local.policy.stored_updates import MAX_STORED_UPDATES, UPDATES_FOLDER
 from tier_local.training.records import read_records
 
 PARENT = make_tensors(1)
-PRIVACY = FLOOR | {"most_epsilon_per_year": 1000.0}
+PRIVACY = FLOOR | {"max_epsilon_per_year": 1000.0}
 UPDATES = {"ordinary": make_tensors(2), "zero": PARENT, "diverged": make_tensors(2, np.nan)}
 
 

@@ -49,7 +49,7 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     ]
     assert task.privacy is not None
     assert budget is not None
-    assert (task.privacy.epsilon, budget.most_epsilon) == (epsilon_of(2.0, 1e-6), 20.0)
+    assert (task.privacy.epsilon, budget.max_epsilon) == (epsilon_of(2.0, 1e-6), 20.0)
     logged = read_rows(hospital.state)[-1].entry
     assert isinstance(logged, Departure)
     digest = sha256_digest(rfc8785.dumps(summary.model_dump(mode="json")))

@@ -240,7 +240,7 @@ def test_a_transaction_goes_to_every_endpoint(make_node: Callable[..., Node]) ->
 
 def test_an_answer_has_a_size(make_node: Callable[..., Node]) -> None:
     def bounded(node: Node) -> Rpc:
-        return Rpc(Endpoints([node.url], most_bytes=2 * len(BODY)), timeout_s=PATIENCE_S)
+        return Rpc(Endpoints([node.url], max_bytes=2 * len(BODY)), timeout_s=PATIENCE_S)
 
     compressed = make_node(says(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n"))
     for node in (compressed, make_node(says(BODY + b" " * len(BODY) + b" "))):

@@ -37,7 +37,7 @@ Ask = Callable[[str], object]
 CLIENTS: dict[str, Ask] = {
     "the hub's API": lambda url: Session(url, None).get("/"),
     "the chain": lambda url: Rpc(url).ask("eth_chainId"),
-    "artifacts": lambda url: HttpSource(url).read("0x00", most_bytes=100),
+    "artifacts": lambda url: HttpSource(url).read("0x00", max_bytes=100),
 }
 EVERY_CLIENT = pytest.mark.parametrize("ask", CLIENTS.values(), ids=CLIENTS)
 

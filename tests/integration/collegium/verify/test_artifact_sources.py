@@ -86,19 +86,19 @@ def test_a_named_pipe_in_the_folder_is_named_and_not_waited_for(tmp_path: Path) 
     path.parent.mkdir()
     os.mkfifo(path)
     with pytest.raises(ArtifactSourceFailed, match=f"{DIGEST} is not a file"):
-        open_source(str(tmp_path)).read(DIGEST, most_bytes=100)
+        open_source(str(tmp_path)).read(DIGEST, max_bytes=100)
 
 
 def test_what_is_there_is_read_whole(source: ArtifactSource) -> None:
-    assert source.read(DIGEST, most_bytes=len(DATA)) == DATA
+    assert source.read(DIGEST, max_bytes=len(DATA)) == DATA
 
 
 def test_what_is_missing_is_none(source: ArtifactSource) -> None:
-    assert source.read(sha256_digest(b"nothing"), most_bytes=100) is None
+    assert source.read(sha256_digest(b"nothing"), max_bytes=100) is None
 
 
 def test_no_more_than_one_byte_too_many_is_read(source: ArtifactSource) -> None:
-    assert source.read(DIGEST, most_bytes=4) == DATA[:5]
+    assert source.read(DIGEST, max_bytes=4) == DATA[:5]
 
 
 def test_a_large_file_of_a_folder_is_mapped_and_read_only(tmp_path: Path) -> None:
@@ -106,28 +106,28 @@ def test_a_large_file_of_a_folder_is_mapped_and_read_only(tmp_path: Path) -> Non
     digest = sha256_digest(data)
     (tmp_path / digest[2:4]).mkdir()
     (tmp_path / digest[2:4] / digest[2:]).write_bytes(data)
-    found = FolderSource(tmp_path).read(digest, most_bytes=len(data))
+    found = FolderSource(tmp_path).read(digest, max_bytes=len(data))
     assert isinstance(found, memoryview)
     assert found.readonly
     assert sha256_digest(found) == digest
-    assert FolderSource(tmp_path).read(digest, most_bytes=7) == data[:8]
+    assert FolderSource(tmp_path).read(digest, max_bytes=7) == data[:8]
 
 
 def test_a_refusal_and_a_dead_address_are_failures_and_not_missing_artifacts() -> None:
     with serving(orchestrator) as url:
         with pytest.raises(ArtifactSourceFailed, match="401"):
-            HttpSource(url).read(DIGEST, most_bytes=100)
+            HttpSource(url).read(DIGEST, max_bytes=100)
         with pytest.raises(ArtifactSourceFailed, match="401") as refusal:
-            HttpSource(url, token="wrong").read(DIGEST, most_bytes=100)
+            HttpSource(url, token="wrong").read(DIGEST, max_bytes=100)
         assert "wrong" not in str(refusal.value)
     with pytest.raises(ArtifactSourceFailed):
-        HttpSource("http://127.0.0.1:1").read(DIGEST, most_bytes=100)
+        HttpSource("http://127.0.0.1:1").read(DIGEST, max_bytes=100)
 
 
 def test_an_address_that_is_none_is_a_failure() -> None:
     for location in ("http://[", "http://", "https://:99999"):
         with pytest.raises(ArtifactSourceFailed):
-            open_source(location).read(DIGEST, most_bytes=100)
+            open_source(location).read(DIGEST, max_bytes=100)
 
 
 def test_a_source_that_drips_is_given_up() -> None:
@@ -149,7 +149,7 @@ def test_a_source_that_drips_is_given_up() -> None:
     with running(Handler) as url:
         source = HttpSource(url, timeout_s=0.3)
         with pytest.raises(ArtifactSourceFailed, match=r"did not come within 0\.3 s") as failure:
-            source.read(DIGEST, most_bytes=1 << 40)
+            source.read(DIGEST, max_bytes=1 << 40)
     assert DIGEST in str(failure.value)
     assert url.removeprefix("http://") in str(failure.value)
 
@@ -159,16 +159,16 @@ def test_the_overall_time_limit_names_the_store_and_the_file() -> None:
         host = f"127.0.0.1:{silent.getsockname()[1]}"
         source = HttpSource(f"http://user:secret@{host}")
         with pytest.raises(TimedOut) as failure, time_limit(0.5):
-            source.read(DIGEST, most_bytes=100)
+            source.read(DIGEST, max_bytes=100)
     assert [part in str(failure.value) for part in (DIGEST, host, "secret")] == [True, True, False]
 
 
 def read_artifact(url: str) -> None:
-    HttpSource(url).read(DIGEST, most_bytes=100)
+    HttpSource(url).read(DIGEST, max_bytes=100)
 
 
 def ask_endpoint(url: str) -> None:
-    Rpc(Endpoints([url], most_bytes=100)).ask("eth_chainId")
+    Rpc(Endpoints([url], max_bytes=100)).ask("eth_chainId")
 
 
 @pytest.mark.parametrize(
@@ -212,7 +212,7 @@ def test_an_empty_artifact_is_read(tmp_path: Path) -> None:
     path = tmp_path / DIGEST[2:4] / DIGEST[2:]
     path.parent.mkdir()
     path.touch()
-    assert FolderSource(tmp_path).read(DIGEST, most_bytes=10) == b""
+    assert FolderSource(tmp_path).read(DIGEST, max_bytes=10) == b""
 
 
 def test_a_folder_must_exist_and_its_files_be_readable(tmp_path: Path) -> None:
@@ -220,4 +220,4 @@ def test_a_folder_must_exist_and_its_files_be_readable(tmp_path: Path) -> None:
         FolderSource(tmp_path / "nothing")
     (tmp_path / DIGEST[2:4] / DIGEST[2:]).mkdir(parents=True)
     with pytest.raises(ArtifactSourceFailed, match="cannot be read"):
-        FolderSource(tmp_path).read(DIGEST, most_bytes=100)
+        FolderSource(tmp_path).read(DIGEST, max_bytes=100)

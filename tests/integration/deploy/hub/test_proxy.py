@@ -181,11 +181,11 @@ def named(key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
 
 
 def test_a_request_has_the_size_that_its_call_needs(outside: httpx.Client, keys: Keys) -> None:
-    for name, most_bytes in (("get-fab", 4 << 10), ("push-messages", 16 << 10), ("push-object", 80 << 10)):
+    for name, max_bytes in (("get-fab", 4 << 10), ("push-messages", 16 << 10), ("push-object", 80 << 10)):
         path = f"/v1/fleet/{name}"
         headers = {"Content-Type": PROTOBUF_MEDIA_TYPE} | named(keys[0])
-        assert outside.post(path, content=bytes(most_bytes + 1), headers=headers).status_code == 413
-        assert outside.post(path, content=bytes(most_bytes), headers=headers).status_code in (400, 401)
+        assert outside.post(path, content=bytes(max_bytes + 1), headers=headers).status_code == 413
+        assert outside.post(path, content=bytes(max_bytes), headers=headers).status_code in (400, 401)
 
 
 @pytest.fixture(scope="module")

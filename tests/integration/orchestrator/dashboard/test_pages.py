@@ -53,7 +53,7 @@ from tests.support.databases import statements
 from tests.support.orchestrator_rig import GENESIS, task_spec
 from tests.support.postgresql_pool import DatabasePool
 
-MOST_STATEMENTS = 15
+MAX_STATEMENTS = 15
 JARGON = re.compile(
     r"\b(gas|blocks?|chain|digest|nonce|micronats|proposers?|voters?|adapter)\b|0x[0-9a-fA-F]{9}", re.I
 )
@@ -100,7 +100,7 @@ def test_every_page_is_cheap_plain_and_without_inline_code(showcase: Showcase) -
         with statements(showcase.story.records) as sent:
             answer = browser.get(path)
         assert answer.status_code == 200, name
-        assert len(sent) <= MOST_STATEMENTS, name
+        assert len(sent) <= MAX_STATEMENTS, name
         assert "unsafe" not in answer.headers["content-security-policy"]
         assert not re.search(r"<script(?![^>]*src=)|<style|\sstyle=|\son[a-z]+=", answer.text), name
         unfolded = re.sub(r"<details.*?</details>|<code>.*?</code>", "", answer.text, flags=re.DOTALL)

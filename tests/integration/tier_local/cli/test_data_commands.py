@@ -116,7 +116,7 @@ def test_a_file_without_a_usable_record_is_refused(
         "base_model": {"source": {"kind": "folder", "name": "tiny"}},
         "adapter": {"method": "lora", "rank": 1, "alpha": 2},
         "data": {"kind": "choices", "template": "plain", "labels": ["a", "b"], "max_tokens": 99},
-        "training": {"steps": 1, "batch_records": 1, "learning_rate": 0.1, "seed": 1},
+        "training": {"steps": 1, "batch_size": 1, "learning_rate": 0.1, "seed": 1},
         "aggregation": {"rule": "mean"},
     }
     (tmp_path / "draft.json").write_text(json.dumps(draft))

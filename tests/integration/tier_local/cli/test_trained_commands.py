@@ -36,7 +36,7 @@ TEMPLATE = (
 )
 ADAPTER = {"method": "lora", "rank": 8, "alpha": 16}
 CHAT = {"kind": "chat", "max_tokens": 64}
-TRAINING = {"steps": 60, "batch_records": 8, "learning_rate": 0.01, "seed": 7}
+TRAINING = {"steps": 60, "batch_size": 8, "learning_rate": 0.01, "seed": 7}
 REVISION = "5" * 40
 
 

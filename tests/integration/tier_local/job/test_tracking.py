@@ -48,8 +48,8 @@ def trained(loss_nats: float) -> TrainReport:
         precision="float32",
         sites_on_gpu=0,
         steps_per_site=6,
-        batch_records=8,
-        micro_batch_records=8,
+        batch_size=8,
+        micro_batch_size=8,
         checkpointing=False,
         learning_rate=0.1,
         schedule=SPEC.training.schedule,
@@ -166,7 +166,7 @@ def test_a_tracker_that_is_down_is_only_said_in_the_log(caplog: pytest.LogCaptur
 def test_a_tracker_that_does_not_answer_is_left_alone(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tracking, "_MOST_SECONDS", 0.2)
+    monkeypatch.setattr(tracking, "_MAX_SECONDS", 0.2)
     caplog.set_level(logging.WARNING)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]

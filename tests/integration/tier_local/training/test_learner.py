@@ -226,7 +226,7 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
     assert train("two")[0] != adapter
 
 
-@pytest.mark.parametrize("option", [{"micro_batch_records": 3}, {"checkpointing": True}])
+@pytest.mark.parametrize("option", [{"micro_batch_size": 3}, {"checkpointing": True}])
 def test_what_saves_memory_changes_no_result_but_by_rounding(
     folder: Path, spec: TaskSpec, option: dict[str, object]
 ) -> None:
@@ -263,7 +263,7 @@ def test_a_smaller_precision_learns_too(
 
 def test_a_hospital_can_end_the_work_within_a_batch(folder: Path, spec: TaskSpec) -> None:
     """A task may ask for batches of 4096 records that each take a second."""
-    training = {"steps": 1, "batch_records": 4, "micro_batch_records": 1, "learning_rate": 0.1, "seed": 1}
+    training = {"steps": 1, "batch_size": 4, "micro_batch_size": 1, "learning_rate": 0.1, "seed": 1}
     learner, encoder = learner_of(folder, changed(spec, training=training))
     parent = adapters.genesis(spec.adapter, base(folder), seed=1)
     looks: list[tuple[int, int]] = []
@@ -294,7 +294,7 @@ def test_fewer_examples_than_a_batch_make_a_smaller_batch() -> None:
 
 def test_the_learning_rate_goes_over_the_whole_task() -> None:
     def rates(schedule: Schedule) -> list[float]:
-        training = Training(steps=5, batch_records=1, learning_rate=0.1, schedule=schedule, seed=1)
+        training = Training(steps=5, batch_size=1, learning_rate=0.1, schedule=schedule, seed=1)
         return [learning_rate(training, step) for step in (0, 1, 2, 6, 10, 50)]
 
     constant = rates(Schedule(warmup_steps=2))

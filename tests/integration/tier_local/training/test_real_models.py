@@ -50,7 +50,7 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
     spec = task_spec(
         adapter={"method": "lora", "rank": 8, "alpha": 16, "blocks": [blocks - 2, blocks - 1]},
         data={"kind": "chat", "template": template, "max_tokens": 128},
-        training={"steps": 8, "batch_records": 2, "learning_rate": 1e-3, "seed": 1},
+        training={"steps": 8, "batch_size": 2, "learning_rate": 1e-3, "seed": 1},
     )
     parent = genesis(spec.adapter, load(folder, "float32", torch.device("cpu")), seed=1)
     encoder = Encoder(tokenizer, spec.data)

@@ -47,7 +47,7 @@ def context(tmp_path: Path) -> TrainingContext:
     random_llama.write(folder)
     adapter = {"method": "lora", "rank": 4, "alpha": 8}
     # As where somebody made the draft's batch smaller.
-    batch = {"batch_records": 6, "micro_batch_records": 8}
+    batch = {"batch_size": 6, "micro_batch_size": 8}
     training = {"steps": 30, **batch, "learning_rate": 0.01, "seed": 1, "trainer": "trl"}
     data = {"kind": "chat", "template": "plain", "max_tokens": 100}
     spec = task_spec(adapter=adapter, training=training, data=data)

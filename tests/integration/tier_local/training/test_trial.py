@@ -118,7 +118,7 @@ def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
     write(tmp_path / "made", "gpt2", **GPT, resid_pdrop=0.5)
     model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
     chat = {"kind": "chat", "template": "plain", "max_tokens": 64}
-    steps = {"steps": 2, "batch_records": 2, "learning_rate": 0.01, "seed": 1}
+    steps = {"steps": 2, "batch_size": 2, "learning_rate": 0.01, "seed": 1}
     record = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
     learnt = []
     for checkpointing in (False, True):

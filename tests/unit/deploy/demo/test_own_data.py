@@ -40,8 +40,8 @@ def test_networks_differ_as_strata_do_and_the_test_file_has_all() -> None:
 def test_large_models_and_long_records_get_less_to_do() -> None:
     small = Sizes.fitting(PARAMETERS, record_tokens=30, rows_measured=1)
     large = Sizes.fitting(10 * PARAMETERS, record_tokens=300, rows_measured=1)
-    assert small.steps * small.batch_records > 20 * large.steps * large.batch_records
-    assert min(large.steps, large.batch_records, large.heldout_records, large.test_records) >= 1
+    assert small.steps * small.batch_size > 20 * large.steps * large.batch_size
+    assert min(large.steps, large.batch_size, large.heldout_records, large.test_records) >= 1
     assert Sizes.fitting(PARAMETERS, record_tokens=30, rows_measured=10).test_records < small.test_records
 
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from contracts.errors import ContractViolation
+from contracts.errors import ProtocolError
 from deploy.hub.settings_file import first_settings, settings_page, settings_text
 from deploy.hub.units import units
-from orchestrator.common.settings_file import USUAL_FILE
+from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings, SettingsError, load_settings, settings_of
 from tests.support.paths import REPOSITORY
@@ -54,7 +54,7 @@ def test_the_environment_goes_first(config: Path, monkeypatch: pytest.MonkeyPatc
 def test_a_mistake_is_named(config: Path, text: str | None, words: str) -> None:
     if text is not None:
         config.write_text(text)
-    with pytest.raises((ContractViolation, SettingsError), match=words) as raised:
+    with pytest.raises((ProtocolError, SettingsError), match=words) as raised:
         load_settings()
     assert "secret" not in str(raised.value)
 
@@ -73,9 +73,9 @@ def test_the_page_is_what_the_code_says() -> None:
 
 
 def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:
-    values = first_settings(USUAL_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
+    values = first_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
     files = []
-    for file, text in units(settings_of(values, USUAL_FILE), USUAL_FILE).items():
+    for file, text in units(settings_of(values, DEFAULT_FILE), DEFAULT_FILE).items():
         files.append(tmp_path / file.name)
         files[-1].write_bytes(text)
     verified = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True)

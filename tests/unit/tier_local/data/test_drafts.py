@@ -148,7 +148,7 @@ def test_larger_models_learn_with_smaller_rates() -> None:
 def test_long_records_are_computed_one_by_one(tmp_path: Path) -> None:
     assert [records_at_once(tokens) for tokens in (64, 256, 512, 1024, 8192)] == [4, 4, 2, 1, 1]
     spec = drafted(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
-    assert (spec.data.max_tokens, spec.training.micro_batch_records) == (512, 2)
+    assert (spec.data.max_tokens, spec.training.micro_batch_size) == (512, 2)
 
 
 def test_what_a_step_takes_is_known_before_it(tmp_path: Path) -> None:
@@ -159,6 +159,6 @@ def test_what_a_step_takes_is_known_before_it(tmp_path: Path) -> None:
         return needs_of_step(spec.model_copy(update={"training": changed}), tmp_path / "model")
 
     memory_bytes, core_s = needs()
-    assert needs(micro_batch_records=1) == (memory_bytes / 2, core_s)
-    assert needs(batch_records=32) == (memory_bytes, 2 * core_s)
+    assert needs(micro_batch_size=1) == (memory_bytes / 2, core_s)
+    assert needs(batch_size=32) == (memory_bytes, 2 * core_s)
     assert needs(checkpointing=True)[0] < memory_bytes

@@ -9,14 +9,14 @@ from tier_local.training.packing import Packing
 TOKENS_BT = torch.tensor([[5, 6, 7, 1], [5, 8, 3, 3], [5, 6, 7, 2], [5, 6, 9, 4]])
 
 
-def packed(most_tokens: int) -> Packing:
-    packing = Packing.of(TOKENS_BT, hidden_size=576, most_tokens=most_tokens)
+def packed(max_tokens: int) -> Packing:
+    packing = Packing.of(TOKENS_BT, hidden_size=576, max_tokens=max_tokens)
     assert packing is not None
     return packing
 
 
 def test_a_token_stands_once_for_all_rows_that_are_alike_up_to_it() -> None:
-    inputs = packed(most_tokens=2048).inputs(torch.float32)
+    inputs = packed(max_tokens=2048).inputs(torch.float32)
     assert inputs["input_ids"].tolist() == [[5, 6, 7, 1, 2, 9, 4, 8, 3, 3]]
     assert inputs["position_ids"].tolist() == [[0, 1, 2, 3, 3, 2, 3, 1, 2, 3]]
     sees = [
@@ -26,17 +26,17 @@ def test_a_token_stands_once_for_all_rows_that_are_alike_up_to_it() -> None:
     assert sees == ["0", "01", "012", "0123", "0124", "015", "0156", "07", "078", "0789"]
 
 
-@pytest.mark.parametrize("most_tokens", [2048, 7])
-def test_the_states_come_back_row_by_row(most_tokens: int) -> None:
-    packing = packed(most_tokens)
-    assert len(packing.tokens) == (1 if most_tokens == 2048 else 2)
+@pytest.mark.parametrize("max_tokens", [2048, 7])
+def test_the_states_come_back_row_by_row(max_tokens: int) -> None:
+    packing = packed(max_tokens)
+    assert len(packing.tokens) == (1 if max_tokens == 2048 else 2)
     for part, rows in ((packing.tokens, TOKENS_BT), (packing.places, torch.arange(4).expand(4, -1))):
         assert torch.equal(packing.unpacked(part.unsqueeze(-1)).squeeze(-1), rows)
 
 
 def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
     tokens_BT = torch.tensor([[5, 6, 7, 1], [5, 6, -1, -1], [5, 6, 7, -1], [5, 8, -1, -1]])
-    packing = Packing.of(tokens_BT, hidden_size=576, most_tokens=2048)
+    packing = Packing.of(tokens_BT, hidden_size=576, max_tokens=2048)
     assert packing is not None
     assert packing.tokens.tolist() == [[5, 6, 7, 1, 8]]
     states_BT = packing.unpacked(packing.tokens.unsqueeze(-1)).squeeze(-1)
@@ -44,13 +44,13 @@ def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
 
 
 def test_rows_are_packed_only_where_that_is_less_work() -> None:
-    def packs(tokens_BT: torch.Tensor, most_tokens: int = 2048) -> tuple[int, ...] | None:
-        packing = Packing.of(tokens_BT, hidden_size=576, most_tokens=most_tokens)
+    def packs(tokens_BT: torch.Tensor, max_tokens: int = 2048) -> tuple[int, ...] | None:
+        packing = Packing.of(tokens_BT, hidden_size=576, max_tokens=max_tokens)
         return None if packing is None else tuple(packing.tokens.shape)
 
     alike = torch.cat([torch.ones(16, 13).long(), torch.arange(16 * 12).view(16, 12)], dim=1)
     assert packs(alike) == (1, 13 + 16 * 12)
-    assert packs(alike, most_tokens=50) == (6, 13 + 3 * 12)
+    assert packs(alike, max_tokens=50) == (6, 13 + 3 * 12)
     unlike = torch.arange(16 * 25).view(16, 25)
     for tokens_BT in (unlike, alike[:1], torch.cat([alike[:2, :1], torch.arange(1000).view(2, 500)], dim=1)):
         assert packs(tokens_BT) is None
