@@ -30,7 +30,7 @@ from orchestrator.composition import (
     open_outlet,
     open_signers,
 )
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.events import routes as events
 from orchestrator.events.feed import EventFeed
 from orchestrator.governance.council import routes as council
@@ -108,7 +108,7 @@ _USUAL = AppOptions()
 
 
 def create_app(
-    records: Records,
+    records: Database,
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,

@@ -16,7 +16,7 @@ from orchestrator.chain.rules import ContractSigners
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
-from orchestrator.database import DatabaseRecords, Records, open_records
+from orchestrator.database import Database, DatabaseRecords, open_records
 from orchestrator.events.feed import EventFeed
 from orchestrator.governance.council.service import OrderService
 from orchestrator.governance.drafts.service import DraftService
@@ -54,7 +54,7 @@ class WebhookOutlet:
 
 
 def build_services(
-    unaudited: Records,
+    unaudited: Database,
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,
@@ -142,7 +142,7 @@ def open_outlet(settings: Settings) -> WebhookOutlet:
     )
 
 
-def build_deliveries(records: Records, outlet: WebhookOutlet, clock: Clock) -> WebhookDeliveries | None:
+def build_deliveries(records: Database, outlet: WebhookOutlet, clock: Clock) -> WebhookDeliveries | None:
     """What delivers webhooks; None without a key."""
     if outlet.key is None:
         return None

@@ -13,7 +13,7 @@ from collegium.chain.fees import gas_prices
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import DAY_S
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.settings import Settings
 
@@ -38,7 +38,7 @@ def certificates_ending(settings: Settings, now_unix_s: int) -> str | None:
     return None
 
 
-def tokens_ending(unit: Unit, now_unix_s: int) -> str | None:
+def tokens_ending(unit: UnitOfWork, now_unix_s: int) -> str | None:
     """Of tokens that were made to last; conductors' are renewed."""
     query = select(TokenRecord.id).where(
         TokenRecord.role != "conductor",

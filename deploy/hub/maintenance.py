@@ -20,7 +20,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.database.alerts.tables import Notice, notices
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
@@ -48,7 +48,7 @@ class Upkeep:
     """Renews the conductor's token, and keeps Flower's keys and the notices; for the lease's holder."""
 
     settings: Settings
-    records: Records
+    records: Database
     clock: Clock
     store: ArtifactStore
     chain: Rpc

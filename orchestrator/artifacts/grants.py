@@ -16,7 +16,7 @@ from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import logged_digest
 from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.common.errors import Conflict, NotAllowed, TooLarge
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenOrder, TokenService
@@ -33,7 +33,7 @@ MAX_FILES = 4
 class Grants:
     """Gives grants, and holds uploads to them."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
     tokens: TokenService
 

@@ -11,7 +11,7 @@ from orchestrator.audit.usage import UsageRepository, require_changes_within, re
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotAllowed
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 
@@ -23,7 +23,7 @@ UPLOAD = "put_artifact"
 class ArtifactService:
     """The store behind the API."""
 
-    records: Records
+    records: Database
     store: ArtifactStore
     grants: Grants
     clock: Clock

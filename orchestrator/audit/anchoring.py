@@ -18,7 +18,7 @@ from orchestrator.chain.outbox.rules import Intent, may_ask_again
 from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import AnchorEpoch
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access.attempts import NO_ROLE
 
 _EARLY_PARTS = 4
@@ -29,7 +29,7 @@ _STRANGERS_WAIT_S = 24 * 3600
 class AuditAnchoring:
     """An epoch ends ``epoch_s`` after its first row; with ``epoch_rows`` or more, after a quarter of that."""
 
-    records: Records
+    records: Database
     clock: Clock
     epoch_s: int
     epoch_rows: int
@@ -51,7 +51,7 @@ class AuditAnchoring:
             unit.add(epoch)
             return enqueue(unit, anchor_key(epoch), _call(epoch), now_unix_s)
 
-    def _due(self, unit: Unit, last: AuditEpoch | None, now_unix_s: int) -> AuditEpoch | None:
+    def _due(self, unit: UnitOfWork, last: AuditEpoch | None, now_unix_s: int) -> AuditEpoch | None:
         newest = unit[AuditRepository].last()
         first = 1 if last is None else last.last + 1
         if newest is None or newest.number < first:
@@ -63,7 +63,7 @@ class AuditAnchoring:
         return AuditEpoch(first, newest.number, root, now_unix_s)
 
     def _has_waited(
-        self, unit: Unit, last: AuditEpoch | None, first: int, newest: int, now_unix_s: int
+        self, unit: UnitOfWork, last: AuditEpoch | None, first: int, newest: int, now_unix_s: int
     ) -> bool:
         is_full = newest - first + 1 >= self.epoch_rows
         if is_full and (last is None or now_unix_s >= last.closed_unix_s + self.epoch_s // _EARLY_PARTS):
@@ -81,7 +81,7 @@ class AuditAnchoring:
         return None
 
 
-def _is_anchored(unit: Unit, epoch: AuditEpoch) -> bool:
+def _is_anchored(unit: UnitOfWork, epoch: AuditEpoch) -> bool:
     intent = unit[OutboxRepository].by_key(anchor_key(epoch))
     # An epoch without an intent is one that a restore has found on chain.
     return intent is None or intent.is_on_chain

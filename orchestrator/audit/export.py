@@ -6,18 +6,18 @@ from sqlalchemy import func, select
 
 from contracts.audit.log import AuditRow
 from orchestrator.audit.tables import AuditRowRow
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 
 MEDIA_TYPE = "application/x-ndjson"
 _PIECE_ROWS = 500
 
 
-def last_row_number(unit: Unit) -> int:
+def last_row_number(unit: UnitOfWork) -> int:
     """The newest row's number; 0 in an empty log."""
     return unit.scalar(select(func.max(AuditRowRow.number))) or 0
 
 
-def log_pieces(records: Records, last: int | None = None) -> Generator[bytes]:
+def log_pieces(records: Database, last: int | None = None) -> Generator[bytes]:
     """The rows up to a number, or up to the newest. No unit is open while a slow reader is waited for."""
     if last is None:
         with records.read() as unit:

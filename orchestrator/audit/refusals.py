@@ -19,7 +19,7 @@ from contracts.audit.log import AuditEntry
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import RefusalCount
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 
 WINDOW_S = 3600
 """How long repetitions are counted before a row tells how many there were."""
@@ -46,7 +46,7 @@ class _Waiting:
 class RefusalLog:
     """Refusals of one process."""
 
-    records: Records
+    records: Database
     clock: Clock
     monotonic_s: Callable[[], float] = time.monotonic
     _waiting: dict[str, _Waiting] = field(default_factory=dict)
@@ -99,7 +99,7 @@ class RefusalLog:
                     _count(unit, each, self.clock.now_unix_s())
 
 
-def write_counts(records: Records, now_unix_s: int) -> None:
+def write_counts(records: Database, now_unix_s: int) -> None:
     """Write a row for each kind whose window is over and that was refused again in it."""
     is_over = RefusalCount.since_unix_s <= now_unix_s - WINDOW_S
     over = select(RefusalCount).where(is_over).order_by(RefusalCount.since_unix_s, RefusalCount.kind)
@@ -116,7 +116,7 @@ def write_counts(records: Records, now_unix_s: int) -> None:
                 unit[AuditRepository].append(first.model_copy(update=summary))
 
 
-def _count(unit: Unit, refused: _Waiting, now_unix_s: int) -> None:
+def _count(unit: UnitOfWork, refused: _Waiting, now_unix_s: int) -> None:
     shared, account = refused.shared, refused.account
     counted = unit.get(RefusalCount, kind_of(shared))
     if counted is None and unit.count(RefusalCount, RefusalCount.account == account) >= MAX_TOLD_APART:

@@ -19,7 +19,7 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditCheck, AuditEpoch
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 
 _Fault = tuple[Literal["missing", "changed"], int]
 SLICE_ROWS = 2_000
@@ -31,7 +31,7 @@ EVERY_S = 5.0
 class AuditSelfCheck:
     """Goes from the first row to the newest once a day, and follows new rows in between."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def run_once(self) -> None:
@@ -70,13 +70,13 @@ class AuditSelfCheck:
         )
 
 
-def _stored(unit: Unit) -> AuditCheck:
+def _stored(unit: UnitOfWork) -> AuditCheck:
     """A copy: a row that is changed in a reading unit would be written there."""
     row = unit.execute(select(AuditCheck.__table__)).mappings().first()
     return AuditCheck(begun_unix_s=0) if row is None else AuditCheck(**row)
 
 
-def _store(unit: Unit, check: AuditCheck) -> None:
+def _store(unit: UnitOfWork, check: AuditCheck) -> None:
     unit.execute(delete(AuditCheck))
     unit.add(check)
 
@@ -85,7 +85,7 @@ def _anew(before: AuditCheck, now_unix_s: int) -> AuditCheck:
     return AuditCheck(begun_unix_s=now_unix_s, known_row=before.known_row, known_hash=before.known_hash)
 
 
-def _advance(unit: Unit, check: AuditCheck) -> None:
+def _advance(unit: UnitOfWork, check: AuditCheck) -> None:
     """Move the check on by a slice, or to the first fault."""
     log, done = unit[AuditRepository], check.checked_rows
     found = log.search(max(0, done - 1), 1 << 53, SLICE_ROWS + 1)
@@ -117,7 +117,7 @@ def _follow(check: AuditCheck, rows: list[AuditRow]) -> _Fault | None:
     return None
 
 
-def _against_roots(unit: Unit, check: AuditCheck, done: int) -> _Fault | None:
+def _against_roots(unit: UnitOfWork, check: AuditCheck, done: int) -> _Fault | None:
     """The epochs that end in this slice; at the log's end, also those that end behind it."""
     ending = select(AuditEpoch).where(AuditEpoch.last > done).order_by(AuditEpoch.first)
     for epoch in unit.scalars(

@@ -14,7 +14,7 @@ from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_chang
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pages import Key, Page
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access.attempts import Attempt, current_attempt
 from orchestrator.web.access.permissions import NEVER_REFUSED
 
@@ -24,7 +24,7 @@ MAX_SEARCHED = 100_000
 """Rows that are looked at for a page. The log grows for ever, and what somebody searches may not be in it."""
 
 
-def record_change(unit: Unit, now_unix_s: int) -> None:
+def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
     """Write the row of the attempt at hand, if the unit has changed anything since the row before.
 
     A unit that several requests share calls it after each, in that request's context.
@@ -42,12 +42,12 @@ def record_change(unit: Unit, now_unix_s: int) -> None:
 
 @dataclass(frozen=True)
 class AuditedRecords:
-    """``Records`` whose writing units end with a row of the audit log, when they changed something."""
+    """``Database`` whose writing units end with a row of the audit log, when they changed something."""
 
-    records: Records
+    records: Database
     clock: Clock
 
-    def read(self) -> AbstractContextManager[Unit]:
+    def read(self) -> AbstractContextManager[UnitOfWork]:
         """A unit that sees one consistent state and changes nothing."""
         return self.records.read()
 
@@ -56,7 +56,7 @@ class AuditedRecords:
         return self.records.version()
 
     @contextmanager
-    def write(self) -> Iterator[Unit]:
+    def write(self) -> Iterator[UnitOfWork]:
         """A unit that is committed at the end of its block, its row with it, or undone by an error."""
         with self.records.write() as unit:
             yield unit
@@ -67,7 +67,7 @@ class AuditedRecords:
 class AuditService:
     """Writes refusals, and reads the log."""
 
-    records: Records
+    records: Database
     """Those without the log's own bookkeeping."""
     clock: Clock
     refusals: RefusalLog
@@ -91,7 +91,7 @@ class AuditService:
             logger.error("the last refusals are not in the audit log: %s", error)
 
 
-def page_of_log(unit: Unit, after: Key | None, limit: int, wanted: AuditFilter) -> Page[AuditRow]:
+def page_of_log(unit: UnitOfWork, after: Key | None, limit: int, wanted: AuditFilter) -> Page[AuditRow]:
     """The rows that are wanted. A page may have few or none, and others follow."""
     newest = unit[AuditRepository].last()
     last = 0 if newest is None else newest.number

@@ -37,7 +37,7 @@ Kind = TypeVar("Kind", bound=Repository)
 Row = TypeVar("Row")
 
 
-class Unit(Session):
+class UnitOfWork(Session):
     """One transaction and its repositories."""
 
     def __init__(self, engine: Engine) -> None:
@@ -77,7 +77,7 @@ class Unit(Session):
         return Page.of(self.scalars(query).all(), limit, lambda row: (getattr(row, number.key),))
 
 
-class _WritingUnit(Unit):
+class _WritingUnit(UnitOfWork):
     """A unit that knows whether it has changed anything."""
 
 
@@ -117,13 +117,13 @@ def _note_statement(state: ORMExecuteState) -> Any:
     return result
 
 
-class Records(Protocol):
+class Database(Protocol):
     """Where units come from: the database, or a wrapper that audits writes or ties them to the lease."""
 
-    def read(self) -> AbstractContextManager[Unit]:
+    def read(self) -> AbstractContextManager[UnitOfWork]:
         """A unit that sees one consistent state and changes nothing."""
 
-    def write(self) -> AbstractContextManager[Unit]:
+    def write(self) -> AbstractContextManager[UnitOfWork]:
         """A unit that is committed at the end of its block, or undone by an error."""
 
     def version(self) -> int | None:
@@ -134,7 +134,7 @@ class Records(Protocol):
 
 
 class DatabaseRecords:
-    """``Records`` over a database that SQLAlchemy knows."""
+    """``Database`` over a database that SQLAlchemy knows."""
 
     def __init__(self, engine: Engine) -> None:
         self._reading = engine
@@ -143,13 +143,13 @@ class DatabaseRecords:
         self._turn = Turn()
 
     @contextmanager
-    def read(self) -> Iterator[Unit]:
+    def read(self) -> Iterator[UnitOfWork]:
         """A unit that sees one consistent state and changes nothing."""
-        with _translated(), Unit(self._reading) as unit:
+        with _translated(), UnitOfWork(self._reading) as unit:
             yield unit
 
     @contextmanager
-    def write(self) -> Iterator[Unit]:
+    def write(self) -> Iterator[UnitOfWork]:
         """A unit that is committed at the end of its block, or undone by an error."""
         with _translated(), self._turn, _WritingUnit(self._writing) as unit, unit.begin():
             yield unit

@@ -14,12 +14,12 @@ from functools import partial
 
 from contracts.api.identity import Role
 from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent, is_visible
 from orchestrator.web.access.concurrency_limiter import Turns
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.rate_limiter import Pace
+from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.waiting import in_turn
 
 _POLL_S = 0.2
@@ -52,7 +52,7 @@ class EventFeed:
         max_followers: Limit on the streams of all principals together.
     """
 
-    records: Records
+    records: Database
     filter_valid: Callable[[Collection[Principal]], Collection[Principal]]
     max_followers: int = MAX_FOLLOWERS
     _followers: int = 0
@@ -65,7 +65,7 @@ class EventFeed:
     """Every event up to this number is in ``_newest``, or was pushed out of it, or came before it began."""
     _news: asyncio.Event = field(default_factory=asyncio.Event)
     _looking: asyncio.Task[None] | None = None
-    _past: Pace = field(default_factory=lambda: Pace(PROMPT_BATCHES, BATCH_PAUSE_S))
+    _past: RateLimiter = field(default_factory=lambda: RateLimiter(PROMPT_BATCHES, BATCH_PAUSE_S))
     _reading: Turns = field(default_factory=lambda: Turns(1))
     """Of the past. More threads read no more in the same time, and keep all requests from the processor."""
 

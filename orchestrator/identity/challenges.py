@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from eth_utils.address import to_checksum_address
 from sqlalchemy import select
 
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.identity.tables import ChallengeKeyRow
 
 _ADDRESS_BYTES, _TIME_BYTES, _RANDOM_BYTES, _MARK_BYTES = 20, 5, 4, 12
@@ -29,7 +29,7 @@ class Challenge:
     expires_unix_s: int
 
 
-def challenge_key(records: Records) -> str:
+def challenge_key(records: Database) -> str:
     """The same for all processes and after a restart. Raises RecordsUnavailable."""
     with records.write() as unit:
         kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))

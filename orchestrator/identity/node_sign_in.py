@@ -13,7 +13,7 @@ from orchestrator.chain.rules import SignatureClaim, UnprovenSignature
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignature, Unauthenticated
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.sessions import find_session, keep_session
@@ -30,7 +30,7 @@ _WORTHLESS = "this challenge is not known, was used already, or is too old"
 class NodeSignInService:
     """Challenges and what answers them; ``public_url`` is the address that nodes dial."""
 
-    records: Records
+    records: Database
     clock: Clock
     tokens: TokenService
     deployment: Deployment

@@ -27,7 +27,7 @@ from webauthn.helpers.exceptions import WebAuthnException
 
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, Unauthenticated, UnprocessableError
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, find_session, keep_session
@@ -47,7 +47,7 @@ _MALFORMED = (WebAuthnException, ValueError, TypeError, LookupError, AttributeEr
 class PasskeyService:
     """Begins and finishes both ceremonies. Options and answers are JSON, as browsers have it."""
 
-    records: Records
+    records: Database
     clock: Clock
     public_url: str
 
@@ -141,7 +141,7 @@ class PasskeyService:
             identify(holder.name, holder.role, holder.account)
         return holder
 
-    def _owner(self, unit: Unit, session: Principal) -> PersonRecord:
+    def _owner(self, unit: UnitOfWork, session: Principal) -> PersonRecord:
         person = None if session.person is None else unit.get(PersonRecord, session.person)
         if person is None or person.way != "passkey" or not session.is_fresh(self.clock.now_unix_s()):
             raise NotAllowed("a passkey is added soon after signing in by a person's link or passkey")
@@ -159,7 +159,7 @@ class PasskeyService:
             raise ValueError("another challenge")
         return challenge
 
-    def _use_up(self, unit: Unit, challenge: bytes, holder: Principal) -> None:
+    def _use_up(self, unit: UnitOfWork, challenge: bytes, holder: Principal) -> None:
         if find_session(unit, "challenge", challenge.decode()) is not None:
             raise Unauthenticated("this answer of a passkey was used already", code="bad_passkey")
         now_unix_s = self.clock.now_unix_s()

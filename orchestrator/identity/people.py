@@ -13,7 +13,7 @@ from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.sessions import SESSION_S, add_link
 from orchestrator.identity.single_sign_on import Person, RoleGrant
@@ -42,7 +42,7 @@ class PersonOrder(Body):
 class PeopleService:
     """Adds, lists and removes people, and makes the links by which they get a passkey."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def add(self, caller: Principal, order: PersonOrder) -> PersonResponse:
@@ -163,7 +163,7 @@ class PeopleService:
             raise NotAllowed("a person has all rights of a role, so a token that was narrowed lets nobody in")
 
     def _link(
-        self, unit: Unit, record: PersonRecord, token: int | None, issuers: Sequence[str]
+        self, unit: UnitOfWork, record: PersonRecord, token: int | None, issuers: Sequence[str]
     ) -> TicketResponse:
         """It ends with the token that asked for it, and so does its session."""
         now_unix_s = self.clock.now_unix_s()
@@ -171,11 +171,11 @@ class PeopleService:
         return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.label(record)}))
 
 
-def _named(unit: Unit, name: str) -> PersonRecord | None:
+def _named(unit: UnitOfWork, name: str) -> PersonRecord | None:
     return unit.scalar(select(PersonRecord).filter_by(way="passkey", subject=name))
 
 
-def _person(unit: Unit, person: int) -> PersonRecord:
+def _person(unit: UnitOfWork, person: int) -> PersonRecord:
     if (record := unit.get(PersonRecord, person)) is None:
         raise NotFound(f"there is no person {person}")
     return record

@@ -12,7 +12,7 @@ from sqlalchemy import Text, cast, delete, select
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
 from orchestrator.common.errors import NotAllowed, Unauthenticated
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.database.base import all_tables
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord, TokenRecord
 from orchestrator.web.access.principal import Principal
@@ -46,14 +46,14 @@ def is_live(record: TokenRecord | SessionRecord, node: NodeState | None, now_uni
     return signer is None or (node is not None and node.signer == signer)
 
 
-def load_nodes(unit: Unit, holders: Iterable[Principal | TokenRecord]) -> dict[str | None, NodeState]:
+def load_nodes(unit: UnitOfWork, holders: Iterable[Principal | TokenRecord]) -> dict[str | None, NodeState]:
     """Load the nodes of some credentials by address; runs no query if none has a node."""
     addresses = {each.node for each in holders if each.node is not None}
     states = unit[ProjectionRepository].nodes_of(addresses).values() if addresses else ()
     return {state.node: state for state in states}
 
 
-def filter_valid(unit: Unit, principals: Collection[Principal], now_unix_s: int) -> set[Principal]:
+def filter_valid(unit: UnitOfWork, principals: Collection[Principal], now_unix_s: int) -> set[Principal]:
     """Return the principals whose token or session is still valid, in at most three queries."""
     token_ids = {each.token for each in principals if each.token is not None}
     session_ids = {each.session for each in principals if each.session is not None}
@@ -80,7 +80,7 @@ def filter_valid(unit: Unit, principals: Collection[Principal], now_unix_s: int)
     return set(filter(is_valid, principals))
 
 
-def require_not_dismissed(unit: Unit, node: str | None) -> None:
+def require_not_dismissed(unit: UnitOfWork, node: str | None) -> None:
     """Refuse a new credential for a dismissed network.
 
     Raises:
@@ -94,7 +94,7 @@ def require_not_dismissed(unit: Unit, node: str | None) -> None:
         )
 
 
-def collect_issuers(unit: Unit, caller: Principal, now_unix_s: int) -> list[str]:
+def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> list[str]:
     """Return the ``issuers`` of a credential that ``caller`` creates.
 
     Call it in the transaction that stores the credential. The caller is checked again there, so a request
@@ -121,7 +121,7 @@ def collect_issuers(unit: Unit, caller: Principal, now_unix_s: int) -> list[str]
     return _drop_missing(unit, labels)
 
 
-def _drop_missing(unit: Unit, labels: Collection[str]) -> list[str]:
+def _drop_missing(unit: UnitOfWork, labels: Collection[str]) -> list[str]:
     """Drop expired issuers, so that the list stays short when each token creates its successor."""
     kept: list[str] = []
     for table, kind in _KINDS.items():
@@ -130,7 +130,7 @@ def _drop_missing(unit: Unit, labels: Collection[str]) -> list[str]:
     return sorted(kept)
 
 
-def load_own_sign_in(unit: Unit, caller: Principal) -> list[Issuer]:
+def load_own_sign_in(unit: UnitOfWork, caller: Principal) -> list[Issuer]:
     """Return the passkey that the caller signed in with and its session, for ``revoke(keep=...)``.
 
     Without this exception an admin who removes the colleague who invited them would lock themselves out.
@@ -141,7 +141,7 @@ def load_own_sign_in(unit: Unit, caller: Principal) -> list[Issuer]:
     return [each for each in own if each is not None]
 
 
-def revoke(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
+def revoke(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
     """Delete a credential or a person, and every credential derived from it.
 
     Args:
@@ -153,7 +153,7 @@ def revoke(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ()) -> None
     unit.delete(record)
 
 
-def revoke_derived(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
+def revoke_derived(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
     """Delete every credential derived from ``record``, but not ``record`` itself. Arguments as ``revoke``."""
     pending = [label(record)]
     while pending:
@@ -173,7 +173,7 @@ def revoke_derived(unit: Unit, record: Issuer, *, keep: Collection[Issuer] = ())
         unit.expire(record, ["passkeys"])
 
 
-def revoke_node(unit: Unit, node: str) -> None:
+def revoke_node(unit: UnitOfWork, node: str) -> None:
     """Revoke all credentials of a dismissed network, so that admitting it again revives none of them."""
     for person in unit.scalars(select(PersonRecord).filter_by(node=node)).all():
         revoke_derived(unit, person)
@@ -181,6 +181,6 @@ def revoke_node(unit: Unit, node: str) -> None:
     unit.execute(delete(TokenRecord).filter_by(node=node))
 
 
-def revoke_replaced_signers(unit: Unit, node: str, signer: str) -> None:
+def revoke_replaced_signers(unit: UnitOfWork, node: str, signer: str) -> None:
     """Revoke the tokens obtained with a node's earlier signing keys, so that going back revives none."""
     unit.execute(delete(TokenRecord).filter_by(node=node).where(TokenRecord.signer != signer))

@@ -15,7 +15,7 @@ from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unauthenticated
 from orchestrator.common.pages import Key, Page
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, remove_expired
 from orchestrator.web.access.attempts import identify
@@ -29,7 +29,7 @@ TICKET_S = 15 * 60
 class SessionService:
     """Opens, checks and closes browser sessions."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def open(self, holder: Principal) -> str:
@@ -73,7 +73,7 @@ class SessionService:
             keep_session(unit, "session", secret, _holder(record), self.clock.now_unix_s(), record.issuers)
         return secret
 
-    def _load_ticket(self, unit: Unit, ticket: str) -> SessionRecord:
+    def _load_ticket(self, unit: UnitOfWork, ticket: str) -> SessionRecord:
         record, now_unix_s = find_session(unit, "ticket", ticket), self.clock.now_unix_s()
         if (
             record is None
@@ -125,7 +125,7 @@ class SessionService:
             unit.execute(delete(SessionRecord).filter_by(secret_hash=_hash("session", secret)))
 
 
-def add_link(unit: Unit, holder: Principal, now_unix_s: int, issuers: Sequence[str]) -> TicketResponse:
+def add_link(unit: UnitOfWork, holder: Principal, now_unix_s: int, issuers: Sequence[str]) -> TicketResponse:
     """Store a ticket that opens one session within 15 minutes, and return the link that carries it.
 
     Raises:
@@ -139,7 +139,7 @@ def add_link(unit: Unit, holder: Principal, now_unix_s: int, issuers: Sequence[s
 
 
 def keep_session(
-    unit: Unit,
+    unit: UnitOfWork,
     kind: SessionKind,
     secret: str,
     holder: Principal,
@@ -165,7 +165,7 @@ def keep_session(
     unit.add(record)
 
 
-def find_session(unit: Unit, kind: SessionKind, secret: str) -> SessionRecord | None:
+def find_session(unit: UnitOfWork, kind: SessionKind, secret: str) -> SessionRecord | None:
     """What is kept of a secret, ended or not."""
     return unit.scalar(select(SessionRecord).filter_by(kind=kind, secret_hash=_hash(kind, secret)))
 

@@ -24,7 +24,7 @@ from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.web.access import permissions
@@ -75,7 +75,7 @@ class TokenOrder(Body):
 class TokenService:
     """Issues, checks, replaces and revokes tokens."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     @cached_property
@@ -198,7 +198,7 @@ class TokenService:
         with self.records.read() as unit:
             return revocation.filter_valid(unit, principals, self.clock.now_unix_s())
 
-    def _authorize_change(self, unit: Unit, caller: Principal) -> Sequence[str]:
+    def _authorize_change(self, unit: UnitOfWork, caller: Principal) -> Sequence[str]:
         """Check the caller inside the transaction that changes tokens; return the issuers of the result."""
         if caller.signed_in_unix_s is not None and caller.role != "admin":
             raise NotAllowed("in the dashboard only an admin changes tokens; use `collegium tokens`")
@@ -229,7 +229,7 @@ class TokenService:
 
     def add(
         self,
-        unit: Unit,
+        unit: UnitOfWork,
         request: TokenOrder,
         issued_by: str,
         signer: str | None = None,
@@ -255,14 +255,14 @@ class TokenService:
         return TokenSecretResponse.of(_answer(new), secret=secret)
 
 
-def _of_node(unit: Unit, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
+def _of_node(unit: UnitOfWork, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
     """A node's tokens that came from signing in, or the others, oldest first."""
     query = select(TokenRecord).filter_by(node=node).where(TokenRecord.name != GRANT).order_by(TokenRecord.id)
     found = unit.scalars(query.limit(3 * MAX_TOKENS_OF_A_NODE))
     return [token for token in found if (token.issued_by == BY_KEY) is by_key]
 
 
-def _owned(unit: Unit, caller: Principal, token: int | None) -> TokenRecord:
+def _owned(unit: UnitOfWork, caller: Principal, token: int | None) -> TokenRecord:
     record = None if token is None else unit.get(TokenRecord, token)
     if record is not None:
         is_of_its_node = caller.role == "operator" and record.node == caller.node and record.name != GRANT

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.models.queries import EvaluationRepository
@@ -18,7 +18,7 @@ MAX_OF_A_ROUND = 100
 class EvaluationService:
     """Records evaluations."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def record(self, record: EvaluationRecord) -> EvaluationRecord:

@@ -27,7 +27,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ProposalState, RoundState
 from orchestrator.common.errors import NotFound
 from orchestrator.common.pages import Key, Page
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.rounds.reports import read_report
 
@@ -36,7 +36,7 @@ from orchestrator.rounds.reports import read_report
 class ModelService:
     """Reads models; a model is known by its digest."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
 
     def card(self, digest: str) -> ModelCardResponse:
@@ -45,13 +45,13 @@ class ModelService:
             return model_card(unit, self.artifacts, digest)
 
 
-def newest_models(unit: Unit, task: int | None, after: Key | None, limit: int) -> Page[ModelResponse]:
+def newest_models(unit: UnitOfWork, task: int | None, after: Key | None, limit: int) -> Page[ModelResponse]:
     """The models of all tasks or of one, newest first; a page's key is (task, round)."""
     found = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
     return Page.of(_model_views(unit, found), limit, lambda model: (model.task, model.round))
 
 
-def models_of(unit: Unit, digests: Collection[str]) -> list[ModelResponse]:
+def models_of(unit: UnitOfWork, digests: Collection[str]) -> list[ModelResponse]:
     """Some models, oldest first; a statement for each. Raises NotFound."""
     states = sorted(
         (_final_round(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
@@ -59,13 +59,13 @@ def models_of(unit: Unit, digests: Collection[str]) -> list[ModelResponse]:
     return _model_views(unit, states)
 
 
-def compare_models(unit: Unit, a: str, b: str) -> ComparisonResponse:
+def compare_models(unit: UnitOfWork, a: str, b: str) -> ComparisonResponse:
     """The results of two adapters, on the largest test set that they share."""
     evaluations = unit[EvaluationRepository]
     return ComparisonResponse.between(evaluations.results_of(a), evaluations.results_of(b))
 
 
-def model_card(unit: Unit, artifacts: ArtifactStore, digest: str) -> ModelCardResponse:
+def model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) -> ModelCardResponse:
     """A model's card; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
     state = _final_round(unit, digest)
@@ -114,7 +114,7 @@ def model_card(unit: Unit, artifacts: ArtifactStore, digest: str) -> ModelCardRe
     )
 
 
-def _final_round(unit: Unit, digest: str) -> RoundState:
+def _final_round(unit: UnitOfWork, digest: str) -> RoundState:
     if (state := unit[ProjectionRepository].final_round_of(digest)) is None:
         raise NotFound(f"no final round ended with the model {digest[:80]}")
     return state
@@ -157,7 +157,7 @@ def _accepted(state: RoundState) -> list[ProposalState]:
 
 
 def _model_views(
-    unit: Unit, states: Sequence[RoundState], evaluations: dict[str, EvaluationResponse] | None = None
+    unit: UnitOfWork, states: Sequence[RoundState], evaluations: dict[str, EvaluationResponse] | None = None
 ) -> list[ModelResponse]:
     tasks = unit[ProjectionRepository].tasks_of({state.task for state in states})
     nodes = {proposal.node for state in states for proposal in state.proposals}

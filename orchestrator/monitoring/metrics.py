@@ -22,7 +22,7 @@ from orchestrator.chain.rpc_health.tables import Verdict, last_verdicts
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.alerts.tables import SUBJECTS, notices
 from orchestrator.events.feed import EventFeed
 from orchestrator.tasks.responses import task_status
@@ -70,7 +70,7 @@ class Metrics:
 class HubCollector(Collector):
     """Reads the hub's figures at each scrape; the database may be down then, which is a figure too."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
     feed: EventFeed
     clock: Clock
@@ -107,7 +107,7 @@ class HubCollector(Collector):
         )
 
 
-def _of_unit(unit: Unit, now_unix_s: int) -> Iterator[Metric]:
+def _of_unit(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
     statuses: list[str] = [task_status(task) for task in unit[ProjectionRepository].tasks()]
     tasks = {status: statuses.count(status) for status in set(statuses)}
     yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)

@@ -10,10 +10,10 @@ from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState, RoundState, VoteState
 from orchestrator.common.clock import Clock
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 
 
-def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tuple[RoundResponse, ...]:
+def rounds_of_unit(unit: UnitOfWork, states: Sequence[RoundState], clock: Clock) -> tuple[RoundResponse, ...]:
     """What may be shown of some rounds of one task, given by number."""
     if not states:
         return ()
@@ -22,14 +22,14 @@ def rounds_of_unit(unit: Unit, states: Sequence[RoundState], clock: Clock) -> tu
     return tuple(round_view(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
 
 
-def fault_view(unit: Unit, result: ResultState) -> FaultResponse:
+def fault_view(unit: UnitOfWork, result: ResultState) -> FaultResponse:
     """What may be shown of a result that has a fault."""
     return FaultResponse.of(
         result, final=unit[ProjectionRepository].is_final(result), fault=result.fault.name.lower()
     )
 
 
-def round_view(unit: Unit, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundResponse:
+def round_view(unit: UnitOfWork, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundResponse:
     """What may be shown of a round; without a statement."""
     return RoundResponse.of(
         state,

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from contracts.api.tasks import TaskResponse, TaskStatus
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.tasks.queries import SpecRepository
 
 
-def task_views(unit: Unit, tasks: Sequence[TaskState]) -> list[TaskResponse]:
+def task_views(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
     """What may be shown of tasks, in as many statements as of one."""
     headings = unit[SpecRepository].headings({task.terms.spec_digest for task in tasks})
     return [
@@ -26,7 +26,7 @@ def task_views(unit: Unit, tasks: Sequence[TaskState]) -> list[TaskResponse]:
     ]
 
 
-def task_view(unit: Unit, task: TaskState) -> TaskResponse:
+def task_view(unit: UnitOfWork, task: TaskState) -> TaskResponse:
     """What may be shown of a task."""
     return task_views(unit, [task])[0]
 

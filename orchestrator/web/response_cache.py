@@ -14,7 +14,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import TooManyRequests
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.authorization import operation_of
@@ -64,7 +64,7 @@ class _Answer:
 class ResponseCache:
     """Middleware around the app's routes; a bounded number of answers, all of one version of the records."""
 
-    def __init__(self, app: ASGIApp, records: Records, clock: Clock, throttle: Throttle) -> None:
+    def __init__(self, app: ASGIApp, records: Database, clock: Clock, throttle: Throttle) -> None:
         self._app = app
         self._throttle = throttle
         self._records = records

@@ -5,7 +5,7 @@ from typing import Annotated, Protocol, TypeVar, cast
 from fastapi import Depends, Request
 
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.web.access.principal import Principal
 
 Service = TypeVar("Service")
@@ -21,7 +21,7 @@ class Tokens(Protocol):
 class Services:
     """One of each: ``services[OrderService]``. What is written to ``records`` is audited."""
 
-    def __init__(self, records: Records, clock: Clock, tokens: Tokens, *others: object) -> None:
+    def __init__(self, records: Database, clock: Clock, tokens: Tokens, *others: object) -> None:
         self.records = records
         self.clock = clock
         self.tokens = tokens

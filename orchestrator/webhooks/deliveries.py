@@ -20,7 +20,7 @@ from standardwebhooks import Webhook
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import WebhookRefused
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.lease.service import LeaseLost
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
@@ -51,7 +51,7 @@ class WebhookDeliveries:
     receiver may get one twice under the same message id.
     """
 
-    records: Records
+    records: Database
     receivers: WebhookReceivers
     key: WebhookKey
     clock: Clock
@@ -172,7 +172,7 @@ class WebhookDeliveries:
         return status, f"the receiver answered with {status}"
 
 
-def _next_due(unit: Unit, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:
+def _next_due(unit: UnitOfWork, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:
     """The pending delivery whose time came first, of a subscription that has a place for it."""
     full = [subscription for subscription, count in under_way.items() if count >= _MAX_OF_ONE]
     pending = select(Delivery).filter_by(status=DeliveryStatus.PENDING)

@@ -18,7 +18,7 @@ from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unavailable, UnprocessableError
 from orchestrator.common.pages import NEWEST, Key, Page
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.revocation import collect_issuers
@@ -47,7 +47,7 @@ class WebhookKey:
 class WebhookService:
     """Subscriptions, for the API. Without a key there are none to be made."""
 
-    records: Records
+    records: Database
     receivers: WebhookReceivers
     key: WebhookKey | None
     clock: Clock
@@ -132,7 +132,7 @@ class WebhookService:
         return found
 
 
-def _subscription(unit: Unit, subscription: int) -> Subscription:
+def _subscription(unit: UnitOfWork, subscription: int) -> Subscription:
     found = unit.get(Subscription, subscription)
     if found is None:
         raise NotFound(f"there is no webhook {subscription}")

@@ -7,7 +7,7 @@ from sqlalchemy import delete, func, select
 
 from orchestrator.audit.tables import UsageRow
 from orchestrator.common.clock import DAY_S, Clock
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.tables import OrderRow
 from orchestrator.governance.enrolment.tables import InviteRecord
@@ -21,7 +21,7 @@ INVITES_KEPT_S = 30 * DAY_S
 """After their end, those that let nobody in."""
 
 
-def forget_what_is_old(records: Records, clock: Clock) -> None:
+def forget_what_is_old(records: Database, clock: Clock) -> None:
     """For the worker: remove what is too old, in one transaction."""
     now_unix_s = clock.now_unix_s()
     oldest_unix_s = now_unix_s - EVENTS_KEPT_S

@@ -11,7 +11,7 @@ from orchestrator.chain.outbox.rules import reorganised
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, announcements_of
 from orchestrator.identity.revocation import revoke_node, revoke_replaced_signers
@@ -47,7 +47,7 @@ class Indexer:
     A block is final when ``confirmations`` others lie on it; what is younger may still leave the chain.
     """
 
-    records: Records
+    records: Database
     reader: ChainReader
     clock: Clock
     first_block: int
@@ -196,7 +196,7 @@ class Indexer:
         blocks = (self.reader.block(number) for number in reversed(hashes) if number < last.number)
         return next((block for block in blocks if hashes.get(block.number) == block.hash), None)
 
-    def _reopen(self, unit: Unit, first_number: int, batches: Sequence[_Batch], head: Block) -> None:
+    def _reopen(self, unit: UnitOfWork, first_number: int, batches: Sequence[_Batch], head: Block) -> None:
         """Send again what was mined in blocks that left the chain, and say so."""
         now_unix_s = self.clock.now_unix_s()
         hashes = {block.number: block.hash for batch in batches for block in batch.blocks}
@@ -210,7 +210,7 @@ class Indexer:
         facts = {"head": head.number, "reopened_intents": len(gone)}
         unit[StreamRepository].append(Announcement("chain.reorganised", facts=facts), now_unix_s)
 
-    def _project(self, unit: Unit, batch: _Batch) -> None:
+    def _project(self, unit: UnitOfWork, batch: _Batch) -> None:
         ledger = unit[ProjectionRepository].ledger()
         for indexed in batch.events:
             ledger.apply(indexed, batch.block_times_unix_s[indexed.block_number])
@@ -218,14 +218,14 @@ class Indexer:
         unit[ProjectionRepository].add_blocks(batch.blocks)
         unit[ProjectionRepository].set_last_block(batch.last, max(batch.last.number - self.confirmations, -1))
 
-    def _announce(self, unit: Unit, batch: _Batch) -> None:
+    def _announce(self, unit: UnitOfWork, batch: _Batch) -> None:
         for indexed in batch.events:
             for announcement in announcements_of(indexed.event):
                 unit[StreamRepository].append(announcement, self.clock.now_unix_s())
                 logger.info("%s", _in_words(announcement))
 
 
-def _revoke_credentials(unit: Unit, batch: _Batch) -> None:
+def _revoke_credentials(unit: UnitOfWork, batch: _Batch) -> None:
     """Delete the credentials that a dismissal or a new signing key has made invalid."""
     for event in (indexed.event for indexed in batch.events):
         if isinstance(event, NodeDismissed):

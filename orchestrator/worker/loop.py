@@ -25,7 +25,7 @@ from orchestrator.chain.rpc_health.service import Witnesses
 from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, LeaseLost, WorkerLease
 from orchestrator.governance.council.service import release_orders
 from orchestrator.governance.drafts.service import note_new_specs
@@ -250,7 +250,7 @@ def set_at_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> 
     threading.Thread(target=set_when_asked, name="stop", daemon=True).start()
 
 
-def _conductors(settings: Settings, records: Records, clock: Clock, lease: WorkerLease) -> Conductors | None:
+def _conductors(settings: Settings, records: Database, clock: Clock, lease: WorkerLease) -> Conductors | None:
     if settings.flower_home is None:
         logger.warning("no conductors are started here: flower_home is not set")
         return None

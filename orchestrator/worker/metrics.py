@@ -15,13 +15,13 @@ from prometheus_client.registry import Collector
 from orchestrator.chain.ports import ChainError, ChainReader
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database import Records
+from orchestrator.database import Database
 
 
 class WorkerMetrics:
     """One worker's registry."""
 
-    def __init__(self, records: Records, reader: ChainReader) -> None:
+    def __init__(self, records: Database, reader: ChainReader) -> None:
         self.registry = CollectorRegistry()
         self._turns = Counter(
             "collegium_worker_turns", "Turns of the worker's loop.", ("outcome",), registry=self.registry
@@ -54,7 +54,7 @@ class WorkerMetrics:
 class _ChainCollector(Collector):
     """Asks the chain for its head at each scrape and compares it with what is indexed."""
 
-    def __init__(self, records: Records, reader: ChainReader) -> None:
+    def __init__(self, records: Database, reader: ChainReader) -> None:
         self._records = records
         self._reader = reader
 

@@ -10,7 +10,7 @@ from orchestrator.chain.ports import Block, ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.rows import first_difference
 from orchestrator.common.errors import Conflict
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, WorkerLease
 from orchestrator.worker.indexer import Indexer
 
@@ -41,7 +41,7 @@ class Replica(Indexer):
 class ProjectionRepair:
     """The hub's projection, and a replica of it."""
 
-    records: Records
+    records: Database
     replica: Replica
 
     def first_difference(self) -> tuple[str | None, Block]:
@@ -70,7 +70,7 @@ class ProjectionRepair:
             code="projection_moves",
         )
 
-    def rebuild(self, records: Records, lease: WorkerLease) -> Block:
+    def rebuild(self, records: Database, lease: WorkerLease) -> Block:
         """Replace the projection by what the chain says; its last block.
 
         The chain is read while the worker works; only the end is done in its stead, under the lease, in one
@@ -105,6 +105,6 @@ class ProjectionRepair:
         return block if last is not None and block is not None and block.hash == last.hash else None
 
 
-def _last_block(records: Records) -> Block | None:
+def _last_block(records: Database) -> Block | None:
     with records.read() as unit:
         return unit[ProjectionRepository].last_block()

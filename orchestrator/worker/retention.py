@@ -16,7 +16,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
 from orchestrator.composition import open_artifacts
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import OrderRepository
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.settings import Settings
@@ -36,7 +36,7 @@ REMOVAL = "remove_artifact"
 class RetentionService:
     """Removes what nothing names and nobody has uploaded for ``kept_s``."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
     clock: Clock
     kept_s: int
@@ -74,7 +74,7 @@ class RetentionService:
         return True
 
 
-def is_named(unit: Unit, digest: str) -> bool:
+def is_named(unit: UnitOfWork, digest: str) -> bool:
     """Whether anything that is recorded names an artifact."""
     return (
         unit[ProjectionRepository].digest_is_named(digest)
@@ -86,7 +86,7 @@ def is_named(unit: Unit, digest: str) -> bool:
     )
 
 
-def open_retention(settings: Settings, records: Records, clock: Clock) -> RetentionService | None:
+def open_retention(settings: Settings, records: Database, clock: Clock) -> RetentionService | None:
     """What removes artifacts that nothing names; None where everything is kept."""
     if settings.artifact_retention_days == 0:
         return None

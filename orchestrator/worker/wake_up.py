@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database import Records
+from orchestrator.database import Database
 
 STILL_S = 0.03
 """How long nobody must have written: what many nodes send at the same time comes closer together."""
@@ -21,7 +21,7 @@ STILL_S = 0.03
 class WakeUp:
     """Looks at whether anything was written, which costs next to nothing, and only then at the outbox."""
 
-    records: Records
+    records: Database
 
     def wait(self, stop: threading.Event, longest_s: float) -> None:
         """Return when calls are queued and nobody writes, when ``stop`` is set, or after ``longest_s``."""

@@ -21,7 +21,7 @@ from orchestrator.chain.ports import ChainError, OutboxRules, TransactionLane
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.composition import WebhookOutlet, build_deliveries
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, WorkerLease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
@@ -210,7 +210,7 @@ class Rig:
 
     def _worker(
         self,
-        records: Records,
+        records: Database,
         lane: TransactionLane,
         flower: FlowerRuns,
         lease: WorkerLease | None,

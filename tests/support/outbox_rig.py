@@ -19,7 +19,7 @@ from orchestrator.chain.ports import (
     SignedBatch,
     SignedTransaction,
 )
-from orchestrator.database import DatabaseRecords, Records, Unit
+from orchestrator.database import Database, DatabaseRecords, UnitOfWork
 from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_double_rig import ClockDouble
 from tests.support.orchestrator_rig import signed_order, task_terms
@@ -103,16 +103,16 @@ class MortalLane:
 class MortalRecords:
     """Records of a mortal process: it may die before a commit and after it."""
 
-    records: Records
+    records: Database
     fuse: Fuse
 
     @contextmanager
-    def read(self) -> Iterator[Unit]:
+    def read(self) -> Iterator[UnitOfWork]:
         with self.records.read() as unit:
             yield unit
 
     @contextmanager
-    def write(self) -> Iterator[Unit]:
+    def write(self) -> Iterator[UnitOfWork]:
         with self.records.write() as unit:
             yield unit
             self.fuse.step()

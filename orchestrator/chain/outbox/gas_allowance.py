@@ -13,7 +13,7 @@ from orchestrator.chain.outbox.service import enqueue_after
 from orchestrator.chain.ports import NodeMessageCall, RelayApproval, RoundMessageCall
 from orchestrator.common.clock import DAY_S
 from orchestrator.common.errors import TooManyRequests
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 
 CallForNode = NodeMessageCall | RoundMessageCall
 """What the relayer sends because a node asked for it."""
@@ -26,7 +26,7 @@ class GasAllowance:
     daily_gas: int
 
     def enqueue(
-        self, unit: Unit, known: Intent | None, key: str, call: CallForNode, now_unix_s: int
+        self, unit: UnitOfWork, known: Intent | None, key: str, call: CallForNode, now_unix_s: int
     ) -> Intent:
         """As ``enqueue_after``, for a node and at its cost.
 
@@ -41,7 +41,7 @@ class GasAllowance:
         unit[OutboxRepository].charge(intent)
         return intent
 
-    def _check(self, unit: Unit, node: str, now_unix_s: int) -> None:
+    def _check(self, unit: UnitOfWork, node: str, now_unix_s: int) -> None:
         today_unix_s = now_unix_s - now_unix_s % DAY_S
         spent = unit[OutboxRepository].charged_gas(node, today_unix_s)
         if spent < self.daily_gas:
@@ -56,7 +56,7 @@ class GasAllowance:
         )
 
 
-def _is_free(unit: Unit, known: Intent | None, call: CallForNode) -> bool:
+def _is_free(unit: UnitOfWork, known: Intent | None, call: CallForNode) -> bool:
     if known is not None and known.gas_used > 0:
         return False
     if isinstance(call, RelayApproval):

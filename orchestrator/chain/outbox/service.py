@@ -41,7 +41,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import correlation_id
 from orchestrator.common.errors import Conflict
 from orchestrator.common.tracing import Attribute, span
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 
@@ -53,7 +53,7 @@ _MAX_IN_A_BATCH = 100
 logger = logging.getLogger(__name__)
 
 
-def enqueue(unit: Unit, key: str, call: Call, now_unix_s: int) -> Intent:
+def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
     """The intent for ``call`` under ``key``: the known one if it is the same call, else a new one.
 
     A refused intent had no effect, so its key is free: it is queued again with this call.
@@ -64,7 +64,7 @@ def enqueue(unit: Unit, key: str, call: Call, now_unix_s: int) -> Intent:
     return enqueue_after(unit, unit[OutboxRepository].by_key(key), key, call, now_unix_s)
 
 
-def enqueue_after(unit: Unit, known: Intent | None, key: str, call: Call, now_unix_s: int) -> Intent:
+def enqueue_after(unit: UnitOfWork, known: Intent | None, key: str, call: Call, now_unix_s: int) -> Intent:
     """As ``enqueue``, where the key's intent, if there is one, was read in the same unit. Raises Conflict."""
     if known is None:
         return unit[OutboxRepository].add(key, call, None, now_unix_s, correlation_id())
@@ -95,7 +95,7 @@ class OutboxProcessor:
     twice is one transaction, and nothing else is signed for an intent whose transaction can still be mined.
     """
 
-    records: Records
+    records: Database
     lane: TransactionLane
     reader: ChainReader
     clock: Clock
@@ -398,7 +398,7 @@ def _in_traces(slot: Slot) -> dict[str, Attribute]:
     }
 
 
-def _refuse(unit: Unit, intent: Intent, reason: str, expected: IntentStatus) -> None:
+def _refuse(unit: UnitOfWork, intent: Intent, reason: str, expected: IntentStatus) -> None:
     refused = replace(intent, status=IntentStatus.REFUSED, error=reason)
     subject = subject_of(intent.call)
     logger.warning("intent %d (%s) is refused: %s", intent.id, intent.key, reason)
@@ -427,7 +427,7 @@ def _reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
     return "" if may_be_tried_alone else "reverted in its block"
 
 
-def _save_failure(unit: Unit, mined: Intent, expected: IntentStatus, reason: str) -> None:
+def _save_failure(unit: UnitOfWork, mined: Intent, expected: IntentStatus, reason: str) -> None:
     if reason == "":
         logger.warning("intent %d (%s) did not get through: tried again alone", mined.id, mined.key)
         alone = queued_again(mined, mined.changed_unix_s)

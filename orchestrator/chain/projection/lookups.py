@@ -4,10 +4,10 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 
 
-def task_of_unit(unit: Unit, task: int) -> TaskState:
+def task_of_unit(unit: UnitOfWork, task: int) -> TaskState:
     """A task as projected. Raises NotFound."""
     state = unit[ProjectionRepository].task(task)
     if state is None:
@@ -15,7 +15,7 @@ def task_of_unit(unit: Unit, task: int) -> TaskState:
     return state
 
 
-def round_of_unit(unit: Unit, task: int, round_number: int) -> RoundState:
+def round_of_unit(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
     """A round as projected. Raises NotFound."""
     state = unit[ProjectionRepository].round(task, round_number)
     if state is None:
@@ -23,7 +23,7 @@ def round_of_unit(unit: Unit, task: int, round_number: int) -> RoundState:
     return state
 
 
-def node_of_unit(unit: Unit, node: str) -> NodeState:
+def node_of_unit(unit: UnitOfWork, node: str) -> NodeState:
     """A node as projected. Raises NotFound."""
     state = unit[ProjectionRepository].node(node)
     if state is None:
@@ -31,7 +31,7 @@ def node_of_unit(unit: Unit, node: str) -> NodeState:
     return state
 
 
-def chain_time_unix_s(unit: Unit, clock: Clock) -> int:
+def chain_time_unix_s(unit: UnitOfWork, clock: Clock) -> int:
     """The newest indexed block's time: deadlines are the chain's, not this machine's."""
     last = unit[ProjectionRepository].last_block()
     return clock.now_unix_s() if last is None else last.timestamp_unix_s

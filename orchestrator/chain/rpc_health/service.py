@@ -12,7 +12,7 @@ from orchestrator.chain.rpc_health.endpoint import Witness
 from orchestrator.chain.rpc_health.tables import Verdict
 from orchestrator.chain.rpc_health.verdicts import Sighting, first_dispute, judge
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records
+from orchestrator.database import Database
 
 CHECKED_EVERY_S = 10
 _MAX_BLOCKS = 50
@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 class Witnesses:
     """The endpoints of the chain ``chain_id``; ``avoid`` is told which of them to ask last."""
 
-    records: Records
+    records: Database
     clock: Clock
     witnesses: Sequence[Witness]
     chain_id: int

@@ -17,7 +17,7 @@ from sqlalchemy import select
 from collegium.system.clock_skew import NOTICED_S, difference_in_words
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.lease.tables import ONLY_ROW, Lease
 
 logger = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ def claimed(
 class WorkerLease:
     """One worker's hold on the lease."""
 
-    records: Records
+    records: Database
     clock: Clock
     holder: str
     duration_s: int
@@ -120,7 +120,7 @@ class WorkerLease:
         finally:
             self.release()
 
-    def require(self, unit: Unit) -> None:
+    def require(self, unit: UnitOfWork) -> None:
         """Refuse to go on under a lease that another worker has taken. Raises LeaseLost."""
         held = self._lease
         # Not by the ORM, which takes several times as long: this is asked in every transaction.
@@ -161,17 +161,17 @@ class WorkerLease:
 
 @dataclass(frozen=True)
 class LeasedRecords:
-    """``Records`` whose writes are all done under the lease, or not at all."""
+    """``Database`` whose writes are all done under the lease, or not at all."""
 
-    records: Records
+    records: Database
     lease: WorkerLease
 
-    def read(self) -> AbstractContextManager[Unit]:
+    def read(self) -> AbstractContextManager[UnitOfWork]:
         """A unit that changes nothing."""
         return self.records.read()
 
     @contextmanager
-    def write(self) -> Iterator[Unit]:
+    def write(self) -> Iterator[UnitOfWork]:
         """A unit that is committed under the lease. Raises LeaseLost."""
         with self.records.write() as unit:
             self.lease.require(unit)

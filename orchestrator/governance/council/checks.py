@@ -15,10 +15,10 @@ from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import node_of_unit, round_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import Conflict, NotFound
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 
 
-def check_action(unit: Unit, action: Action, now_unix_s: int) -> None:
+def check_action(unit: UnitOfWork, action: Action, now_unix_s: int) -> None:
     """Raises NotFound or a Conflict, with a sentence that says what stands against the action."""
     match action:
         case Admit():
@@ -69,7 +69,7 @@ def _check_admission(projection: ProjectionRepository, action: Admit, now_unix_s
         )
 
 
-def stands(unit: Unit, action: Action) -> bool:
+def stands(unit: UnitOfWork, action: Action) -> bool:
     """Whether the action admits a node, or creates a task, that the chain has just so."""
     if isinstance(action, Admit) and (node := unit[ProjectionRepository].node(action.node)) is not None:
         return node.admitted and (node.signer, node.group) == (action.signer, action.group)

@@ -34,7 +34,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignature, Conflict, NotAllowed, NotFound, Unavailable
 from orchestrator.common.pages import NEWEST, Key, Page
 from orchestrator.common.versions import check_version, version_of_task
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.council.checks import check_action, stands
@@ -61,7 +61,7 @@ _PASSING_REFUSALS = ("OrderUsed", "NotMember", "NotEnoughSignatures")
 class OrderService:
     """What adds an order raises as ``check_action`` does, InvalidOrder, and Conflict past the bound."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
     deployment: Deployment
     clock: Clock
@@ -103,7 +103,7 @@ class OrderService:
         with self.records.write() as unit:
             return self.draft(unit, action)
 
-    def draft(self, unit: Unit, action: Action) -> OrderResponse:
+    def draft(self, unit: UnitOfWork, action: Action) -> OrderResponse:
         """A new order; or the same one that is under way, or that brought the node or task on chain.
 
         Raises:
@@ -120,20 +120,20 @@ class OrderService:
         order = Order.draft(action, self.deployment, expiry_unix_s=expiry_unix_s)
         return self._answer(unit, self._add(unit, order, MAX_ORDERS).digest)
 
-    def dismiss(self, unit: Unit, node: str) -> str | None:
+    def dismiss(self, unit: UnitOfWork, node: str) -> str | None:
         """The order that dismisses a node; None if it is not in. Raises Conflict while it comes in."""
         known, last = unit[ProjectionRepository].node(node), self._last_about(unit, node)
         if last is not None and last.status in ("waiting", "sending"):
             raise Conflict(f"order {last.order} would admit the node; discard it first")
         return self.draft(unit, Dismiss(node=node)).order if known and known.admitted else None
 
-    def name_node(self, unit: Unit, node: str, name: str) -> None:
+    def name_node(self, unit: UnitOfWork, node: str, name: str) -> None:
         """Give a node its display name. Raises Conflict: another one has it."""
         if unit[NameRepository].names().get(node) != name:
             self.free_name(unit, name)
             unit[NameRepository].set_name(node, name)
 
-    def free_name(self, unit: Unit, name: str) -> None:
+    def free_name(self, unit: UnitOfWork, name: str) -> None:
         """Take a name from a node whose admission came to nothing. Raises Conflict: it is in use."""
         for holder in [node for node, its in unit[NameRepository].names().items() if its == name]:
             last = self._last_about(unit, holder)
@@ -199,7 +199,7 @@ class OrderService:
             check_stored_task(self.artifacts, file.order.action.terms)
         return new
 
-    def _add(self, unit: Unit, order: Order, most: int) -> OrderRecord:
+    def _add(self, unit: UnitOfWork, order: Order, most: int) -> OrderRecord:
         chain_unix_s = chain_time_unix_s(unit, self.clock)
         if unit.count(OrderRow, OrderRow.expiry_unix_s >= chain_unix_s) >= most:
             raise Conflict(f"the hub keeps {most} orders; discard some, or use `collegium council send`")
@@ -212,18 +212,18 @@ class OrderService:
         unit[StreamRepository].append(_announcement("order.drafted", record), record.created_unix_s)
         return record
 
-    def _last_about(self, unit: Unit, topic: str) -> OrderResponse | None:
+    def _last_about(self, unit: UnitOfWork, topic: str) -> OrderResponse | None:
         record = unit[OrderRepository].last_about(topic)
         return None if record is None else _answers(unit, [record], self.clock)[0]
 
-    def _answer(self, unit: Unit, digest: str) -> OrderResponse:
+    def _answer(self, unit: UnitOfWork, digest: str) -> OrderResponse:
         if (record := unit[OrderRepository].get(digest)) is None:
             raise NotFound(f"the hub has no order {digest}")
         return _answers(unit, [record], self.clock)[0]
 
 
 def orders_of_unit(
-    unit: Unit, clock: Clock, after: Key | None, limit: int, status: Literal["waiting"] | None
+    unit: UnitOfWork, clock: Clock, after: Key | None, limit: int, status: Literal["waiting"] | None
 ) -> Page[OrderResponse]:
     """Orders, newest first: all, or those that wait for signatures."""
     before = NEWEST if after is None else int(after[0])
@@ -236,7 +236,7 @@ def orders_of_unit(
     return Page.of(answers, limit, lambda answer: (numbers[answer.order],))
 
 
-def release_orders(records: Records, clock: Clock) -> None:
+def release_orders(records: Database, clock: Clock) -> None:
     """For the worker: queue the orders that a change of the council, or a reorganisation, has made ready."""
     now_unix_s = clock.now_unix_s()
     with records.read() as unit:
@@ -252,7 +252,7 @@ def release_orders(records: Records, clock: Clock) -> None:
 
 
 def _call_to_send(
-    unit: Unit, record: OrderRecord, now_unix_s: int, *, is_asked: bool = False
+    unit: UnitOfWork, record: OrderRecord, now_unix_s: int, *, is_asked: bool = False
 ) -> ExecuteOrder | None:
     file = with_quorum(record.file, unit[ProjectionRepository].council() or CouncilState())
     if file is None or unit[ProjectionRepository].executed_orders([record.digest]):
@@ -266,7 +266,7 @@ def _call_to_send(
     return call if is_asked or (may_pass and may_ask_again(intent, now_unix_s)) else None
 
 
-def _answers(unit: Unit, records: Sequence[OrderRecord], clock: Clock) -> list[OrderResponse]:
+def _answers(unit: UnitOfWork, records: Sequence[OrderRecord], clock: Clock) -> list[OrderResponse]:
     council, now_unix_s = (
         unit[ProjectionRepository].council() or CouncilState(),
         chain_time_unix_s(unit, clock),
@@ -296,7 +296,7 @@ def _answers(unit: Unit, records: Sequence[OrderRecord], clock: Clock) -> list[O
     return [answer(record) for record in records]
 
 
-def _council(unit: Unit) -> CouncilState:
+def _council(unit: UnitOfWork) -> CouncilState:
     if (council := unit[ProjectionRepository].council()) is None:
         raise Unavailable("the worker has not read who the council is; is `collegium worker` running?")
     return council

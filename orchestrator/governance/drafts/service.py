@@ -19,7 +19,7 @@ from orchestrator.chain.projection.lookups import chain_time_unix_s, task_of_uni
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import Conflict, NotFound, TooLarge, Unavailable, UnprocessableError
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import OrderRepository
 from orchestrator.governance.council.service import OrderService
 from orchestrator.governance.drafts.drafting import (
@@ -57,7 +57,7 @@ class _Made:
 class DraftService:
     """Makes specs of offers and drafts."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
     orders: OrderService
 
@@ -178,7 +178,7 @@ class DraftService:
         with closing(self.artifacts.chunks(model)) as chunks:
             yield from source.manifest.cut_from(source.parent_manifest, chunks)
 
-    def _taken(self, unit: Unit, name: str, terms: Terms | None) -> InvalidDraft | None:
+    def _taken(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraft | None:
         """A name belongs to a task on chain, or to an order under way; the same order again is no fault."""
         for digest in [digest for digest, its in unit[SpecRepository].names().items() if its == name]:
             if tasks := unit[ProjectionRepository].tasks_of_spec(digest):
@@ -191,7 +191,7 @@ class DraftService:
         return None
 
 
-def note_new_specs(records: Records, artifacts: ArtifactStore) -> None:
+def note_new_specs(records: Database, artifacts: ArtifactStore) -> None:
     """For the worker: note the purpose of tasks that came with a finished spec, and offer what is new."""
     with records.read() as unit:
         unread = unit[SpecRepository].unread(_SPECS_IN_A_TURN)

@@ -16,7 +16,7 @@ from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.council.checks import stands
@@ -47,7 +47,7 @@ class WrongCheckNumber(UnprocessableError):
 class EnrolmentService:
     """Invites, statements and decisions."""
 
-    records: Records
+    records: Database
     deployment: Deployment
     clock: Clock
     signatures: SignatureService
@@ -180,7 +180,7 @@ def _compare(heard: str, known: str) -> None:
         raise WrongCheckNumber(wrong)
 
 
-def _record(unit: Unit, enrolment: int) -> EnrolmentRecord:
+def _record(unit: UnitOfWork, enrolment: int) -> EnrolmentRecord:
     record = unit.get(EnrolmentRecord, enrolment)
     if record is None:
         raise NotFound(f"there is no enrolment {enrolment}")

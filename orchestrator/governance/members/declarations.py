@@ -18,7 +18,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotAllowed, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
 from orchestrator.common.versions import check_version
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members.tables import PolicyVersion
@@ -39,7 +39,7 @@ NO_POLICY = "none"
 class DeclarationService:
     """Reads and replaces what networks declare; ``expected`` names the versions that a change may meet."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def policy(self, caller: Principal, node: str) -> PolicyVersion:
@@ -99,7 +99,7 @@ def require_operator(principal: Principal, node: str) -> None:
         )
 
 
-def _newest_policy(unit: Unit, node: str) -> PolicyVersion | None:
+def _newest_policy(unit: UnitOfWork, node: str) -> PolicyVersion | None:
     query = select(PolicyVersion).filter_by(node=node).order_by(PolicyVersion.version.desc())
     return unit.scalar(query.limit(1))
 

@@ -3,9 +3,9 @@
 from contracts.api.nodes import NodeResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 
 
-def node_view(unit: Unit, node: NodeState, name: str | None) -> NodeResponse:
+def node_view(unit: UnitOfWork, node: NodeState, name: str | None) -> NodeResponse:
     """What may be shown of a node."""
     return NodeResponse.of(node, final=unit[ProjectionRepository].is_final(node), name=name)

@@ -11,7 +11,7 @@ from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members.declarations import require_operator
@@ -25,7 +25,7 @@ NEVER_HEARD = NetworkStatusResponse(last_contact_unix_s=None, certificate_ends_u
 class StatusService:
     """Takes what networks declare. The same again is no change: no audit row, and no event."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def declare(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
@@ -69,7 +69,7 @@ class StatusService:
             return SiteEgressResponse.of(summary, site=name, declared_unix_s=site.summary_unix_s)
 
 
-def statuses(unit: Unit, node: str | None = None) -> dict[str, NetworkStatusResponse]:
+def statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, NetworkStatusResponse]:
     """By node, of all that were ever heard, or of one; sites by name. Two statements."""
     only = {} if node is None else {"node": node}
     sites = defaultdict(list)
@@ -81,7 +81,7 @@ def statuses(unit: Unit, node: str | None = None) -> dict[str, NetworkStatusResp
     }
 
 
-def egress_of(unit: Unit, node: str) -> list[SiteEgressResponse]:
+def egress_of(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
     """The summaries of those sites of a network that share one, by name. One statement."""
     query = select(Site.name, Site.summary_unix_s, Site.summary).filter_by(node=node)
     return [
@@ -91,7 +91,7 @@ def egress_of(unit: Unit, node: str) -> list[SiteEgressResponse]:
     ]
 
 
-def privacy_spent(unit: Unit, task: int) -> list[PrivacySpentResponse]:
+def privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse]:
     """Of each network that ever approved a task, for all roles. Three statements. Raises NotFound."""
     digest = task_of_unit(unit, task).terms.spec_digest
     sites: Counter[str] = Counter()

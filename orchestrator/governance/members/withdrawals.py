@@ -15,7 +15,7 @@ from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members.declarations import require_operator
@@ -31,7 +31,7 @@ MAX_OPEN = 100
 class WithdrawalService:
     """Keeps withdrawals, and what was done about them."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def declare(
@@ -69,7 +69,7 @@ class WithdrawalService:
             row.remedied_unix_s = self.clock.now_unix_s()
             return self._told(unit, "withdrawal.remedied", row)
 
-    def _told(self, unit: Unit, kind: str, row: Withdrawal) -> WithdrawalResponse:
+    def _told(self, unit: UnitOfWork, kind: str, row: Withdrawal) -> WithdrawalResponse:
         unit.flush()
         unit.refresh(row)
         told = Announcement(kind, row.task, node=row.node, facts={"withdrawal": row.id})
@@ -77,7 +77,7 @@ class WithdrawalService:
         return with_lineage(unit, [row])[0]
 
 
-def withdrawal_of(unit: Unit, number: int, node: str | None = None) -> WithdrawalResponse:
+def withdrawal_of(unit: UnitOfWork, number: int, node: str | None = None) -> WithdrawalResponse:
     """One withdrawal; with ``node``, only one of that network. Raises NotFound."""
     row = unit.get(Withdrawal, number)
     if row is None or node not in (None, row.node):
@@ -85,14 +85,14 @@ def withdrawal_of(unit: Unit, number: int, node: str | None = None) -> Withdrawa
     return with_lineage(unit, [row])[0]
 
 
-def withdrawals_of_node(unit: Unit, node: str) -> list[WithdrawalResponse]:
+def withdrawals_of_node(unit: UnitOfWork, node: str) -> list[WithdrawalResponse]:
     """A network's newest, newest first."""
     query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MAX_OPEN)
     return with_lineage(unit, unit.scalars(query).all())
 
 
 def withdrawals_touching(
-    unit: Unit, *, digest: str | None = None, task: int | None = None
+    unit: UnitOfWork, *, digest: str | None = None, task: int | None = None
 ) -> list[WithdrawalResponse]:
     """Those that a model follows from, or that a task has to do with; without either, all. Oldest first.
 
@@ -107,7 +107,7 @@ def withdrawals_touching(
     ]
 
 
-def with_lineage(unit: Unit, rows: Sequence[Withdrawal]) -> list[WithdrawalResponse]:
+def with_lineage(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[WithdrawalResponse]:
     """The answers for some rows."""
     if not rows:
         return []

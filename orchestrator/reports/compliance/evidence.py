@@ -14,7 +14,7 @@ from orchestrator.chain.projection.lookups import task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.errors import NotFound
-from orchestrator.database import Records
+from orchestrator.database import Database
 
 _ROUNDS_AT_A_TIME = 50
 
@@ -23,7 +23,7 @@ _ROUNDS_AT_A_TIME = 50
 class EvidenceService:
     """Who takes a stream closes it."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
     deployment: Deployment
 

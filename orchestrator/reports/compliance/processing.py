@@ -22,7 +22,7 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import task_of_unit
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.options import AppOptions
 from orchestrator.rounds.reports import read_report
 from orchestrator.tasks.responses import task_status
@@ -39,7 +39,7 @@ _TRANSFERS: dict[TransferKind, tuple[Phase, tuple[Recipient, ...]]] = {
 
 
 def processing_record(
-    unit: Unit, artifacts: ArtifactStore, options: AppOptions, task: int
+    unit: UnitOfWork, artifacts: ArtifactStore, options: AppOptions, task: int
 ) -> ProcessingRecordResponse:
     """The record; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
     state, names = task_of_unit(unit, task), unit[NameRepository].names()

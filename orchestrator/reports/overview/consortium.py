@@ -9,7 +9,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.responses import node_view
 from orchestrator.rounds.responses import round_view
 from orchestrator.tasks.responses import task_views
@@ -18,7 +18,7 @@ from orchestrator.tasks.responses import task_views
 class Consortium:
     """Whatever else reads council, nodes, tasks or names from ``unit`` then costs no statement."""
 
-    def __init__(self, unit: Unit, clock: Clock) -> None:
+    def __init__(self, unit: UnitOfWork, clock: Clock) -> None:
         self.unit, self.now_unix_s = unit, clock.now_unix_s()
         self.chain = unit[ProjectionRepository]
         self.chain.keep_in_memory()

@@ -11,7 +11,7 @@ from contracts.api.absences import AbsenceResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.rounds.absences.tables import AbsenceNote
 
 WORKING_PHASES = (Phase.TRAINING, Phase.OPENING, Phase.COMMITTING, Phase.REVEALING, Phase.ATTESTING)
@@ -63,7 +63,7 @@ _WORDS = {
 _UNKNOWN = ("nothing came, and the hub does not know why", _AT_THE_NODE)
 
 
-def notes_of_rounds(unit: Unit, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
+def notes_of_rounds(unit: UnitOfWork, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
     """The notes of a task's rounds from ``first`` to ``last``."""
     query = select(AbsenceNote).where(AbsenceNote.task == task, AbsenceNote.round.between(first, last))
     return unit.scalars(query).all()

@@ -14,7 +14,7 @@ from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import round_of_unit
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.errors import NotAllowed
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.rounds.absences.responses import absences, notes_of_rounds
 from orchestrator.rounds.absences.tables import AbsenceNote
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
@@ -85,5 +85,5 @@ def note_absences(
         return _absent(unit, state)
 
 
-def _absent(unit: Unit, state: RoundState) -> AbsenceList:
+def _absent(unit: UnitOfWork, state: RoundState) -> AbsenceList:
     return AbsenceList(items=absences(state, notes_of_rounds(unit, state.task, state.round, state.round)))

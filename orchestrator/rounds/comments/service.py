@@ -13,7 +13,7 @@ from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotFound
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.rounds.comments.tables import MAX_CHARACTERS, Remark
@@ -32,7 +32,7 @@ class RemarkText(Body):
 class RemarkService:
     """A second remark of a kind takes the place of the first. All raise NotAllowed and NotFound."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def decline(self, caller: Principal, task: int, node: str, said: RemarkText) -> RemarkResponse:
@@ -56,7 +56,12 @@ class RemarkService:
             return self._keep(unit, caller, kind, subject, said)
 
     def _keep(
-        self, unit: Unit, caller: Principal, kind: RemarkKind, subject: tuple[int, int, str], said: RemarkText
+        self,
+        unit: UnitOfWork,
+        caller: Principal,
+        kind: RemarkKind,
+        subject: tuple[int, int, str],
+        said: RemarkText,
     ) -> RemarkResponse:
         (task, number, node), now_unix_s = subject, self.clock.now_unix_s()
         is_new = unit.get(Remark, (task, number, node, kind)) is None
@@ -68,7 +73,9 @@ class RemarkService:
         return RemarkResponse.of(remark)
 
 
-def remarks_of(unit: Unit, reader: Principal, rounds: Collection[tuple[int, int]]) -> list[RemarkResponse]:
+def remarks_of(
+    unit: UnitOfWork, reader: Principal, rounds: Collection[tuple[int, int]]
+) -> list[RemarkResponse]:
     """What a reader may see of the remarks on some (task, round); round 0 is the task itself."""
     if not rounds or not permissions.may(reader, "list_remarks"):
         return []

@@ -16,7 +16,7 @@ from collegium.system.waits import is_over
 from orchestrator.chain.outbox.rules import retry_delay_s
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns
@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 class Conductors:
     """The hub's Flower runs; ``follow_every_s`` apart, because asking costs seconds of CPU."""
 
-    records: Records
+    records: Database
     flower: FlowerRuns
     clock: Clock
     follow_every_s: int

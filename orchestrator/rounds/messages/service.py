@@ -31,7 +31,7 @@ from orchestrator.chain.signatures import SignatureService
 from orchestrator.common import errors
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.messages import rules as admission
 
 _MAX_AT_A_TIME = 100
@@ -56,7 +56,7 @@ class _Asked:
 class MessageService:
     """Takes messages of nodes; ``deployment`` names the contracts that they sign for."""
 
-    records: Records
+    records: Database
     artifacts: ArtifactStore
     deployment: Deployment
     clock: Clock
@@ -112,7 +112,7 @@ class MessageService:
                 for asked, outcome in zip(sent, outcomes, strict=True)
             ]
 
-    def _looked_at(self, unit: Unit, sent: Sequence[_Asked]) -> list[Intent | Exception | None]:
+    def _looked_at(self, unit: UnitOfWork, sent: Sequence[_Asked]) -> list[Intent | Exception | None]:
         """For each its intent if it has one, or what is wrong with it; None for what may be recorded."""
         known = unit[OutboxRepository].by_keys([asked.key for asked in sent])
         nodes = unit[ProjectionRepository].nodes_of({asked.call.message.node for asked in sent})
@@ -129,7 +129,7 @@ class MessageService:
                 outcomes.append(error)
         return outcomes
 
-    def _record(self, unit: Unit, asked: _Asked, known: dict[str, Intent]) -> Intent | Exception:
+    def _record(self, unit: UnitOfWork, asked: _Asked, known: dict[str, Intent]) -> Intent | Exception:
         """Queue a message in the name of whoever sent it; ``known`` are the unit's own."""
         now_unix_s = self.clock.now_unix_s()
         try:
@@ -195,7 +195,7 @@ class MessageService:
                 admission.check_approval(call.message, node, task, last.policy_digest if last else None)
             return self.allowance.enqueue(unit, known, key, call, self.clock.now_unix_s())
 
-    def _check(self, unit: Unit, asked: _Asked, node: NodeState | None) -> None:
+    def _check(self, unit: UnitOfWork, asked: _Asked, node: NodeState | None) -> None:
         # A round is a long document that changes only with a block, and in a phase everybody speaks at once.
         message = asked.call.message
         key = unit[ProjectionRepository].last_block(), message.task, message.round

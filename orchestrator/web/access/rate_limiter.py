@@ -9,17 +9,17 @@ MAX_KEYS = 20_000
 """Keys may be invented (addresses, names). Who has not come for the longest time is forgotten first."""
 
 
-class Pace:
+class RateLimiter:
     """``at_once`` of a key go through without a pause, and one more after each ``pause_s``."""
 
     def __init__(
         self,
-        at_once: int,
+        burst: int,
         pause_s: float,
         max_keys: int = MAX_KEYS,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._allowance_s = (at_once - 1) * pause_s
+        self._allowance_s = (burst - 1) * pause_s
         self._pause_s = pause_s
         self._max_keys = max_keys
         self._now_s = now_s

@@ -15,7 +15,7 @@ from orchestrator.common.errors import TooManyRequests
 from orchestrator.web.access.addresses import network_of
 from orchestrator.web.access.permissions import NEVER_REFUSED
 from orchestrator.web.access.principal import ROLES, Principal
-from orchestrator.web.access.rate_limiter import Pace
+from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.access.rates import Rate
 
 PROMPT_REFUSALS = 60
@@ -68,7 +68,7 @@ class Throttle:
         self._an_addresses_signatures = _pace(
             Rate(max(1, of_strangers.amount // STRANGERS_ADDRESSES), of_strangers.window_s)
         )
-        self._refusals = Pace(PROMPT_REFUSALS, limits.refusal_pause_s)
+        self._refusals = RateLimiter(PROMPT_REFUSALS, limits.refusal_pause_s)
 
     def request(self, principal: Principal, operation: str | None = None) -> None:
         """Somebody known asks for something. Raises TooManyRequests.
@@ -97,13 +97,13 @@ class Throttle:
             _require(self._strangers_signatures.take(_ALL))
 
 
-def _by_role(rate: Rate) -> dict[Role, Pace]:
+def _by_role(rate: Rate) -> dict[Role, RateLimiter]:
     of_all = _pace(Rate(rate.amount * TIMES_FOR_ALL, rate.window_s))
     return dict.fromkeys(ROLES, _pace(rate)) | {"admin": of_all, "conductor": of_all}
 
 
-def _pace(rate: Rate) -> Pace:
-    return Pace(rate.amount, rate.window_s / rate.amount)
+def _pace(rate: Rate) -> RateLimiter:
+    return RateLimiter(rate.amount, rate.window_s / rate.amount)
 
 
 def _require(wait_s: float) -> None:

@@ -8,7 +8,7 @@ from sqlalchemy import delete
 
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, TooManyRequests, UnprocessableError
-from orchestrator.database import Records
+from orchestrator.database import Database
 from orchestrator.web.access.attempts import asker
 from orchestrator.web.idempotency.tables import KeptRequest
 
@@ -24,7 +24,7 @@ RUNNING_S = 120
 class IdempotencyService:
     """Claims, keeps and gives back; the claim of a process that died before its answer ends after a while."""
 
-    records: Records
+    records: Database
     clock: Clock
 
     def begin(self, *, owner: str, operation: str, key: str, request: bytes) -> KeptRequest:

@@ -11,7 +11,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.flower.coordinators import wants_conductor
 from orchestrator.rounds.flower.tables import FlowerRunRecord, runs_of_round
 from orchestrator.worker.reconciler import rules as reconciler
@@ -30,7 +30,7 @@ class Decided:
 class Reconciler:
     """Turns the projection into intents, and into conductors to start if this hub ``conducts``."""
 
-    records: Records
+    records: Database
     reader: ChainReader
     clock: Clock
     conducts: bool
@@ -68,7 +68,7 @@ class Reconciler:
         return task.has_open_round and self.reader.is_due(task.task)
 
     def _wanted(
-        self, unit: Unit, tasks: list[TaskState], due: set[int], block_unix_s: int
+        self, unit: UnitOfWork, tasks: list[TaskState], due: set[int], block_unix_s: int
     ) -> tuple[list[Send], list[RoundState]]:
         """The calls to queue, and the rounds that need a conductor."""
         sends, rounds, now_unix_s = list[Send](), list[RoundState](), self.clock.now_unix_s()
@@ -107,14 +107,14 @@ class Reconciler:
         return [send for send in sends if send.key not in taken], rounds
 
 
-def _held_openings(unit: Unit, state: RoundState) -> Iterator[Send]:
+def _held_openings(unit: UnitOfWork, state: RoundState) -> Iterator[Send]:
     # As ``message_key`` names them; Opening keeps the context of Training.
     prefix = f"proposal:{state.task}:{state.round}:{state.context}"
     held = unit[OutboxRepository].by_keys([f"{prefix}:{node}" for node in state.missing(Phase.OPENING)])
     return reconciler.openings(state, (intent.call for intent in held.values()))
 
 
-def _queue(unit: Unit, send: Send, now_unix_s: int) -> None:
+def _queue(unit: UnitOfWork, send: Send, now_unix_s: int) -> None:
     # No request caused it: the decision is the beginning of what can be followed.
     known, identifier = unit[OutboxRepository].by_key(send.key), new_correlation_id()
     if known is None:

@@ -24,7 +24,7 @@ from orchestrator.audit.tables import AuditRowRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database import Records, Unit, open_records
+from orchestrator.database import Database, UnitOfWork, open_records
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.tables import SessionRecord, TokenRecord
@@ -348,12 +348,12 @@ def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
     writes = 0
 
     class Counted:
-        def write(self) -> AbstractContextManager[Unit]:
+        def write(self) -> AbstractContextManager[UnitOfWork]:
             nonlocal writes
             writes += 1
             return rig.records.write()
 
-    refusals = RefusalLog(cast(Records, Counted()), rig.clock, lambda: 0.0)
+    refusals = RefusalLog(cast(Database, Counted()), rig.clock, lambda: 0.0)
     audit = AuditService(rig.records, rig.clock, refusals)
     for task in range(1, 5 * MAX_TOLD_APART):
         audit.refuse(attempt("aurora", task))
@@ -398,7 +398,7 @@ def test_the_log_can_only_grow(rig: Rig) -> None:
 
 
 def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
-    def changes(work: Callable[[Unit], object]) -> bool:
+    def changes(work: Callable[[UnitOfWork], object]) -> bool:
         with rig.records.write() as unit:
             work(unit)
             return unit.take_changes() and not unit.take_changes()

@@ -18,7 +18,7 @@ from fastapi import FastAPI
 
 from orchestrator.chain.projection.lookups import task_of_unit
 from orchestrator.common.errors import NotFound
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.events import feed
 from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
@@ -106,7 +106,7 @@ def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
     go_on = threading.Event()
     real = task_of_unit
 
-    def hanging(unit: Unit, task: int) -> Any:
+    def hanging(unit: UnitOfWork, task: int) -> Any:
         assert go_on.wait(DEADLINE_S)
         return real(unit, task)
 
@@ -128,7 +128,7 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
 ) -> None:
     at_work, go_on = [], threading.Event()
 
-    def hanging(_: Unit, node: str) -> Any:
+    def hanging(_: UnitOfWork, node: str) -> Any:
         at_work.append(node)
         assert go_on.wait(DEADLINE_S)
         raise NotFound(node)
@@ -154,7 +154,7 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
 ) -> None:
     go_on, errors = threading.Event(), {1: NotFound("a refusal"), 2: ZeroDivisionError("an error")}
 
-    def failing(_: Unit, task: int) -> Any:
+    def failing(_: UnitOfWork, task: int) -> Any:
         assert go_on.wait(DEADLINE_S)
         raise errors[task]
 

@@ -17,7 +17,7 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, StreamEvent
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.rate_limiter import Pace
+from orchestrator.web.access.rate_limiter import RateLimiter
 from tests.support.databases import Databases, open_quick_records
 
 DEADLINE_S = 60.0
@@ -241,7 +241,7 @@ def test_the_past_is_read_by_one_thread_at_a_time(setting: Setting, monkeypatch:
 
 def test_who_reads_the_past_again_and_again_waits(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
     """And nobody else."""
-    setting.feed._past = Pace(2, 1000.0)
+    setting.feed._past = RateLimiter(2, 1000.0)
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 5.0)
     setting.happen(1)
 

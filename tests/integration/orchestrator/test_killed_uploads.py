@@ -25,7 +25,7 @@ from orchestrator.audit.service import AuditedRecords, logged_digest
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import NotFound
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.attempts import Attempt, Deed, attempting
 from orchestrator.web.access.principal import Principal
@@ -71,7 +71,7 @@ class Steps:
 class MortalRecords:
     """Records whose process may die before and after a commit."""
 
-    records: Records
+    records: Database
     steps: Steps
 
     def read(self) -> Any:
@@ -81,7 +81,7 @@ class MortalRecords:
         return self.records.version()
 
     @contextmanager
-    def write(self) -> Iterator[Unit]:
+    def write(self) -> Iterator[UnitOfWork]:
         with self.records.write() as unit:
             yield unit
             self.steps.step()
@@ -98,7 +98,7 @@ class Hub:
         self.records = open_quick_records(database_url)
         self.store = FolderArtifactStore(self.folder, 1 << 20)
 
-    def upload(self, records: Records, is_in_pieces: bool) -> None:
+    def upload(self, records: Database, is_in_pieces: bool) -> None:
         """What the API does with an upload."""
         grants = Grants(records, self.store, TokenService(records, self.clock))
         service = ArtifactService(

@@ -25,7 +25,7 @@ from orchestrator.chain.projection.state import (
     TaskState,
     VoteState,
 )
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
@@ -71,7 +71,7 @@ def address(number: int) -> str:
     return str(to_checksum_address("0x" + start + f"{number:038x}"))
 
 
-def add_one_of_each(unit: Unit, number: int) -> None:
+def add_one_of_each(unit: UnitOfWork, number: int) -> None:
     unit[ProjectionRepository].save(NodeState(address(number), address(number), number))
     unit[ProjectionRepository].save(ResultState(1, 1 + number // 4, address(number), 1, 5, Fault.SILENT))
     spec_digest = sha256_digest(f"on chain {number}".encode())
@@ -90,7 +90,7 @@ def add_one_of_each(unit: Unit, number: int) -> None:
     add_enrolment(unit, number)
 
 
-def add_enrolment(unit: Unit, number: int) -> None:
+def add_enrolment(unit: UnitOfWork, number: int) -> None:
     """A network's statement."""
     fields = {
         "node": address(number),
@@ -103,7 +103,7 @@ def add_enrolment(unit: Unit, number: int) -> None:
     unit.add(EnrolmentRecord(address(number), number, fields, "0x" + "1b" * 65, 1, 1))
 
 
-def add_full_round(unit: Unit) -> None:
+def add_full_round(unit: UnitOfWork) -> None:
     """A round of another task with proposals and votes, drawn in another order than that of the addresses."""
     unit[ProjectionRepository].save(TaskState(9, task_terms(spec_digest=sha256_digest(b"nine")), DIGEST))
     nodes = [address(number) for number in range(1, COUNT + 1)]
@@ -124,7 +124,7 @@ def add_full_round(unit: Unit) -> None:
     )
 
 
-def add_deliveries(unit: Unit) -> None:
+def add_deliveries(unit: UnitOfWork) -> None:
     """Deliveries of one webhook, and one of another."""
     first, second = unit.scalars(select(Subscription.id).order_by(Subscription.id).limit(2))
     for _ in range(COUNT):

@@ -13,7 +13,7 @@ from starlette.types import Message, Receive, Scope, Send
 
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.database import Unit, open_records
+from orchestrator.database import UnitOfWork, open_records
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web import response_cache
 from orchestrator.web.access.throttle import Throttle
@@ -39,7 +39,7 @@ class Reads:
         honest = rig.records.read
 
         @contextmanager
-        def counted() -> Iterator[Unit]:
+        def counted() -> Iterator[UnitOfWork]:
             self.count += 1
             with honest() as unit:
                 yield unit

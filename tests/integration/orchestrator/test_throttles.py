@@ -16,7 +16,7 @@ from orchestrator.app import create_app
 from orchestrator.artifacts import downloads
 from orchestrator.chain.projection.lookups import task_of_unit
 from orchestrator.common.errors import TooManyRequests
-from orchestrator.database import Unit
+from orchestrator.database import UnitOfWork
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
@@ -31,7 +31,7 @@ from orchestrator.web.access.concurrency_limiter import (
     Turns,
 )
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.rate_limiter import Pace
+from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.access.throttle import Limits, Throttle
 from orchestrator.web.deadlines import PIECE_BYTES, DeadlineMiddleware
 from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
@@ -193,7 +193,7 @@ def test_an_address_of_ipv6_counts_by_its_64_bits(address: str, network: str) ->
 
 def test_the_throttles_memory_is_bounded() -> None:
     now_s = 0.0
-    pace = Pace(1, 60.0, max_keys=100, now_s=lambda: now_s)
+    pace = RateLimiter(1, 60.0, max_keys=100, now_s=lambda: now_s)
     for number in range(1000):
         assert pace.take(f"invented {number}") == 0
     assert len(pace) == 100
@@ -207,7 +207,7 @@ def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest
     go_on, at_work = threading.Event(), threading.Semaphore(0)
     real = task_of_unit
 
-    def slow(unit: Unit, task: int) -> Any:
+    def slow(unit: UnitOfWork, task: int) -> Any:
         at_work.release()
         assert go_on.wait(DEADLINE_S)
         return real(unit, task)

@@ -19,7 +19,7 @@ from typer.testing import CliRunner
 from orchestrator.cli.main import app
 from orchestrator.common.errors import WebhookRefused
 from orchestrator.composition import WebhookOutlet
-from orchestrator.database import Records, Unit
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.lease.service import LeaseLost
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -248,16 +248,16 @@ def test_deliveries_leave_the_records_to_the_chains_work(rig: Rig, receiver: Rec
     two, met = threading.Barrier(2), []
 
     class Watched:
-        def read(self) -> AbstractContextManager[Unit]:
+        def read(self) -> AbstractContextManager[UnitOfWork]:
             if threading.current_thread() is not here:
                 with suppress(threading.BrokenBarrierError):
                     met.append(two.wait(0.5))
             return rig.records.read()
 
-        def write(self) -> AbstractContextManager[Unit]:
+        def write(self) -> AbstractContextManager[UnitOfWork]:
             return rig.records.write()
 
-    deliveries.records = cast(Records, Watched())
+    deliveries.records = cast(Database, Watched())
     for _ in range(2):
         subscribe(rig, receiver.url)
     happen(rig, "round.final")
