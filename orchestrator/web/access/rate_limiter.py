@@ -1,4 +1,4 @@
-"""How fast somebody may go on: some at once, then one after each pause. Kept in this process."""
+"""In-process rate limiting."""
 
 import threading
 import time
@@ -10,7 +10,7 @@ MAX_KEYS = 20_000
 
 
 class RateLimiter:
-    """``at_once`` of a key go through without a pause, and one more after each ``pause_s``."""
+    """Per-key rate limiter (GCRA). Thread-safe; counts within one process."""
 
     def __init__(
         self,
