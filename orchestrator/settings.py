@@ -91,12 +91,12 @@ class Settings(BaseSettings):
     """The hub's only account. It pays gas, may request rounds, and holds no tokens."""
     token_folder: Path = Path("tokens")
     """Where the first tokens of admin and auditor are. Commands on the hub's machine use the admin's."""
-    conductor_token_file: Path | None = None
-    """The token of the conductors of rounds. The worker renews it."""
+    coordinator_token_file: Path | None = None
+    """The token of the coordinators of rounds. The worker renews it."""
     flower_home: Path | None = None
-    """Flower's folder of the worker. Without it this worker starts no conductors."""
+    """Flower's folder of the worker. Without it this worker starts no coordinators."""
     flower_follow_every_s: Annotated[int, Field(ge=1)] = 30
-    """How often the worker asks whether a conductor still runs."""
+    """How often the worker asks whether a coordinator still runs."""
     webhook_key_file: Path | None = None
     """What secrets of webhooks are derived from: 32 random bytes or more. Without it there are none."""
     audit_epoch_minutes: Annotated[int, Field(ge=1, le=10_080)] = 60
@@ -146,7 +146,7 @@ class Settings(BaseSettings):
     api_processes: Annotated[int, Field(ge=1, le=256)] = 1
     """How many ``collegium serve`` answer for this hub; each allows its share of the limits."""
     request_limit: str | None = "6000/minute"
-    """Requests of one network, or of an auditor; admins and the conductor may ask five times as often."""
+    """Requests of one network, or of an auditor; admins and the coordinator may ask five times as often."""
     oidc_issuer: str | None = None
     """The identity provider of people; without it there is no single sign-on."""
     oidc_client_id: str = "collegium"

@@ -1,4 +1,4 @@
-"""The outer data plane: nodes and the conductor of a round, on Flower."""
+"""The outer data plane: nodes and the coordinator of a round, on Flower."""
 
 from collegium.system.gc_tuning import spare_imports_of_program
 

@@ -1,4 +1,4 @@
-"""Where the node and the conductor say what they do: lines on stdout, which Flower passes on."""
+"""Where the node and the coordinator say what they do: lines on stdout, which Flower passes on."""
 
 import logging
 import sys

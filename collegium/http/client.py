@@ -1,4 +1,4 @@
-"""The HTTP client of hub, conductor, node, commands and verifier.
+"""The HTTP client of hub, coordinator, node, commands and verifier.
 
 It follows no redirect. Where a server cannot be reached, the text of httpx's error is one sentence with the
 remedy. It names host and port, never the rest of an address: that may hold a key.

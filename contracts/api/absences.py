@@ -14,7 +14,7 @@ WorkingPhase = Literal["training", "opening", "committing", "revealing", "attest
 class AbsenceResponse(Answer):
     """A node that did not hand in what a phase asked of it, or cannot at the moment.
 
-    ``why`` and ``advice`` are for people. ``reason`` and ``since_unix_s`` are null where the conductor noted
+    ``why`` and ``advice`` are for people. ``reason`` and ``since_unix_s`` are null where the coordinator noted
     nothing.
     """
 

@@ -6,8 +6,8 @@ from pydantic import Field
 
 from contracts.api.base import Answer
 
-Role = Literal["admin", "operator", "auditor", "conductor"]
-"""The consortium's admin; the operator of one network; an auditor, who reads; the conductor of rounds."""
+Role = Literal["admin", "operator", "auditor", "coordinator"]
+"""The consortium's admin; the operator of one network; an auditor, who reads; the coordinator of rounds."""
 
 
 class TokenResponse(Answer):

@@ -9,7 +9,7 @@ DecisionKind = Literal[
 ]
 """The last three wait for a network's operator, the others for the admin."""
 TroubleKind = Literal[
-    "chain", "endpoint", "audit", "notice", "late", "conductor", "webhook", "silent", "site", "certificate"
+    "chain", "endpoint", "audit", "notice", "late", "coordinator", "webhook", "silent", "site", "certificate"
 ]
 
 

@@ -1,4 +1,4 @@
-"""Why a network did not hand in what a phase asked of it: the words that conductor, node and hub share.
+"""Why a network did not hand in what a phase asked of it: the words that coordinator, node and hub share.
 
 The words are all that leaves a network. What a hospital's policy says, or where a job failed, stays in the
 node's own record and log.

@@ -42,7 +42,7 @@ services:
       - ./hub/tls/authority.pem:/hub/tls/authority.pem:ro
       - ./hub/tls/superlink.pem:/hub/tls/superlink.pem:ro
       - ./hub/artifacts:/hub/artifacts
-      - ./hub/conductor:/hub/conductor
+      - ./hub/coordinator:/hub/coordinator
       - ./hub/flower:/hub/flower
 
   # These two talk to strangers. They get no key of the relayer, and not hub.toml with its passwords.
@@ -55,7 +55,7 @@ services:
       - ./hub/deployment.json:/hub/deployment.json:ro
       - ./hub/tls/superlink.pem:/hub/tls/superlink.pem:ro
       - ./hub/tls/superlink.key:/hub/tls/superlink.key:ro
-      - ./hub/conductor:/hub/conductor:ro
+      - ./hub/coordinator:/hub/coordinator:ro
       - ./hub/superlink:/hub/superlink
 
   proxy:

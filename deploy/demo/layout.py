@@ -60,7 +60,7 @@ class Layout:
         return self.hub / "artifacts"
 
     @property
-    def conductor_journal(self) -> Path:
+    def coordinator_journal(self) -> Path:
         return self.hub / "journal.jsonl"
 
     @property

@@ -402,7 +402,7 @@ class MainJob:
                     resource,
                     network_of_node,
                     poisoned.address if poisoned else None,
-                    self._layout.conductor_journal,
+                    self._layout.coordinator_journal,
                 )
                 for resource in rounds
             ),

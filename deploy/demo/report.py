@@ -117,7 +117,7 @@ class RunReport(_Part):
 def round_report(
     resource: RoundResponse, network_of_node: Mapping[str, str], poisoned_node: str | None, journal: Path
 ) -> RoundReport:
-    """One round out of the orchestrator's resource and the conductor's journal."""
+    """One round out of the orchestrator's resource and the coordinator's journal."""
     stages, traffic = _journal_of_round(journal, resource.task, resource.round)
     return RoundReport(
         round=resource.round,

@@ -80,7 +80,7 @@ def start_chain(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> No
 
 def start_hub(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session: Client) -> None:
     """The parts one by one, so that each has its log, and the death of one ends the run."""
-    journal = {"COLLEGIUM_CONDUCTOR_JOURNAL": str(layout.conductor_journal)}
+    journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(layout.coordinator_journal)}
     for part in ("api", "worker", "superlink", "proxy"):
         # nginx writes over its environment, by which a killed launcher's other processes are found and ended.
         bound = ("setpriv", "--pdeathsig", "TERM") if part == "proxy" else ()

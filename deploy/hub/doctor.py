@@ -45,7 +45,7 @@ Checks = Iterator[Check]
 
 _TIMEOUT_S = 600.0
 _ANSWER_S = 20.0
-_AS_CONDUCTOR = """
+_AS_COORDINATOR = """
 import sys, tempfile
 from tier_global.flower.bundle import installed_bundle
 for name in sys.argv[2:]:
@@ -64,7 +64,7 @@ def examine(settings: Settings, config: Path) -> Checks:
         "chain": _chain,
         "certificates": partial(_certificates, config=config),
         "proxy": _proxy,
-        "conductor": _conductor,
+        "coordinator": _coordinator,
         "ports": _running,
     }
     for name, checks in subjects.items():
@@ -205,17 +205,17 @@ def _proxy(settings: Settings) -> Checks:
         yield failed("proxy", f"it cannot look into {superlink_folder(settings)} for nodes' keys: {remedy}")
 
 
-def _conductor(settings: Settings) -> Checks:
-    token = required(settings.conductor_token_file, "conductor_token_file")
+def _coordinator(settings: Settings) -> Checks:
+    token = required(settings.coordinator_token_file, "coordinator_token_file")
     inner = required(settings.superlink_certificate_file, "superlink_certificate_file")
     with acting_as(user_of(settings)), closing(open_database(settings)) as records:
         # What the worker would do first.
-        TokenService(records, SystemClock()).keep_conductor(token)
+        TokenService(records, SystemClock()).keep_coordinator(token)
     if shutil.which("flwr", path=Path(sys.executable).parent) is None:
         raise CommandError(f"there is no flwr beside {sys.executable}: pip install 'collegium[hub]'")
     read = (token, settings.deployment_file, inner, certificates.key_of(inner))
     done = subprocess.run(
-        [sys.executable, "-P", "-c", _AS_CONDUCTOR, superlink_folder(settings), *read],
+        [sys.executable, "-P", "-c", _AS_COORDINATOR, superlink_folder(settings), *read],
         env=superlink_environment(settings),
         preexec_fn=partial(become, user_of(settings, SUPERLINK)),
         capture_output=True,
@@ -224,9 +224,13 @@ def _conductor(settings: Settings) -> Checks:
     )
     if done.returncode:
         said = done.stderr.strip().rpartition("\n")[2].partition(": ")[2]
-        yield failed("conductor", f"the SuperLink's user cannot conduct ({said}): run `collegium hub init`")
+        yield failed(
+            "coordinator", f"the SuperLink's user cannot run a coordinator ({said}): run `collegium hub init`"
+        )
     else:
-        yield ok("conductor", f"it has a good token, and Flower builds the bundle {done.stdout.split()[-1]}")
+        yield ok(
+            "coordinator", f"it has a good token, and Flower builds the bundle {done.stdout.split()[-1]}"
+        )
     yield confinement_check()
 
 
@@ -256,7 +260,7 @@ def _through_the_proxy(settings: Settings) -> Checks:
     host, port = settings.proxy_address
     name, trust = steps.public_host(settings), ssl.create_default_context(cafile=settings.ca_file)
     with acting_as(user_of(settings)):
-        token = required(settings.conductor_token_file, "conductor_token_file").read_text().strip()
+        token = required(settings.coordinator_token_file, "coordinator_token_file").read_text().strip()
     with httpx.Client(verify=trust, trust_env=False, timeout=_ANSWER_S) as client:
 
         def ask(method: str, path: str, **headers: str) -> httpx.Response:
@@ -280,7 +284,7 @@ def _through_the_proxy(settings: Settings) -> Checks:
         yield from sentences
         if statuses == [200, 401, 403]:
             yield ok(
-                "hub", "through the proxy, the conductor's token is taken, and strangers reach no Flower"
+                "hub", "through the proxy, the coordinator's token is taken, and strangers reach no Flower"
             )
         else:
             yield failed("hub", f"the proxy answers {statuses}, and should 200, 401, 403: start it again")

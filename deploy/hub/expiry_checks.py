@@ -39,9 +39,9 @@ def certificates_ending(settings: Settings, now_unix_s: int) -> str | None:
 
 
 def tokens_ending(unit: UnitOfWork, now_unix_s: int) -> str | None:
-    """Of tokens that were made to last; conductors' are renewed."""
+    """Of tokens that were made to last; coordinators' are renewed."""
     query = select(TokenRecord.id).where(
-        TokenRecord.role != "conductor",
+        TokenRecord.role != "coordinator",
         TokenRecord.expires_unix_s - TokenRecord.created_unix_s > WARNING_S,
         TokenRecord.expires_unix_s.between(now_unix_s, now_unix_s + WARNING_S),
     )

@@ -49,7 +49,7 @@ def sqlite_file(settings: Settings) -> Path | None:
 
 def written_folders(settings: Settings) -> list[Path]:
     """Those that API and worker write to."""
-    files = (sqlite_file(settings), settings.conductor_token_file)
+    files = (sqlite_file(settings), settings.coordinator_token_file)
     folders = (settings.artifact_folder, settings.flower_home, *(file and file.parent for file in files))
     return [folder for folder in folders if folder is not None]
 
@@ -64,15 +64,15 @@ def make_folders(settings: Settings) -> None:
     if superlink is None:
         # The proxy's container mounts it, maybe before the SuperLink has made it.
         make_folder(registered_nodes_folder(settings), 0o711)
-    conductor = required(settings.conductor_token_file, "conductor_token_file").parent
+    coordinator = required(settings.coordinator_token_file, "coordinator_token_file").parent
     if hub is not None and superlink is not None:
         # What the worker writes there gets the SuperLink's group.
-        make_folder(conductor, 0o2750, User(hub.name, hub.uid, superlink.gid))
+        make_folder(coordinator, 0o2750, User(hub.name, hub.uid, superlink.gid))
     keys = (
         file.parent for file in (settings.relayer_key_file, settings.webhook_key_file) if file is not None
     )
     for folder in (*written_folders(settings), settings.token_folder, *keys):
-        if hub is None or folder != conductor:
+        if hub is None or folder != coordinator:
             make_folder(folder, 0o700, hub)
 
 

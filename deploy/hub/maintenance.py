@@ -29,7 +29,7 @@ from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
 
 _EVERY_S = {
-    "conductor": 2,
+    "coordinator": 2,
     "nodes": 2,
     "approvals": 2,
     "gas": 30,
@@ -45,7 +45,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class Upkeep:
-    """Renews the conductor's token, and keeps Flower's keys and the notices; for the lease's holder."""
+    """Renews the coordinator's token, and keeps Flower's keys and the notices; for the lease's holder."""
 
     settings: Settings
     records: Database
@@ -54,7 +54,7 @@ class Upkeep:
     chain: Rpc
     relayer: str
     _nodes: SuperLinkNodes | None = None
-    """None while no conductor can run."""
+    """None while no coordinator can run."""
     _has_gas: bool = False
     _again_s: dict[str, float] = field(default_factory=dict)
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "upkeep"))
@@ -95,8 +95,8 @@ class Upkeep:
             if subject == "tokens":
                 return expiry_checks.tokens_ending(unit, now_unix_s)
         match subject:
-            case "conductor":
-                return self._conductor()
+            case "coordinator":
+                return self._coordinator()
             case "nodes":
                 if self._nodes is None or self.settings.flower_home is None:
                     return None
@@ -112,14 +112,16 @@ class Upkeep:
                 return expiry_checks.certificates_ending(self.settings, now_unix_s)
         return expiry_checks.disk_ending(self.settings, self.store, now_unix_s)
 
-    def _conductor(self) -> str | None:
-        home, token_file, nodes = self.settings.flower_home, self.settings.conductor_token_file, None
+    def _coordinator(self) -> str | None:
+        home, token_file, nodes = self.settings.flower_home, self.settings.coordinator_token_file, None
         try:
             if token_file is not None:
-                TokenService(AuditedRecords(self.records, self.clock), self.clock).keep_conductor(token_file)
+                TokenService(AuditedRecords(self.records, self.clock), self.clock).keep_coordinator(
+                    token_file
+                )
             nodes = None if home is None else superlink_nodes(home)
         except OSError:
-            return f"{_HOLDS_ROUNDS}: the conductor's token cannot be renewed; run `collegium hub doctor`"
+            return f"{_HOLDS_ROUNDS}: the coordinator's token cannot be renewed; run `collegium hub doctor`"
         finally:
             self._nodes = nodes
         return (

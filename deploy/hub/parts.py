@@ -21,7 +21,7 @@ from orchestrator.rounds.flower.command import CONNECTION
 from orchestrator.settings import Settings
 
 COLLEGIUM = Path(sys.executable).with_name("collegium")
-_PASSED_ON = (UNCONFINED_VARIABLE, "COLLEGIUM_CONDUCTOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
+_PASSED_ON = (UNCONFINED_VARIABLE, "COLLEGIUM_COORDINATOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
 """Of our variables, to the parts that strangers talk to. Others may hold the database's password."""
 
 
@@ -84,15 +84,15 @@ def write_flower_connection(settings: Settings) -> None:
 
 
 def superlink_environment(settings: Settings) -> dict[str, str]:
-    """All that SuperLink and conductors learn of the settings. Raises CommandError."""
+    """All that SuperLink and coordinators learn of the settings. Raises CommandError."""
     return _without_settings() | {
         "FLWR_HOME": str(superlink_folder(settings)),
         "FLWR_TELEMETRY_ENABLED": "0",
         "FLWR_DISABLE_UPDATE_CHECK": "1",
         **direct_to_loopback(settings.host),
         "COLLEGIUM_URL": settings.local_url,
-        "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(
-            required(settings.conductor_token_file, "conductor_token_file")
+        "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(
+            required(settings.coordinator_token_file, "coordinator_token_file")
         ),
         "COLLEGIUM_DEPLOYMENT_FILE": str(settings.deployment_file),
         "COLLEGIUM_REGISTERED_NODES_ONLY": "1",

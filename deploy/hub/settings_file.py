@@ -41,7 +41,7 @@ def first_settings(config: Path, chosen: dict[str, object]) -> dict[str, object]
         "database_url": f"sqlite:///{state / 'database' / 'hub.sqlite3'}",
         "artifact_folder": state / "artifacts",
         "token_folder": state / "tokens",
-        "conductor_token_file": state / "conductor" / "token",
+        "coordinator_token_file": state / "coordinator" / "token",
         "flower_home": state / "flower",
         "deployment_file": "deployment.json",
         "relayer_key_file": "keys/relayer",

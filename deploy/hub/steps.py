@@ -136,7 +136,7 @@ def make_schema(settings: Settings) -> Made:
 
 def make_tokens(settings: Settings) -> Made:
     """The first tokens whose files are missing; the one that was in such a file is worthless then."""
-    conductor, clock = required(settings.conductor_token_file, "conductor_token_file"), SystemClock()
+    coordinator, clock = required(settings.coordinator_token_file, "coordinator_token_file"), SystemClock()
     with acting_as(user_of(settings)), closing(open_database(settings)) as plain:
         records = AuditedRecords(plain, clock)
         tokens = TokenService(records, clock)
@@ -151,10 +151,10 @@ def make_tokens(settings: Settings) -> Made:
                             revoke(unit, lost)
                     put(file, f"{tokens.issue(role, f'first {role}')}\n".encode(), PRIVATE)
                 yield f"the {role}'s token: {file}"
-        is_new = not conductor.exists()
-        tokens.keep_conductor(conductor)
+        is_new = not coordinator.exists()
+        tokens.keep_coordinator(coordinator)
         if is_new:
-            yield f"the conductor's token: {conductor}"
+            yield f"the coordinator's token: {coordinator}"
 
 
 def founding_file(config: Path) -> Path:

@@ -29,7 +29,7 @@ def worker(_config: ConfigOption = None) -> None:
 
 def _with_upkeep(settings: Settings) -> Worker:
     built = build_worker(settings)
-    # A developer's hub without Flower has its rounds conducted by somebody else.
+    # A developer's hub without Flower has its rounds coordinated by somebody else.
     if settings.flower_home is not None or not settings.development:
         outbox, chain = (
             built.outbox,

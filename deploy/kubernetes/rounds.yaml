@@ -6,7 +6,7 @@ kind: Deployment
 metadata:
   name: collegium-rounds
 spec:
-  # Never two: nodes and conductors must meet at the same SuperLink.
+  # Never two: nodes and coordinators must meet at the same SuperLink.
   replicas: 1
   strategy: {type: Recreate}
   selector:
@@ -64,7 +64,7 @@ spec:
             - {name: keys, mountPath: /secrets/keys, readOnly: true}
             - {name: relayer, mountPath: /secrets/relayer, readOnly: true}
             - {name: worker-1, mountPath: /hub}
-            - {name: conductor, mountPath: /hub/conductor}
+            - {name: coordinator, mountPath: /hub/coordinator}
             - {name: worker-artifacts, mountPath: /hub/artifacts}
             - {name: worker-tmp, mountPath: /tmp}
         - name: worker-2
@@ -85,7 +85,7 @@ spec:
             - {name: keys, mountPath: /secrets/keys, readOnly: true}
             - {name: relayer, mountPath: /secrets/relayer, readOnly: true}
             - {name: worker-2, mountPath: /hub}
-            - {name: conductor, mountPath: /hub/conductor}
+            - {name: coordinator, mountPath: /hub/coordinator}
             - {name: worker-artifacts, mountPath: /hub/artifacts}
             - {name: worker-tmp, mountPath: /tmp}
 
@@ -105,18 +105,18 @@ spec:
             timeoutSeconds: 10
           securityContext:
             runAsUser: 10002
-            # By this group it reads the conductors' token.
+            # By this group it reads the coordinators' token.
             runAsGroup: 10001
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
-          # The conductors run here too. They keep adapters in the volume superlink, not in memory.
+          # The coordinators run here too. They keep adapters in the volume superlink, not in memory.
           resources:
             requests: {cpu: 250m, memory: 512Mi}
             limits: {memory: 4Gi}
           volumeMounts:
             - {name: superlink-tls, mountPath: /hub/tls, readOnly: true}
-            - {name: conductor, mountPath: /hub/conductor, readOnly: true}
+            - {name: coordinator, mountPath: /hub/coordinator, readOnly: true}
             - {name: superlink, mountPath: /hub/superlink}
             - {name: superlink-tmp, mountPath: /tmp}
         - name: proxy
@@ -156,7 +156,7 @@ spec:
         - {name: proxy-tls, secret: {secretName: collegium-proxy, optional: false}}
         - {name: worker-1, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         - {name: worker-2, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
-        - {name: conductor, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        - {name: coordinator, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - {name: worker-artifacts, emptyDir: {sizeLimit: 2Gi}}
         - {name: worker-tmp, emptyDir: {sizeLimit: 1Gi}}
         - {name: superlink, emptyDir: {sizeLimit: 20Gi}}

@@ -8,7 +8,7 @@ from contracts.api.identity import Role
 from orchestrator.common.errors import TooManyRequests
 from orchestrator.web.access.principal import Principal
 
-MAX_OF_ONE: dict[Role, int] = {"admin": 512, "conductor": 512, "operator": 32, "auditor": 32}
+MAX_OF_ONE: dict[Role, int] = {"admin": 512, "coordinator": 512, "operator": 32, "auditor": 32}
 _LATER_S = 5
 
 

@@ -1,6 +1,6 @@
 """Grants: tokens with which a drawn node fetches a round's files, and a proposer stores its own.
 
-The conductor hands them out with its questions. However many a node gets, what it can store in a round is
+The coordinator hands them out with its questions. However many a node gets, what it can store in a round is
 bounded: so many files, each no larger than an adapter or a report.
 """
 
@@ -40,7 +40,7 @@ class Grants:
     def give(self, task: int, round_number: int, node: str, by: Principal) -> GrantResponse:
         """A grant for an open round, in the place of the node's last one for the task.
 
-        A node that was dismissed after the draw gets one too, so that the conductor carries on.
+        A node that was dismissed after the draw gets one too, so that the coordinator carries on.
         Like all of that node's tokens, it does not authenticate.
 
         Raises:

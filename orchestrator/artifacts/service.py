@@ -82,7 +82,7 @@ class ArtifactService:
         """An artifact's size, for whoever may read it.
 
         Raises:
-            NotAllowed: the chain has not made it public, and the caller is no conductor.
+            NotAllowed: the chain has not made it public, and the caller is no coordinator.
             NotFound: it is not stored.
         """
         if not permissions.may(principal, "get_unpublished_artifact"):

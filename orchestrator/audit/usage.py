@@ -17,7 +17,7 @@ MAX_CHANGES: Mapping[str, int] = {
     "operator": 5_000,
     "auditor": 1_000,
     "admin": 100_000,
-    "conductor": 1_000_000,
+    "coordinator": 1_000_000,
 }
 """By role; each change is a row of the audit log, and most are rows elsewhere."""
 

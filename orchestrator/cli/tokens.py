@@ -26,7 +26,7 @@ NumberOption = Annotated[int, typer.Option("--token", min=1, help="The token's n
 @tokens.answering("create")
 def create(
     name: Annotated[str, typer.Option(help="What it is for.")],
-    role: Annotated[str, typer.Option(help="admin, operator, auditor or conductor.")],
+    role: Annotated[str, typer.Option(help="admin, operator, auditor or coordinator.")],
     out: OutOption,
     api: Hub,
     node: Annotated[str | None, typer.Option(help="The node of an operator.")] = None,

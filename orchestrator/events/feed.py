@@ -33,7 +33,7 @@ BATCH_PAUSE_S = 0.02
 _NEWEST = 1000
 _LATER_S = 10
 MAX_FOLLOWERS = 4000
-MAX_OF_ONE: dict[Role, int] = {"admin": 1500, "conductor": 1500, "operator": 50, "auditor": 50}
+MAX_OF_ONE: dict[Role, int] = {"admin": 1500, "coordinator": 1500, "operator": 50, "auditor": 50}
 """Streams of one principal. Whatever follows for all of the consortium has a token of the hub's own."""
 
 Batch = tuple[StreamEvent, ...]

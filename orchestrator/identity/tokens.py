@@ -215,17 +215,17 @@ class TokenService:
                 unit.delete(token)
             return issued
 
-    def keep_conductor(self, file: Path) -> None:
-        """See to it that a file holds a conductor's token that lasts for weeks. Raises OSError.
+    def keep_coordinator(self, file: Path) -> None:
+        """See to it that a file holds a coordinator's token that lasts for weeks. Raises OSError.
 
-        The one before ends by itself, because a conductor may be at work with it. The group of the file's
+        The one before ends by itself, because a coordinator may be at work with it. The group of the file's
         folder can read the file: that is the SuperLink's.
         """
         holder = self.authenticate(file.read_text(errors="replace").strip()) if file.exists() else None
         if holder is None or holder.expires_unix_s < self.clock.now_unix_s() + DEFAULT_LIFETIME_S // 2:
-            with attempting(attempt_here("renew_conductor")), written_whole(file, is_private=True) as new:
+            with attempting(attempt_here("renew_coordinator")), written_whole(file, is_private=True) as new:
                 os.fchmod(new.fileno(), 0o640)
-                new.write(f"{self.issue('conductor', 'conductor')}\n".encode())
+                new.write(f"{self.issue('coordinator', 'coordinator')}\n".encode())
 
     def add(
         self,

@@ -32,7 +32,7 @@ from orchestrator.governance.drafts.service import note_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
 from orchestrator.rounds.flower.command import APP_FOLDER, CONNECTION
-from orchestrator.rounds.flower.coordinators import Conductors
+from orchestrator.rounds.flower.coordinators import Coordinators
 from orchestrator.rounds.flower.runs import FlowerCommandRuns
 from orchestrator.settings import Settings
 from orchestrator.webhooks.deliveries import WebhookDeliveries
@@ -57,7 +57,7 @@ _WITNESS_TIMEOUT_S = 3.0
 class Worker:
     """One loop over everything that has to happen.
 
-    ``conductors`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
+    ``coordinators`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
     ``witnesses`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
     ``wake_up`` where every pause has its whole length, ``upkeep`` where nothing is renewed or announced,
     ``artifacts`` where no spec is read.
@@ -67,7 +67,7 @@ class Worker:
     reconciler: Reconciler
     outbox: OutboxProcessor
     anchoring: AuditAnchoring
-    conductors: Conductors | None
+    coordinators: Coordinators | None
     poll_s: float
     metrics: WorkerMetrics
     webhooks: WebhookDeliveries | None = None
@@ -114,8 +114,8 @@ class Worker:
                 )
             else:
                 wake_up.wait(stop, pause_s)
-        if self.conductors is not None:
-            self.conductors.close()
+        if self.coordinators is not None:
+            self.coordinators.close()
         if self.webhooks is not None:
             self.webhooks.close()
         if self.lease is not None:
@@ -139,8 +139,8 @@ class Worker:
         if self.witnesses is not None:
             self.witnesses.run_once()
         has_news = self.indexer.run_once()
-        if self.conductors is not None:
-            has_news |= self.conductors.follow()
+        if self.coordinators is not None:
+            has_news |= self.coordinators.follow()
         # Also now and then without news: what was refused is asked again after a while.
         has_queued = False
         if has_news or time.monotonic() >= self._decide_again_s:
@@ -166,8 +166,8 @@ class Worker:
         release_orders(self.outbox.records, self.outbox.clock)
         decided = self.reconciler.run_once()
         for run in decided.runs:
-            if self.conductors is not None:
-                self.conductors.start(run)
+            if self.coordinators is not None:
+                self.coordinators.start(run)
         if self.artifacts is not None:
             note_new_specs(self.outbox.records, self.artifacts)
         self._decide_again_s = time.monotonic() + _DECIDE_EVERY_S
@@ -183,19 +183,19 @@ def build_worker(settings: Settings) -> Worker:
     plain_records, clock = open_database(settings), SystemClock()
     lease = WorkerLease(plain_records, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
     records = LeasedRecords(plain_records, lease)
-    conductors = _conductors(settings, records, clock, lease)
+    coordinators = _coordinators(settings, records, clock, lease)
     outlet = open_outlet(settings)
     leased_outlet = replace(outlet, receivers=lease.guard(outlet.receivers, "post"))
     return Worker(
         indexer=Indexer(records, reader, clock, deployment.block, settings.confirmations),
         reconciler=Reconciler(
-            records, reader, clock, conducts=conductors is not None, treasury=deployment.treasury
+            records, reader, clock, starts_coordinators=coordinators is not None, treasury=deployment.treasury
         ),
         outbox=OutboxProcessor(records, lease.guard(lane, "broadcast"), reader, clock, rules),
         anchoring=AuditAnchoring(
             records, clock, epoch_s=60 * settings.audit_epoch_minutes, epoch_rows=settings.audit_epoch_rows
         ),
-        conductors=conductors,
+        coordinators=coordinators,
         poll_s=settings.poll_s,
         metrics=WorkerMetrics(plain_records, reader),
         webhooks=build_deliveries(records, leased_outlet, clock),
@@ -250,9 +250,11 @@ def set_at_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> 
     threading.Thread(target=set_when_asked, name="stop", daemon=True).start()
 
 
-def _conductors(settings: Settings, records: Database, clock: Clock, lease: WorkerLease) -> Conductors | None:
+def _coordinators(
+    settings: Settings, records: Database, clock: Clock, lease: WorkerLease
+) -> Coordinators | None:
     if settings.flower_home is None:
-        logger.warning("no conductors are started here: flower_home is not set")
+        logger.warning("no coordinators are started here: flower_home is not set")
         return None
     runs = FlowerCommandRuns(APP_FOLDER, settings.flower_home, CONNECTION)
-    return Conductors(records, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)
+    return Coordinators(records, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)

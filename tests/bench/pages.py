@@ -91,8 +91,8 @@ def _grow(story: Story, services: Services) -> None:
         rows, last = [], unit[AuditRepository].last()
         for number in range(AUDIT_ROWS):
             said = {
-                "principal": f"conductor {number % 7}",
-                "role": "conductor",
+                "principal": f"coordinator {number % 7}",
+                "role": "coordinator",
                 "correlation_id": f"{number:032}",
             }
             entry = AuditEntry(

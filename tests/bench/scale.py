@@ -1,11 +1,11 @@
 """One round of 4 proposers and 8 voters with adapters of 336 MB: the hub's memory, and what goes through it.
 
-``collegium serve`` and ``worker``, Anvil, the SuperLink with its conductor and eight nodes run as operators
+``collegium serve`` and ``worker``, Anvil, the SuperLink with its coordinator and eight nodes run as operators
 run them. The adapter is LoRA of rank 32 on all linear layers of Mistral 7B, in float32. Nothing is trained:
 each network's inner tier is ``_scale_network``. It needs some 30 GB of disk.
 
 Memory is the kernel's peak of resident pages (VmHWM), mapped files included. Bytes are counted between each
-node and the hub's two ports, by a forwarder that knows nothing of HTTP. A conductor is a fork: idle is the
+node and the hub's two ports, by a forwarder that knows nothing of HTTP. A coordinator is a fork: idle is the
 process that it is forked from.
 """
 
@@ -75,9 +75,9 @@ def run() -> list[Row]:
         home = str(folder / "flower" / "client-home")
         hub = set_up(open_things, folder, VOTERS, COLLEGIUM_FLOWER_HOME=home)
         api_port = hub.session.base_url.port or 0
-        of_conductor = open_things.enter_context(_line(api_port))
+        of_coordinator = open_things.enter_context(_line(api_port))
         rig = open_things.enter_context(
-            FlowerRig.running(folder / "flower", _conductors_environment(hub, folder, of_conductor))
+            FlowerRig.running(folder / "flower", _coordinators_environment(hub, folder, of_coordinator))
         )
         to_api = {node: open_things.enter_context(_line(api_port)) for node in hub.networks}
         to_link = {node: open_things.enter_context(_line(rig.port)) for node in hub.networks}
@@ -88,15 +88,15 @@ def run() -> list[Row]:
 
         starter = rig.daemons[SUPERLINK].pid
         (superlink,) = psutil.Process(starter).children()
-        idle = {name: resident_bytes(pid) for name, pid in (hub.pids | {"conductor": starter}).items()}
+        idle = {name: resident_bytes(pid) for name, pid in (hub.pids | {"coordinator": starter}).items()}
         idle_link_bytes = resident_bytes(superlink.pid)
         spec = _stored_task(hub, folder)
         began_s = time.monotonic()
         order(hub, 1, spec, rounds=1, proposers=PROPOSERS, voters=VOTERS)
-        conductor_bytes, proposers = _watch(hub, rig)
+        coordinator_bytes, proposers = _watch(hub, rig)
         taken_s = time.monotonic() - began_s
         peaks = {name: peak_resident_bytes(pid) for name, pid in hub.pids.items()} | {
-            "conductor": conductor_bytes
+            "coordinator": coordinator_bytes
         }
         link_bytes = peak_resident_bytes(superlink.pid)
 
@@ -129,7 +129,7 @@ def run() -> list[Row]:
             1,
             f"copies in, and out of each adapter that it needs, of the network with the most, to two places; "
             f"an adapter has {adapter_bytes / _MB:.0f} MB; all networks {_traffic(*to_api.values())}; "
-            f"the conductor, on the hub's machine, {_traffic(of_conductor)}; the round took {taken_s:.0f} s",
+            f"the coordinator, on the hub's machine, {_traffic(of_coordinator)}; the round took {taken_s:.0f} s",
         ),
     ]
 
@@ -140,14 +140,14 @@ def _traffic(*lines: Line) -> str:
 
 
 def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
-    """The conductor's peak and the proposers, when the round is final with all that it could have."""
+    """The coordinator's peak and the proposers, when the round is final with all that it could have."""
     peak_bytes, give_up_s = 0, time.monotonic() + DEADLINE_S
     while (state := hub.get("/v1/tasks/1/rounds/1")) is None or state["phase"] not in (
         "final",
         "rejected",
         "aborted",
     ):
-        for pid in rig.conductor_pids():
+        for pid in rig.coordinator_pids():
             with suppress(OSError, RuntimeError):
                 peak_bytes = max(peak_bytes, peak_resident_bytes(pid))
         if time.monotonic() > give_up_s:
@@ -181,15 +181,15 @@ def _stored_task(hub: Consortium, folder: Path) -> TaskSpec:
     return task_spec(manifest, genesis_digest=digest)
 
 
-def _conductors_environment(hub: Consortium, folder: Path, line: Line) -> dict[str, str]:
+def _coordinators_environment(hub: Consortium, folder: Path, line: Line) -> dict[str, str]:
     records = open_records(hub.database_url)
-    (folder / "conductor-token").write_text(
-        TokenService(records, SystemClock()).issue("conductor", "conductor")
+    (folder / "coordinator-token").write_text(
+        TokenService(records, SystemClock()).issue("coordinator", "coordinator")
     )
     records.close()
     return {
         "COLLEGIUM_URL": line.url,
-        "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(folder / "conductor-token"),
+        "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(folder / "coordinator-token"),
         "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
     }
 

@@ -43,10 +43,12 @@ class Hub:
         self.tokens = {role: TokenService(records, clock).issue(role, role) for role in ("admin", "auditor")}
         self.worker = Worker(
             indexer=Indexer(records, reader, clock, deployment.block, rules.confirmations),
-            reconciler=Reconciler(records, reader, clock, conducts=False, treasury=deployment.treasury),
+            reconciler=Reconciler(
+                records, reader, clock, starts_coordinators=False, treasury=deployment.treasury
+            ),
             outbox=OutboxProcessor(records, world.lane, reader, clock, rules),
             anchoring=AuditAnchoring(records, clock, epoch_s=1 << 40, epoch_rows=1 << 20),
-            conductors=None,
+            coordinators=None,
             poll_s=0.01,
             metrics=WorkerMetrics(records, reader),
         )

@@ -39,9 +39,9 @@ OPERATOR_KEY = RICH_KEYS[1]
 
 
 @pytest.fixture
-def _no_conductor_check(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_coordinator_check(monkeypatch: pytest.MonkeyPatch) -> None:
     """Building Flower's bundle takes seconds, and other tests do it."""
-    monkeypatch.setattr(doctor, "_conductor", lambda _settings: iter(()))
+    monkeypatch.setattr(doctor, "_coordinator", lambda _settings: iter(()))
 
 
 def doctor_checks(hub: HubFolder) -> dict[str, dict[str, str]]:
@@ -64,7 +64,7 @@ def test_the_probed_evm_version_is_the_compilers() -> None:
     assert profile["evm_version"] == EVM_VERSION
 
 
-@pytest.mark.usefixtures("_no_conductor_check")
+@pytest.mark.usefixtures("_no_coordinator_check")
 @pytest.mark.parametrize("hardfork", ["london", "shanghai"])
 def test_an_old_evm_is_named_before_any_gas_is_spent(hardfork: str, tmp_path: Path) -> None:
     with running_anvil(tmp_path / "anvil.log", "--hardfork", hardfork) as anvil:
@@ -284,7 +284,7 @@ def test_a_second_endpoint_exposes_a_false_claim_to_be_arbitrum(story: Story) ->
     assert wrong.suspect is Suspect.ENDPOINT
 
 
-@pytest.mark.usefixtures("_no_conductor_check")
+@pytest.mark.usefixtures("_no_coordinator_check")
 def test_the_hub_deploys_and_plays_a_round_on_an_arbitrum_like_chain(tmp_path: Path) -> None:
     with running_anvil(tmp_path / "anvil.log") as anvil, arbitrum_proxy(anvil.rpc_url) as url:
         hub = HubFolder(tmp_path / "hub", replace(anvil, rpc_url=url))

@@ -126,7 +126,7 @@ def test_the_doctor_finds_what_would_stop_the_hub(
     hub.done(*INIT, f"--deployment={first.settings.deployment_file}")
 
     # Building Flower's bundle takes seconds, and the other tests do it.
-    monkeypatch.setattr(doctor, "_conductor", lambda _settings: iter(()))
+    monkeypatch.setattr(doctor, "_coordinator", lambda _settings: iter(()))
     settings = hub.settings
     keep_authority(other := tmp_path / "other.pem")
     keep_certificate(tmp_path / "hub.pem", ("localhost",), other)

@@ -1,4 +1,4 @@
-"""A consortium on real Flower daemons: API and worker are processes, the worker starts the conductors.
+"""A consortium on real Flower daemons: API and worker are processes, the worker starts the coordinators.
 
 The training alone is a double.
 """
@@ -67,8 +67,8 @@ class Consortium:
         self.hub.play(look, ROUND_DEADLINE_S)
 
     def is_up(self) -> bool:
-        """Whether a conductor runs, and every node can answer it."""
-        return bool(self.rig.conductor_pids()) and all(self.rig.answering_pids(each.name) for each in NODES)
+        """Whether a coordinator runs, and every node can answer it."""
+        return bool(self.rig.coordinator_pids()) and all(self.rig.answering_pids(each.name) for each in NODES)
 
     def wait(self, until: Callable[[], object]) -> None:
         """Wait until something is so, while the chain stands still."""
@@ -88,7 +88,7 @@ def consortium(scene: Scene, name: str) -> Iterator[Consortium]:
         hub.plays_nodes = False
         hub.tick_s = TICK_S
         hub.start_api()
-        with FlowerRig.running(hub.folder / "rig", conductor_environment(hub)) as rig:
+        with FlowerRig.running(hub.folder / "rig", coordinator_environment(hub)) as rig:
             write_connection(scene.folder / "flower", rig)
             everything = Consortium(hub, rig)
             for network in NODES:
@@ -98,17 +98,17 @@ def consortium(scene: Scene, name: str) -> Iterator[Consortium]:
             yield everything
 
 
-def conductor_environment(hub: Hub) -> dict[str, str]:
-    """What a conductor needs to know."""
+def coordinator_environment(hub: Hub) -> dict[str, str]:
+    """What a coordinator needs to know."""
     (hub.folder / "rig").mkdir()
-    token_file = hub.folder / "conductor-token"
+    token_file = hub.folder / "coordinator-token"
     token_file.touch(mode=0o600)
-    token_file.write_text(TokenService(hub.records, SystemClock()).issue("conductor", "conductor"))
+    token_file.write_text(TokenService(hub.records, SystemClock()).issue("coordinator", "coordinator"))
     return {
         "COLLEGIUM_URL": str(hub.api.base_url),
-        "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(token_file),
+        "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(token_file),
         "COLLEGIUM_DEPLOYMENT_FILE": str(hub.settings.deployment_file),
-        "COLLEGIUM_CONDUCTOR_JOURNAL": str(hub.folder / "journal.jsonl"),
+        "COLLEGIUM_COORDINATOR_JOURNAL": str(hub.folder / "journal.jsonl"),
     }
 
 

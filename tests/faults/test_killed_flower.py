@@ -1,4 +1,4 @@
-"""Conductor, SuperLink, SuperNode and what answers its messages are killed in each phase of a round over
+"""Coordinator, SuperLink, SuperNode and what answers its messages are killed in each phase of a round over
 real Flower daemons.
 """
 
@@ -13,8 +13,8 @@ from tests.faults.scene import Scene
 from tests.support.flower_rig import SUPERLINK
 
 
-def kill_conductor(everything: Consortium) -> None:
-    for pid in everything.rig.conductor_pids():
+def kill_coordinator(everything: Consortium) -> None:
+    for pid in everything.rig.coordinator_pids():
         os.kill(pid, signal.SIGKILL)
 
 
@@ -34,7 +34,7 @@ def kill_answer(everything: Consortium) -> None:
 
 
 VICTIMS = {
-    "conductor": kill_conductor,
+    "coordinator": kill_coordinator,
     "SuperLink": kill_superlink,
     "SuperNode": kill_supernode,
     "process of a message": kill_answer,

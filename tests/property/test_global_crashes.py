@@ -39,16 +39,16 @@ def signed(reply: Reply) -> tuple[str, object] | None:
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     crashes=st.lists(crashes_of_a_node, min_size=NODES, max_size=NODES),
-    dying_conductors=st.sets(st.integers(min_value=1, max_value=20), max_size=4),
+    dying_coordinators=st.sets(st.integers(min_value=1, max_value=20), max_size=4),
 )
-def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_conductors: set[int]) -> None:
+def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_coordinators: set[int]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         sim = Sim(Path(folder), nodes=NODES)
         for node, points in zip(sim.nodes.values(), crashes, strict=True):
             node.crash.points = list(points)
-        sim.kill_conductor_at = set(dying_conductors)
+        sim.kill_coordinator_at = set(dying_coordinators)
 
-        phase = sim.conduct()
+        phase = sim.coordinate()
 
         event(f"ended {phase.label}")
         assert phase is Phase.FINAL
@@ -77,5 +77,5 @@ def test_a_node_that_always_dies_does_not_stop_the_others(points: list[CrashPoin
         doomed = next(iter(sim.nodes.values()))
         doomed.crash.points = points[:1] * 1000
 
-        assert sim.conduct() is Phase.FINAL
+        assert sim.coordinate() is Phase.FINAL
         assert sim.chain.attestations.keys() >= set(sim.nodes) - {doomed.address}

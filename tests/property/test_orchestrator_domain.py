@@ -47,7 +47,7 @@ from orchestrator.chain.projection.state import (
     TreasuryState,
     key_of_state,
 )
-from orchestrator.rounds.flower.coordinators import wants_conductor
+from orchestrator.rounds.flower.coordinators import wants_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.worker.reconciler.rules import may_request, payments
 from tests.support.orchestrator_rig import signed_order, task_terms
@@ -329,12 +329,14 @@ def test_what_keeps_a_round_from_being_requested() -> None:
 
 
 @given(is_due=st.booleans(), now_unix_s=st.integers(min_value=90, max_value=110))
-def test_a_round_gets_one_conductor_unless_both_clocks_call_it_late(is_due: bool, now_unix_s: int) -> None:
+def test_a_round_gets_one_coordinator_unless_both_clocks_call_it_late(is_due: bool, now_unix_s: int) -> None:
     in_time = not is_due or now_unix_s <= 100
     failed = FlowerRunRecord(1, 1, 90, status="failed")
-    assert wants_conductor(open_round(), [], is_due, now_unix_s) == in_time
-    assert wants_conductor(open_round(), [failed] * 3, is_due, now_unix_s) == (in_time and now_unix_s >= 94)
-    assert not wants_conductor(open_round(), [failed, replace(failed, status="running")], is_due, now_unix_s)
+    assert wants_coordinator(open_round(), [], is_due, now_unix_s) == in_time
+    assert wants_coordinator(open_round(), [failed] * 3, is_due, now_unix_s) == (in_time and now_unix_s >= 94)
+    assert not wants_coordinator(
+        open_round(), [failed, replace(failed, status="running")], is_due, now_unix_s
+    )
 
 
 def test_a_collateral_goes_back_when_its_node_has_left_and_owes_nothing() -> None:

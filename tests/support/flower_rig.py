@@ -48,7 +48,7 @@ class FlowerRig:
     """One SuperLink, and SuperNodes by name."""
 
     folder: Path
-    conductor_environment: dict[str, str] = field(default_factory=dict)
+    coordinator_environment: dict[str, str] = field(default_factory=dict)
     superlink_options: tuple[str, ...] = ()
     tls: tuple[Path, Path] | None = None
     """The files of the hub's certificate and of its key: then nodes are registered, and dial the proxy."""
@@ -65,13 +65,13 @@ class FlowerRig:
     def running(
         cls,
         folder: Path,
-        conductor_environment: dict[str, str],
+        coordinator_environment: dict[str, str],
         tls: tuple[Path, Path] | None = None,
         *,
         plain_superlink: bool = False,
     ) -> Iterator["FlowerRig"]:
         """A rig with a SuperLink; everything is gone at the end."""
-        rig = cls(folder, conductor_environment, tls=tls, plain_superlink=plain_superlink)
+        rig = cls(folder, coordinator_environment, tls=tls, plain_superlink=plain_superlink)
         rig.write_connection()
         try:
             rig.start_superlink()
@@ -108,7 +108,7 @@ class FlowerRig:
                 *("--disable-runtime-dependency-installation", *self._link_options()),
                 *("--host", "127.0.0.1", "--port", str(self.port), *self.superlink_options),
             ],
-            self.conductor_environment,
+            self.coordinator_environment,
         )
         until(self._superlink_answers, START_TIMEOUT_S, "the SuperLink")
 
@@ -135,9 +135,9 @@ class FlowerRig:
         until(lambda: _listens(self.proxy_port), START_TIMEOUT_S, "the proxy")
 
     def start_node(self, name: str, config: Path, **urls: str) -> None:
-        """Start a node by its own command; it dials the conductor's hub and this rig, or the ``urls``."""
+        """Start a node by its own command; it dials the coordinator's hub and this rig, or the ``urls``."""
         link = f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self._dialled_port}"
-        urls = {"hub_url": self.conductor_environment["COLLEGIUM_URL"], "superlink_url": link} | urls
+        urls = {"hub_url": self.coordinator_environment["COLLEGIUM_URL"], "superlink_url": link} | urls
         set_settings(config, **urls, supernode_port=free_port())
         self._start(name, [sys.executable, "-m", "tier_global.cli", "start", "--config", config], {})
 
@@ -185,7 +185,7 @@ class FlowerRig:
         ]
 
     def submit(self, task: int, round_number: int, app_folder: Path = APP_FOLDER) -> str:
-        """``flwr run``: start the conductor of a round; the run's id."""
+        """``flwr run``: start the coordinator of a round; the run's id."""
         done = subprocess.run(
             [
                 *(BINARIES / "flwr", "run", app_folder, CONNECTION),
@@ -200,7 +200,7 @@ class FlowerRig:
         run_id: str = json.loads(done.stdout)["run-id"]
         return run_id
 
-    def conductor_pids(self) -> list[int]:
+    def coordinator_pids(self) -> list[int]:
         """The ServerApp processes that run now."""
         return [
             child.pid
@@ -213,7 +213,7 @@ class FlowerRig:
         return (self.folder / f"{name}.log").read_text(errors="replace")
 
     def run_log(self, run_id: str) -> str:
-        """What the conductor of a run has printed, at the run's end."""
+        """What the coordinator of a run has printed, at the run's end."""
         done = subprocess.run(
             [BINARIES / "flwr", "log", run_id, CONNECTION, "--stream"],
             env=_environment(self.client_home),

@@ -1,8 +1,8 @@
-"""A whole round in one process: real conductor, nodes and records; chain, hub, Flower and training simulated.
+"""A whole round in one process: real coordinator, nodes and records; chain, hub, Flower and training simulated.
 
 The simulated chain tallies and settles by ``contracts.protocol.settlement``.
 
-Time passes only in the conductor's ticks. A node can be killed at any step (``Crash``): its connection and
+Time passes only in the coordinator's ticks. A node can be killed at any step (``Crash``): its connection and
 answer are gone, and it comes back under another connection with what it had on disk.
 """
 
@@ -46,7 +46,7 @@ from contracts.task import TaskSpec
 from tests.chain.wallets import account_that_signed
 from tests.support.api_examples import round_of
 from tests.support.task_specs import task_spec
-from tier_global.coordinator.coordinator import Conductor
+from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
 from tier_global.coordinator.mailbox import Arrival
 from tier_global.keys import SigningKey
@@ -73,7 +73,7 @@ START_UNIX_S = 1_000_000.0
 PHASE_S = 40
 POLICY_DIGEST = "0x" + "ab" * 32
 MIN_TICK_S = 1.0
-"""A conductor's tick is longer here than in life, so that waiting costs little."""
+"""A coordinator's tick is longer here than in life, so that waiting costs little."""
 
 CrashPoint = Literal[
     "before the work", "after the work", "before the record", "after the record", "before the reply"
@@ -567,7 +567,7 @@ class SimJournal:
 
 
 class SimBook:
-    """Outlives the conductors."""
+    """Outlives the coordinators."""
 
     def __init__(self) -> None:
         self.node_of: dict[int, str] = {}
@@ -579,12 +579,12 @@ class SimBook:
         self.node_of = dict(node_of)
 
 
-class ConductorKilled(BaseException):
-    """The conductor's process is killed in this tick."""
+class CoordinatorKilled(BaseException):
+    """The coordinator's process is killed in this tick."""
 
 
 class Sim:
-    """Nodes, chain, hub and the conductors that come and go."""
+    """Nodes, chain, hub and the coordinators that come and go."""
 
     def __init__(
         self, folder: Path, nodes: int = 4, proposers: int = 3, spec: TaskSpec = SPEC, **chain: Any
@@ -612,7 +612,7 @@ class Sim:
         self.journal = SimJournal()
         self.book = SimBook()
         self.ticks = 0
-        self.kill_conductor_at: set[int] = set()
+        self.kill_coordinator_at: set[int] = set()
         self.mailbox = SimMailbox(self)
 
     def run(self, connection: int, request: Request) -> Reply | None:
@@ -630,12 +630,12 @@ class Sim:
         self.connections[self._next_connection] = address
         self._next_connection += 1
 
-    def conduct(self) -> Phase:
-        """Run conductors until the round is closed."""
+    def coordinate(self) -> Phase:
+        """Run coordinators until the round is closed."""
         while True:
-            # A new conductor is a new Flower run: what nodes had to say to the old one is lost.
+            # A new coordinator is a new Flower run: what nodes had to say to the old one is lost.
             self.mailbox = SimMailbox(self)
-            conductor = Conductor(
+            coordinator = Coordinator(
                 TASK,
                 ROUND,
                 hub=self.hub,
@@ -648,13 +648,13 @@ class Sim:
                 registered_only=self.registered_only,
             )
             try:
-                return conductor.run()
-            except ConductorKilled:
+                return coordinator.run()
+            except CoordinatorKilled:
                 continue
 
 
 class TickingClock:
-    """The conductor's clock, which counts its ticks and kills it in some."""
+    """The coordinator's clock, which counts its ticks and kills it in some."""
 
     def __init__(self, sim: Sim) -> None:
         self._sim = sim
@@ -668,6 +668,6 @@ class TickingClock:
     def sleep(self, seconds: float) -> None:
         self._sim.ticks += 1
         self._sim.clock.sleep(max(seconds, MIN_TICK_S))
-        if self._sim.ticks in self._sim.kill_conductor_at:
-            self._sim.kill_conductor_at.discard(self._sim.ticks)
-            raise ConductorKilled
+        if self._sim.ticks in self._sim.kill_coordinator_at:
+            self._sim.kill_coordinator_at.discard(self._sim.ticks)
+            raise CoordinatorKilled

@@ -1,4 +1,4 @@
-"""A stand-in for the orchestrator and its worker: the conductor's REST calls, straight to a real chain."""
+"""A stand-in for the orchestrator and its worker: the coordinator's REST calls, straight to a real chain."""
 
 import json
 import threading
@@ -36,7 +36,7 @@ from tests.chain.world import World
 from tests.support.api_examples import A_NODE, A_TASK, round_of
 from tier_global.rounds.chain_view import JsonRpcChainView
 
-TOKEN_TEXT = "conductor-token"
+TOKEN_TEXT = "coordinator-token"
 _GRANT = "a-grant"
 _ADVANCE_EVERY_S = 0.2
 

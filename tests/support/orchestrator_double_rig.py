@@ -25,7 +25,7 @@ from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, WorkerLease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
-from orchestrator.rounds.flower.coordinators import Conductors
+from orchestrator.rounds.flower.coordinators import Coordinators
 from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
 from orchestrator.web.access.throttle import Limits
 from orchestrator.worker.indexer import Indexer
@@ -153,7 +153,7 @@ class Rig:
         prepare(self.app)
         self._open = ExitStack()
         self.clients: dict[str, TestClient] = {
-            role: self._client(tokens.issue(role, role)) for role in ("admin", "conductor", "auditor")
+            role: self._client(tokens.issue(role, role)) for role in ("admin", "coordinator", "auditor")
         }
         self.anonymous = self._client("none")
         del self.anonymous.headers["Authorization"]
@@ -167,9 +167,9 @@ class Rig:
         return self.clients["admin"]
 
     @property
-    def conductor(self) -> TestClient:
-        """The conductor's session."""
-        return self.clients["conductor"]
+    def coordinator(self) -> TestClient:
+        """The coordinator's session."""
+        return self.clients["coordinator"]
 
     @property
     def auditor(self) -> TestClient:
@@ -220,10 +220,10 @@ class Rig:
             lease=lease,
             indexer=Indexer(records, self.chain, self.clock, 1, RULES.confirmations),
             reconciler=Reconciler(
-                records, self.chain, self.clock, conducts=True, treasury=DEPLOYMENT.treasury
+                records, self.chain, self.clock, starts_coordinators=True, treasury=DEPLOYMENT.treasury
             ),
             outbox=OutboxProcessor(records, lane, self.chain, self.clock, RULES),
-            conductors=Conductors(records, flower, self.clock, follow_every_s=10),
+            coordinators=Coordinators(records, flower, self.clock, follow_every_s=10),
             anchoring=self.anchoring,
             poll_s=0.01,
             metrics=WorkerMetrics(self.records, self.chain),
@@ -233,8 +233,8 @@ class Rig:
 
     def close(self) -> None:
         """Let go of the database and the thread."""
-        assert self.worker.conductors is not None
-        self.worker.conductors.close()
+        assert self.worker.coordinators is not None
+        self.worker.coordinators.close()
         if self.worker.webhooks is not None:
             self.worker.webhooks.close()
         self._open.close()
@@ -264,7 +264,7 @@ class Rig:
     def put(self, data: bytes) -> str:
         """Store an artifact; its digest."""
         digest = sha256_digest(data)
-        response = self.conductor.put(f"/v1/artifacts/{digest}", content=data)
+        response = self.coordinator.put(f"/v1/artifacts/{digest}", content=data)
         assert response.is_success, response.text
         return digest
 

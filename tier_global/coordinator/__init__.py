@@ -1,1 +1,1 @@
-"""The conductor of a round: it asks the nodes and relays their answers. Free of Flower."""
+"""The coordinator of a round: it asks the nodes and relays their answers. Free of Flower."""

@@ -16,7 +16,7 @@ from tier_global.rounds.hub_client import AbsenceNote, Hub
 PAUSE_S = 15.0
 """So long a phase may last, and so long one look at it counts, before the hub is told."""
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 class Absences:

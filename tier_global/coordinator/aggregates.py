@@ -15,7 +15,7 @@ from tier_global.rounds.scoring import accepted_parent
 
 _LONGEST_PAUSE_S = 20.0
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 class Aggregates:

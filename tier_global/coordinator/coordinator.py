@@ -1,7 +1,7 @@
-"""The conductor of one round: looks at the round, asks the nodes for what is missing, relays what is good.
+"""The coordinator of one round: looks at the round, asks the nodes for what is missing, relays what is good.
 
 It keeps nothing that matters. Every tick starts from the round as the orchestrator shows it, so that a
-conductor that is started again for the same round asks only for what is still missing; nodes answer again
+coordinator that is started again for the same round asks only for what is still missing; nodes answer again
 from their records. A node that refuses, fails or answers with something bad is logged, and the round goes
 on without it.
 
@@ -53,7 +53,7 @@ from tier_global.rounds.stages import PHASE_OF, Stage
 
 TICK_S = 0.25
 HUB_PATIENCE_S = 120.0
-"""How long the orchestrator may be away before the conductor gives up, and until the phase's deadline at
+"""How long the orchestrator may be away before the coordinator gives up, and until the phase's deadline at
 least; the worker starts another one."""
 STANDSTILL_S = 300.0
 """How long a round may wait for its draw, or stay past a deadline, until somebody moves it on."""
@@ -83,7 +83,7 @@ _WORK: dict[Stage, type[WorkRequest]] = {
     Stage.ATTEST: AttestRequest,
 }
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 @dataclass(frozen=True)
@@ -96,7 +96,7 @@ class _Asked:
     asked_s: float
 
 
-class Conductor:
+class Coordinator:
     """Conducts one round, from wherever it stands to its end."""
 
     def __init__(
@@ -143,7 +143,7 @@ class Conductor:
         Raises:
             RoundOverdue: a phase is past its deadline and nobody moves the round on.
             HubUnavailable: the orchestrator was away for too long.
-            HubRefused: the orchestrator does not know the round, or does not let this conductor read it.
+            HubRefused: the orchestrator does not know the round, or does not let this coordinator read it.
         """
         seen_s = in_time_s = entered_s = self._clock.steady_s()
         phase: Phase | None = None
@@ -160,7 +160,7 @@ class Conductor:
                 # Before attestations are handed in: they may end the round, and this process with it.
                 is_stored = self._aggregates.store(view)
                 if view.phase.closed:
-                    # After a task's last round no other conductor comes who would store its aggregate.
+                    # After a task's last round no other coordinator comes who would store its aggregate.
                     if is_stored or view.phase is not Phase.FINAL or now_s - entered_s > HUB_PATIENCE_S:
                         return view.phase
                     self._clock.sleep(TICK_S)

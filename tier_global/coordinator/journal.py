@@ -1,4 +1,4 @@
-"""What the conductor writes down about time and bytes: one JSON line for each answered request."""
+"""What the coordinator writes down about time and bytes: one JSON line for each answered request."""
 
 import json
 import logging
@@ -6,7 +6,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Protocol
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 @dataclass(frozen=True)

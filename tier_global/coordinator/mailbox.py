@@ -1,4 +1,4 @@
-"""How the conductor reaches nodes, as a port: requests go out, replies come in when they come."""
+"""How the coordinator reaches nodes, as a port: requests go out, replies come in when they come."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -12,14 +12,14 @@ from typing import Protocol
 
 from collegium.system.files import atomic_write
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 class NodeIdCache(Protocol):
-    """Node by connection, from one conductor to the next."""
+    """Node by connection, from one coordinator to the next."""
 
     def read(self) -> dict[int, str]:
-        """What earlier conductors have written."""
+        """What earlier coordinators have written."""
 
     def write(self, node_of: Mapping[int, str]) -> None:
         """Replace what is written."""

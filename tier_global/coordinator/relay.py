@@ -1,4 +1,4 @@
-"""The conductor's way to the orchestrator: checks answers, hands them in when the round is ready for them.
+"""The coordinator's way to the orchestrator: checks answers, hands them in when the round is ready for them.
 
 A node sees the chain with its own eyes and may answer before the orchestrator has seen the same block; its
 answer is kept until then. Handing in twice is harmless, so what does not get to the chain is handed in again.
@@ -33,7 +33,7 @@ The round itself is not found while the chain has not taken it in again. A propo
 stores its files again, which a restored hub may lack.
 """
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""What the conductor checks before it relays a node's answer. Pure; each check raises ProtocolError.
+"""What the coordinator checks before it relays a node's answer. Pure; each check raises ProtocolError.
 
 Whether the node signed it is for ``Signers`` to say; the hub checks a proposal's files.
 

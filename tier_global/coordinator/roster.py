@@ -15,7 +15,7 @@ from tier_global.coordinator.node_id_cache import NodeIdCache
 from tier_global.coordinator.signers import Signers
 from tier_global.rounds.exchange import IdentifyReply, IdentifyRequest, identity_text
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 @dataclass(frozen=True)

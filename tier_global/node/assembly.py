@@ -29,7 +29,7 @@ _SIGNED_FILE = "signed.sqlite"
 _RECORD_FILE = "record.sqlite"
 _INNER_LOG_FILE = "inner.log"
 PATIENCE_S = 15.0
-"""So long a chain's endpoint or a signer may be away until the conductor hears of it; it asks again later."""
+"""So long a chain's endpoint or a signer may be away until the coordinator hears of it; it asks again later."""
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 """A network's node: checks what it is asked against the chain, has the network do it, signs the answer.
 
-The conductor is not trusted. Phase, draw, parent, context, deadline and the proposals' digests come from
+The coordinator is not trusted. Phase, draw, parent, context, deadline and the proposals' digests come from
 the chain; what the hub's store gives are only bytes, and they must have the digests that the chain names.
 Everything that leaves the node is in its record before it leaves, and a question asked again is answered
 from there.

@@ -1,1 +1,1 @@
-"""What node, signer and conductor all know of a round: stages, requests, checks, scores."""
+"""What node, signer and coordinator all know of a round: stages, requests, checks, scores."""

@@ -1,4 +1,4 @@
-"""What the conductor asks a node and what the node answers: typed, and free of Flower.
+"""What the coordinator asks a node and what the node answers: typed, and free of Flower.
 
 No file travels with them. The chain and the signed messages name files by their digests; a node fetches and
 stores them at the hub, with the ``grant`` that comes with a question.

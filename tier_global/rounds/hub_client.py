@@ -1,4 +1,4 @@
-"""The orchestrator's REST API as nodes and conductors use it: rounds, artifacts, signed messages."""
+"""The orchestrator's REST API as nodes and coordinators use it: rounds, artifacts, signed messages."""
 
 import logging
 from collections.abc import Mapping, Sequence
@@ -57,7 +57,7 @@ class AbsenceNote(BaseModel):
 
 
 class Hub(Store, Protocol):
-    """What the conductor asks the orchestrator. Every method may raise HubUnavailable or HubRefused."""
+    """What the coordinator asks the orchestrator. Every method may raise HubUnavailable or HubRefused."""
 
     def round(self, task: int, round_number: int) -> RoundResponse:
         """The round as it stands."""

@@ -1,10 +1,10 @@
-"""The hub's SuperLink with the conductors of its rounds: ``python -m tier_global.superlink OPTIONS``.
+"""The hub's SuperLink with the coordinators of its rounds: ``python -m tier_global.superlink OPTIONS``.
 
 The options are those of Flower's ``flower-superlink``, which by itself runs whatever app somebody submits, as
 its own user. Here it starts nothing (``--isolation process``): this process takes the runs, and conducts each
-in a confined fork (``flower.tasks``, ``conductor_process``).
+in a confined fork (``flower.tasks``, ``coordinator_process``).
 
-A conductor can read the conductor's token and the deployment file, write its journal and its list of
+A coordinator can read the coordinator's token and the deployment file, write its journal and its list of
 connections, and connect to the SuperLink and the orchestrator. The SuperLink can read its certificate and
 key, and write its own files. Neither can read a key of the relayer or the council.
 """
@@ -30,11 +30,11 @@ from tier_global.flower.tasks import FlowerApi, Work, do_tasks
 from tier_global.keys import write_private
 from tier_global.logs import show_logs
 from tier_global.superlink import server_app
-from tier_global.superlink.coordinator_process import conduct_run
+from tier_global.superlink.coordinator_process import coordinate_run
 
 _OWN_VARIABLES = "COLLEGIUM_"
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
 @dataclass(frozen=True)
@@ -80,8 +80,8 @@ def main() -> int:
     except ConfinementError as error:
         sys.exit(str(error))
     home = server_app.flower_home()
-    conductors = home / "conductors"
-    conductors.mkdir(parents=True, exist_ok=True)
+    coordinators = home / "coordinators"
+    coordinators.mkdir(parents=True, exist_ok=True)
     secret_file = home / "superexec.secret"
     write_private(secret_file, secrets.token_hex(32))
     kept = Confinement(read=settings.reads, write=(home, *settings.writes))
@@ -101,24 +101,24 @@ def main() -> int:
     root = settings.root_certificate.read_bytes() if settings.root_certificate else None
     address = f"[{settings.host}]" if ":" in settings.host else settings.host
     api = FlowerApi(f"{address}:{settings.port}", root, secret_file.read_bytes())
-    # What conductors keep beside: so that nothing else of the SuperLink's folder is theirs.
-    os.environ["FLWR_HOME"] = str(conductors)
+    # What coordinators keep beside: so that nothing else of the SuperLink's folder is theirs.
+    os.environ["FLWR_HOME"] = str(coordinators)
     work = Work(
         kinds=[TaskType.SERVER_APP],
-        do=partial(conduct_run, api, (installed_bundle(),)),
-        keeps=partial(conductor_keeps, settings, conductors, os.environ),
+        do=partial(coordinate_run, api, (installed_bundle(),)),
+        keeps=partial(coordinator_keeps, settings, coordinators, os.environ),
     )
     with api.for_tasks() as client:
         while superlink.poll() is None:
-            # A conductor that is killed costs its own run only, which Flower notices within half a minute.
+            # A coordinator that is killed costs its own run only, which Flower notices within half a minute.
             do_tasks(client, work, goes_on=lambda: superlink.poll() is None)
     return superlink.returncode
 
 
-def conductor_keeps(
-    settings: SuperLinkSettings, conductors: Path, environment: Mapping[str, str]
+def coordinator_keeps(
+    settings: SuperLinkSettings, coordinators: Path, environment: Mapping[str, str]
 ) -> Confinement:
-    """What a conductor keeps of the machine."""
+    """What a coordinator keeps of the machine."""
     named = [
         Path(environment[name])
         for name in (server_app.TOKEN_VARIABLE, server_app.DEPLOYMENT_VARIABLE)
@@ -130,7 +130,7 @@ def conductor_keeps(
     hub_port = port_dialled_for(environment.get(server_app.URL_VARIABLE, ""))
     return Confinement(
         read=tuple(path for path in named if path.exists()),
-        write=(conductors, *([Path(journal)] if journal else [])),
+        write=(coordinators, *([Path(journal)] if journal else [])),
         connect_ports=(settings.port, *([hub_port] if hub_port else [])),
     )
 

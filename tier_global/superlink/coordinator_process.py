@@ -25,10 +25,10 @@ from tier_global.superlink.server_app import app
 
 _SUPERLINK_NODE = 0
 
-log = logging.getLogger("collegium.conductor")
+log = logging.getLogger("collegium.coordinator")
 
 
-def conduct_run(api: FlowerApi, allowed_bundles: Collection[str], token: str) -> None:
+def coordinate_run(api: FlowerApi, allowed_bundles: Collection[str], token: str) -> None:
     """Conduct the run that the token is for; what is printed meanwhile is what ``flwr log`` shows."""
     # That is how flwr ends a process whose run was stopped.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -49,8 +49,8 @@ def conduct_run(api: FlowerApi, allowed_bundles: Collection[str], token: str) ->
             context.run_config = get_fused_config_from_dir(APP_FOLDER, run.override_config)
             app(grid=grid, context=context)
         except Exception as error:
-            log.exception("the conductor failed")
-            status, details = SubStatus.FAILED, f"the conductor failed: {error}"
+            log.exception("the coordinator failed")
+            status, details = SubStatus.FAILED, f"the coordinator failed: {error}"
         finally:
             grid.close()
         # First the log: with the task's end the token ends too.

@@ -241,7 +241,7 @@ def main() -> None:
     if not ipaddress.ip_address(arguments.host).is_loopback:
         sys.exit(f"the SuperLink listens on {_LOOPBACK}; nodes reach it through the proxy")
     if arguments.database is not None:
-        sys.exit("the SuperLink needs no database: it knows its nodes again, and conductors ask again")
+        sys.exit("the SuperLink needs no database: it knows its nodes again, and coordinators ask again")
     object_store_factory.InMemoryObjectStore = Pieces  # type: ignore[attr-defined]
     linkstate_factory.InMemoryLinkState = State  # type: ignore[attr-defined]
     vars(node_auth).update(SYSTEM_TIME_TOLERANCE=ALLOWED_S, TIMESTAMP_TOLERANCE=0)

@@ -1,4 +1,4 @@
-"""The mailbox of the conductor on Flower: letters are Flower messages, connections are SuperNode ids.
+"""The mailbox of the coordinator on Flower: letters are Flower messages, connections are SuperNode ids.
 
 Flower does not say when a message or its answer was lost: the SuperNode was killed and came back, or could
 not hand over what it had. But a node reads its letters one by one. So a letter without an answer when a later

@@ -69,7 +69,7 @@ class FlowerAnswers:
             SetupError: it is none of a SuperLink.
         """
         if not isinstance(grid, HttpGrid):
-            raise SetupError("the conductor runs at a SuperLink, not in a simulation")
+            raise SetupError("the coordinator runs at a SuperLink, not in a simulation")
         return cls(grid._runtime_client, grid.node, grid.run.run_id)
 
     def collect(self, questions: Collection[str]) -> dict[str, Answer]:

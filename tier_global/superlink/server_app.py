@@ -13,7 +13,7 @@ from flwr.serverapp import Grid, ServerApp
 
 from collegium.system.clock import SystemClock
 from contracts.protocol.deployment import Deployment
-from tier_global.coordinator.coordinator import Conductor
+from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalFile, NoJournal
 from tier_global.coordinator.node_id_cache import ConnectionBookFile
 from tier_global.errors import SetupError
@@ -23,9 +23,9 @@ from tier_global.superlink.flower_mailbox import FlowerMailbox
 from tier_global.superlink.flower_replies import FlowerAnswers
 
 URL_VARIABLE = "COLLEGIUM_URL"
-TOKEN_VARIABLE = "COLLEGIUM_CONDUCTOR_TOKEN_FILE"
+TOKEN_VARIABLE = "COLLEGIUM_COORDINATOR_TOKEN_FILE"
 DEPLOYMENT_VARIABLE = "COLLEGIUM_DEPLOYMENT_FILE"
-JOURNAL_VARIABLE = "COLLEGIUM_CONDUCTOR_JOURNAL"
+JOURNAL_VARIABLE = "COLLEGIUM_COORDINATOR_JOURNAL"
 REGISTERED_VARIABLE = "COLLEGIUM_REGISTERED_NODES_ONLY"
 """1 where the SuperLink authenticates nodes: each counts only as whom its Flower key is registered for."""
 
@@ -33,13 +33,13 @@ app = ServerApp()
 
 
 @app.main()
-def conduct(grid: Grid, context: Context) -> None:
+def coordinate(grid: Grid, context: Context) -> None:
     """Conduct the round that the run configuration names."""
     show_logs()
     journal = os.environ.get(JOURNAL_VARIABLE)
     task, round_number = _number(context, "task"), _number(context, "round")
     with _folder_of(task) as folder:
-        Conductor(
+        Coordinator(
             task,
             round_number,
             hub=HttpHub(_variable(URL_VARIABLE), _file(TOKEN_VARIABLE).decode().strip()),
@@ -55,7 +55,7 @@ def conduct(grid: Grid, context: Context) -> None:
 
 @contextmanager
 def _folder_of(task: int) -> Iterator[Path]:
-    """An empty folder for a conductor's files. Those of killed conductors go: nobody holds their lock."""
+    """An empty folder for a coordinator's files. Those of killed coordinators go: nobody holds their lock."""
     folders = flower_home() / "collegium-files"
     folders.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as held:

@@ -27,7 +27,7 @@ log = logging.getLogger("collegium.node")
 @app.train()
 @app.evaluate()
 def answer(message: Message, _context: Context) -> Message:
-    """Answer one request of the conductor."""
+    """Answer one request of the coordinator."""
     try:
         return _answer(message)
     except MalformedExchange as error:

@@ -6,7 +6,7 @@ imported: the ClientApp is the installed one, and a message of a run with a bund
 allow gets an error. Each message is answered in a process of its own (``flower.tasks``), which keeps of the
 machine what it needs (``message_confinement``).
 
-A message whose answer cannot be handed over is not lost: the node's record has the answer, and the conductor
+A message whose answer cannot be handed over is not lost: the node's record has the answer, and the coordinator
 asks again.
 
 Not here: what keeps this process up (``supervisor``), what the answer is (``client_app``).

@@ -5,7 +5,7 @@ asks its local API for messages, as Flower's ``flower-superexec`` would. Nothing
 start, such as agents, is ever started, whatever the hub calls its run.
 
 A hub can end the daemon by sending what Flower cannot read: it is started again. When a process is killed
-that answers a message, Flower may never notice: both start afresh then, and the conductor asks again.
+that answers a message, Flower may never notice: both start afresh then, and the coordinator asks again.
 """
 
 import fcntl

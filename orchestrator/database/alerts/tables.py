@@ -5,7 +5,7 @@ from sqlalchemy.orm import Mapped, Session, mapped_column
 
 from orchestrator.database.base import Record
 
-SUBJECTS = ("approvals", "certificates", "conductor", "disk", "gas", "nodes", "tokens")
+SUBJECTS = ("approvals", "certificates", "coordinator", "disk", "gas", "nodes", "tokens")
 
 
 class Notice(Record):

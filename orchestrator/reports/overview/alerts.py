@@ -156,7 +156,11 @@ def _noted(whole: Consortium) -> Iterator[Concern]:
             since_unix_s=Withdrawal.declared_unix_s,
         ).where(Withdrawal.remedy.is_(None)),
         _row(
-            "conductor", task=runs.task, round=runs.round, detail=runs.error, since_unix_s=runs.changed_unix_s
+            "coordinator",
+            task=runs.task,
+            round=runs.round,
+            detail=runs.error,
+            since_unix_s=runs.changed_unix_s,
         ).where(runs.id.in_(newest_runs), runs.status.in_(("failed", "lost"))),
         _row("webhook", number=deliveries.subscription, detail=deliveries.error).where(
             deliveries.id.in_(newest_tried),
@@ -169,7 +173,7 @@ def _noted(whole: Consortium) -> Iterator[Concern]:
         _row("notice", subject=Notice.subject, detail=Notice.sentence).where(Notice.subject != "approvals"),
     )
     for row in whole.unit.execute(query).mappings():
-        if row["kind"] != "conductor" or whole.open_rounds[row["task"]].round == row["round"]:
+        if row["kind"] != "coordinator" or whole.open_rounds[row["task"]].round == row["round"]:
             yield Concern.model_validate(dict(row))
 
 

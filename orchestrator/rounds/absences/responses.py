@@ -1,6 +1,6 @@
 """Who did not take part in a round, and why, in words for people.
 
-The chain says who was drawn and handed nothing in; the conductor, which asked them, notes what kept them.
+The chain says who was drawn and handed nothing in; the coordinator, which asked them, notes what kept them.
 """
 
 from collections.abc import Iterable, Sequence

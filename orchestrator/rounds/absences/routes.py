@@ -1,4 +1,4 @@
-"""What the conductor notes of nodes that do not answer, and who did not take part in a round."""
+"""What the coordinator notes of nodes that do not answer, and who did not take part in a round."""
 
 from typing import Annotated
 
@@ -66,7 +66,7 @@ def note_absences(
     services: ServicesOfApp,
     _: Caller,
 ) -> AbsenceList:
-    """Replace what the conductor notes of the nodes that have not answered in a phase."""
+    """Replace what the coordinator notes of the nodes that have not answered in a phase."""
     number = Phase[phase.upper()].value
     notes = [
         AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items

@@ -7,7 +7,7 @@ from orchestrator.database.base import Address, Record
 
 
 class AbsenceNote(Record):
-    """What kept a drawn node in a phase of a round, and since when, as the conductor saw it."""
+    """What kept a drawn node in a phase of a round, and since when, as the coordinator saw it."""
 
     __tablename__ = "absence_notes"
 

@@ -1,1 +1,1 @@
-"""Conductors as Flower runs, and the nodes' keys at the SuperLink."""
+"""Coordinators as Flower runs, and the nodes' keys at the SuperLink."""

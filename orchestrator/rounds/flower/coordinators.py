@@ -1,7 +1,7 @@
-"""Starts the conductor of a round as a Flower run and follows it.
+"""Starts the coordinator of a round as a Flower run and follows it.
 
 Flower's command takes seconds, so both happen on a thread of their own and never hold up the chain's work. A
-worker that is killed while it submits cannot know whether the run began: the round gets another conductor
+worker that is killed while it submits cannot know whether the run began: the round gets another coordinator
 then, which is harmless, because nodes answer from their records.
 """
 
@@ -30,7 +30,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass
-class Conductors:
+class Coordinators:
     """The hub's Flower runs; ``follow_every_s`` apart, because asking costs seconds of CPU."""
 
     records: Database
@@ -78,7 +78,7 @@ class Conductors:
         try:
             run_id = self.flower.submit(run.task, run.round)
         except FlowerError as error:
-            logger.warning("the conductor of round %d of task %d: %s", run.round, run.task, error)
+            logger.warning("the coordinator of round %d of task %d: %s", run.round, run.task, error)
             self._save(run, "failed", error=str(error))
             return
         run.run_id = run_id
@@ -89,7 +89,7 @@ class Conductors:
         try:
             status = self.flower.status(run.run_id)
         except FlowerRunNotFound as error:
-            # It never comes back; the round gets another conductor.
+            # It never comes back; the round gets another coordinator.
             self._save(run, "lost", error=str(error))
             return
         except FlowerError as error:
@@ -104,15 +104,15 @@ class Conductors:
         facts = {"run": run.run_id, "status": run.status, "error": run.error}
         with self.records.write() as unit:
             unit.merge(run)
-            announcement = Announcement("conductor." + run.status, run.task, run.round, facts=facts)
+            announcement = Announcement("coordinator." + run.status, run.task, run.round, facts=facts)
             unit[StreamRepository].append(announcement, now_unix_s)
-        logger.info("the conductor of round %d of task %d is %s", run.round, run.task, run.status)
+        logger.info("the coordinator of round %d of task %d is %s", run.round, run.task, run.status)
 
 
-def wants_conductor(
+def wants_coordinator(
     state: RoundState, runs: Sequence[FlowerRunRecord], is_due: bool, now_unix_s: int
 ) -> bool:
-    """Whether to start a conductor for an open round that had these runs, oldest first."""
+    """Whether to start a coordinator for an open round that had these runs, oldest first."""
     # Late by the chain too: this machine's clock may be ahead of it.
     if is_due and 0 < state.deadline_unix_s < now_unix_s:
         return False

@@ -15,10 +15,10 @@ RunStatus = Literal["pending", "running", "completed", "failed", "stopped"]
 
 
 class FlowerRuns(Protocol):
-    """The conductor's runs: one Flower run is one round."""
+    """The coordinator's runs: one Flower run is one round."""
 
     def submit(self, task: int, round_number: int) -> str:
-        """Start the conductor of a round; the run's id. Raises FlowerError."""
+        """Start the coordinator of a round; the run's id. Raises FlowerError."""
 
     def status(self, run_id: str) -> RunStatus:
         """Where a run stands. Raises FlowerError, FlowerRunNotFound."""

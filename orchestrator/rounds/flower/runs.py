@@ -22,7 +22,7 @@ class FlowerCommandRuns:
     """``FlowerRuns`` by the ``flwr`` command beside this interpreter.
 
     ``home`` is FLWR_HOME, whose config.toml names the SuperLink connection; ``app_folder`` holds nothing but
-    the conductor's pyproject.toml.
+    the coordinator's pyproject.toml.
     """
 
     app_folder: Path
@@ -31,7 +31,7 @@ class FlowerCommandRuns:
     timeout_s: float = TIMEOUT_S
 
     def submit(self, task: int, round_number: int) -> str:
-        """Start the conductor of a round; the run's id. Raises FlowerError."""
+        """Start the coordinator of a round; the run's id. Raises FlowerError."""
         run_config = f"task={task} round={round_number}"
         answer = self._flwr("run", str(self.app_folder), self.connection, "--run-config", run_config)
         run_id = answer.get("run-id")

@@ -1,4 +1,4 @@
-"""The table of conductors' runs."""
+"""The table of coordinators' runs."""
 
 from collections.abc import Sequence
 from typing import Literal
@@ -14,7 +14,7 @@ UNFINISHED = ("submitting", "running")
 
 
 class FlowerRunRecord(Record):
-    """A submission of a round's conductor; ``run_id`` None while it is being submitted."""
+    """A submission of a round's coordinator; ``run_id`` None while it is being submitted."""
 
     __tablename__ = "flower_runs"
     __table_args__ = (Index("ix_flower_runs_round", "task", "round"),)

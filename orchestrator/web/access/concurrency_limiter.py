@@ -17,7 +17,7 @@ from orchestrator.web.access.addresses import network_of
 from orchestrator.web.access.principal import Principal
 
 MAX_OF_MEMBERS = 96
-MAX_OF_ONE: dict[Role, int] = {"admin": 32, "conductor": 32, "operator": 8, "auditor": 8}
+MAX_OF_ONE: dict[Role, int] = {"admin": 32, "coordinator": 32, "operator": 8, "auditor": 8}
 """The hub's own programs hand in what all networks have signed, and what comes together is done together."""
 
 StrangersWork = Literal["request", "provider"]

@@ -10,8 +10,8 @@ from orchestrator.web.access.principal import ROLES, Principal
 
 _ALL: tuple[Role, ...] = ROLES
 _ADMIN: tuple[Role, ...] = ("admin",)
-_ROUNDS: tuple[Role, ...] = ("admin", "conductor")
-_NODES: tuple[Role, ...] = ("admin", "operator", "conductor")
+_ROUNDS: tuple[Role, ...] = ("admin", "coordinator")
+_NODES: tuple[Role, ...] = ("admin", "operator", "coordinator")
 _PEOPLE: tuple[Role, ...] = ("admin", "operator", "auditor")
 
 OPEN_OPERATIONS = frozenset({"health", "readiness", "create_challenge", "sign_in_node", "enrol"})

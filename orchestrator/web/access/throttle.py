@@ -25,7 +25,7 @@ LONGEST_REFUSAL_S = 2.0
 """An honest client whose token has ended waits no longer to be told, whoever shares its address."""
 
 TIMES_FOR_ALL = 5
-"""How much more than a network an admin and the conductor may ask, who do so for everybody."""
+"""How much more than a network an admin and the coordinator may ask, who do so for everybody."""
 _ALL = "all"
 STRANGERS_ADDRESSES = 20
 """So many at least have to join in before strangers have used up what all of them together may ask."""
@@ -99,7 +99,7 @@ class Throttle:
 
 def _by_role(rate: Rate) -> dict[Role, RateLimiter]:
     of_all = _pace(Rate(rate.amount * TIMES_FOR_ALL, rate.window_s))
-    return dict.fromkeys(ROLES, _pace(rate)) | {"admin": of_all, "conductor": of_all}
+    return dict.fromkeys(ROLES, _pace(rate)) | {"admin": of_all, "coordinator": of_all}
 
 
 def _pace(rate: Rate) -> RateLimiter:

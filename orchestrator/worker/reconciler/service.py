@@ -12,7 +12,7 @@ from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.rounds.flower.coordinators import wants_conductor
+from orchestrator.rounds.flower.coordinators import wants_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, runs_of_round
 from orchestrator.worker.reconciler import rules as reconciler
 from orchestrator.worker.reconciler.rules import Send
@@ -20,7 +20,7 @@ from orchestrator.worker.reconciler.rules import Send
 
 @dataclass(frozen=True)
 class Decided:
-    """What one look at the tasks led to: conductors to submit now, and whether calls were queued."""
+    """What one look at the tasks led to: coordinators to submit now, and whether calls were queued."""
 
     runs: tuple[FlowerRunRecord, ...] = ()
     has_queued: bool = False
@@ -28,12 +28,12 @@ class Decided:
 
 @dataclass(frozen=True)
 class Reconciler:
-    """Turns the projection into intents, and into conductors to start if this hub ``conducts``."""
+    """Turns the projection into intents, and into coordinators to start if this hub ``conducts``."""
 
     records: Database
     reader: ChainReader
     clock: Clock
-    conducts: bool
+    starts_coordinators: bool
     treasury: str | None = None
     can_play: Callable[[TaskState], bool] | None = None
     """Whether a round of a task could be played now; one that could not would cost its nodes."""
@@ -70,7 +70,7 @@ class Reconciler:
     def _wanted(
         self, unit: UnitOfWork, tasks: list[TaskState], due: set[int], block_unix_s: int
     ) -> tuple[list[Send], list[RoundState]]:
-        """The calls to queue, and the rounds that need a conductor."""
+        """The calls to queue, and the rounds that need a coordinator."""
         sends, rounds, now_unix_s = list[Send](), list[RoundState](), self.clock.now_unix_s()
         for task in tasks:
             state = (
@@ -93,9 +93,9 @@ class Reconciler:
                 sends.append(reconciler.next_step(task, state))
             elif state is not None and state.phase is Phase.OPENING:
                 sends += _held_openings(unit, state)
-            if state is not None and self.conducts:
+            if state is not None and self.starts_coordinators:
                 runs = runs_of_round(unit, state.task, state.round)
-                if wants_conductor(state, runs, task.task in due, now_unix_s):
+                if wants_coordinator(state, runs, task.task in due, now_unix_s):
                     rounds.append(state)
         known = unit[OutboxRepository].by_keys([send.key for send in sends]) if sends else {}
         last = unit[ProjectionRepository].last_block()

@@ -116,7 +116,7 @@ def test_each_part_of_the_hub_has_only_its_own_secrets(hub: Hub, at_hub: Shell) 
     expected = {
         "hub.toml": {"api", "worker"},
         "keys/relayer": {"api", "worker"},
-        "conductor/token": {"worker", "superlink"},
+        "coordinator/token": {"worker", "superlink"},
         "superlink/superexec.secret": {"superlink"},
         "tls/superlink.key": {"superlink"},
         "tls/hub.key": {"proxy"},

@@ -117,7 +117,7 @@ def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
     }
     known = {name: (hub.folder / name).read_bytes() for name in expected}
     # These are made in the pod.
-    for name, readers in (("conductor/token", workers), ("superlink/superexec.secret", set())):
+    for name, readers in (("coordinator/token", workers), ("superlink/superexec.secret", set())):
         known[name] = site.shell.run(f"podman exec {superlink} cat /hub/{name}").encode()
         expected[name] = {superlink, *readers}
     containers = [*APIS, *workers, superlink, proxy]
@@ -127,12 +127,12 @@ def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
     assert hub.ask("POST", "/v1/control/list-runs").status_code == 403
 
 
-def test_a_process_that_is_confined_like_a_conductor_reaches_the_api(site: Site, hub: Hub) -> None:
+def test_a_process_that_is_confined_like_a_coordinator_reaches_the_api(site: Site, hub: Hub) -> None:
     ask = (
-        "import httpx; token = open('/hub/conductor/token').read().strip(); "
+        "import httpx; token = open('/hub/coordinator/token').read().strip(); "
         "print(httpx.get('http://collegium-api:8080/v1/tasks', headers={'Authorization': 'Bearer ' + token}))"
     )
-    confined = "python -m collegium.system.sandbox --read /hub/conductor/token --connect 8080 --"
+    confined = "python -m collegium.system.sandbox --read /hub/coordinator/token --connect 8080 --"
     said = site.shell.run(f"podman exec {of_rounds('superlink')} {confined} python -c {shlex.quote(ask)}")
     assert "200 OK" in said
 

@@ -1,4 +1,4 @@
-"""Who did not take part in a round: the chain says who, the conductor why, and both in words for people."""
+"""Who did not take part in a round: the chain says who, the coordinator why, and both in words for people."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,7 +30,7 @@ def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
     first, second = rig.get("/v1/tasks/1/rounds/1")["proposers"][:2]
     notes = {"items": [note(first, "policy_refused"), note(second, "no_answer")]}
 
-    answer = rig.conductor.put(f"{ABSENCES}/training", json=notes)
+    answer = rig.coordinator.put(f"{ABSENCES}/training", json=notes)
 
     assert answer.status_code == 200, answer.text
     # The other one may still be at work.
@@ -44,7 +44,7 @@ def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
         "why": "a hospital's own policy does not allow this work",
         "advice": 'The network decides: its operator sees the rule with "collegium node status".',
     }
-    assert rig.conductor.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
+    assert rig.coordinator.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
 
 
 def test_only_drawn_nodes_are_noted_once_each(rig: Rig) -> None:
@@ -60,7 +60,9 @@ def test_only_drawn_nodes_are_noted_once_each(rig: Rig) -> None:
         ([note(drawn, "whatever the node says")], 422, "invalid_request"),
         ([note(drawn, "refused") | {"why": "<b>"}], 422, "invalid_request"),
     ):
-        answer = rig.conductor.put(f"{ABSENCES}/training", json={"items": body})
+        answer = rig.coordinator.put(f"{ABSENCES}/training", json={"items": body})
         assert (answer.status_code, answer.json()["code"]) == (status, code)
     assert rig.get(ABSENCES) == {"items": []}
-    assert rig.conductor.put("/v1/tasks/1/rounds/9/absences/training", json={"items": []}).status_code == 404
+    assert (
+        rig.coordinator.put("/v1/tasks/1/rounds/9/absences/training", json={"items": []}).status_code == 404
+    )

@@ -152,7 +152,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
             *(f"--member={member}" for member in MEMBERS),
             *(f"--threshold={THRESHOLD}", "--min-phase-s=1"),
         )
-        # This test conducts the rounds itself.
+        # This test coordinates the rounds itself.
         written = (tmp_path / "hub.toml").read_text()
         (tmp_path / "hub.toml").write_text(written.replace("\nflower_home =", "\n#flower_home ="))
         server = start(environment, tmp_path, "serve")

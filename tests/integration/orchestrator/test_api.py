@@ -145,7 +145,7 @@ def test_large_bodies_are_refused(rig: Rig) -> None:
     pieces = (large[start : start + 65_536] for start in range(0, len(large), 65_536))
     assert rig.admin.post("/v1/tasks", content=pieces).status_code == 413
     data = b"z" * (ARTIFACT_LIMIT_BYTES + 1)
-    response = rig.conductor.put(f"/v1/artifacts/{sha256_digest(data)}", content=data)
+    response = rig.coordinator.put(f"/v1/artifacts/{sha256_digest(data)}", content=data)
     assert (response.status_code, response.json()["code"]) == (413, "too_large")
 
 
@@ -163,13 +163,13 @@ def test_readiness_names_what_is_missing(rig: Rig) -> None:
 
 def test_artifact_answers(rig: Rig) -> None:
     digest = sha256_digest(REPORT)
-    assert rig.conductor.put(f"/v1/artifacts/{digest}", content=REPORT).status_code == 201
-    assert rig.conductor.put(f"/v1/artifacts/{digest}", content=REPORT).status_code == 200
-    response = rig.conductor.get(f"/v1/artifacts/{digest}")
+    assert rig.coordinator.put(f"/v1/artifacts/{digest}", content=REPORT).status_code == 201
+    assert rig.coordinator.put(f"/v1/artifacts/{digest}", content=REPORT).status_code == 200
+    response = rig.coordinator.get(f"/v1/artifacts/{digest}")
     assert response.content == REPORT
     assert response.headers["content-length"] == str(len(REPORT))
     assert response.headers["etag"] == f'"{digest}"'
-    missing = rig.conductor.get(f"/v1/artifacts/{sha256_digest(b'?')}")
+    missing = rig.coordinator.get(f"/v1/artifacts/{sha256_digest(b'?')}")
     assert (missing.status_code, missing.json()["code"]) == (404, "not_found")
 
 
@@ -189,7 +189,7 @@ def test_a_reader_gets_an_adapter_only_when_it_is_opened(rig: Rig) -> None:
     rig.turn()
     assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == [first.address]
     assert reader_gets() == (403, "not_public_yet")
-    assert rig.conductor.get(path).content == first.adapter(1)
+    assert rig.coordinator.get(path).content == first.adapter(1)
     rig.propose_all()
     rig.round_in("committing")
     assert reader_gets() == (200, "")
@@ -313,7 +313,7 @@ def begin_upload(rig: Rig, url: str, data: bytes) -> socket.socket:
     """A PUT that sends a part of its body."""
     address = httpx.URL(url)
     connection = socket.create_connection((address.host, address.port or 0), timeout=DEADLINE_S)
-    path, token = f"/v1/artifacts/{sha256_digest(data)}", rig.conductor.headers["Authorization"]
+    path, token = f"/v1/artifacts/{sha256_digest(data)}", rig.coordinator.headers["Authorization"]
     head = f"PUT {path} HTTP/1.1\r\nHost: hub\r\nAuthorization: {token}\r\nContent-Length: {len(data)}"
     connection.sendall(f"{head}\r\n\r\n".encode() + data[:1])
     return connection
@@ -356,7 +356,7 @@ def test_a_client_that_hangs_up_is_no_error(rig: Rig, caplog: pytest.LogCaptureF
 
 def test_the_number_of_uploads_is_bounded(rig: Rig) -> None:
     rig.app.state.uploads = Uploads(most=0)
-    response = rig.conductor.put(f"/v1/artifacts/{sha256_digest(b'x')}", content=b"x")
+    response = rig.coordinator.put(f"/v1/artifacts/{sha256_digest(b'x')}", content=b"x")
     assert (response.status_code, response.json()["code"]) == (503, "unavailable")
 
 

@@ -96,7 +96,7 @@ def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: R
             assert (item["task"], item["round"]) == (1, 1)
             assert item["node"] in BY_ADDRESS
         if item["operation"] == "put_artifact":
-            assert (item["principal"], item["role"]) == ("conductor", "conductor")
+            assert (item["principal"], item["role"]) == ("coordinator", "coordinator")
     assert logged_digest(sha256_digest(GENESIS)) in {item["body_digest"] for item in items}
     assert log_of(rig) == items
 
@@ -138,25 +138,25 @@ def test_refusals_are_recorded_with_their_reason(rig: Rig) -> None:
     rig.anonymous.post(path, json=forged)
     rig.anonymous.post(path, json=forged, headers={"Authorization": "Bearer collegium_wrong"})
     rig.auditor.post(path, json=forged)
-    rig.conductor.post(path, json=forged)
-    rig.conductor.post(path, json={"message": 1})
-    rig.conductor.post(path, content=b"[" * 100_000, headers={"Content-Type": "application/json"})
-    rig.conductor.post("/v1/tasks/9/rounds/1/proposals", json=node.proposal(DOMAIN, state, task=9))
-    rig.conductor.post("/v1/tasks/1/rounds/1/commits", json=node.commit(DOMAIN, state))
+    rig.coordinator.post(path, json=forged)
+    rig.coordinator.post(path, json={"message": 1})
+    rig.coordinator.post(path, content=b"[" * 100_000, headers={"Content-Type": "application/json"})
+    rig.coordinator.post("/v1/tasks/9/rounds/1/proposals", json=node.proposal(DOMAIN, state, task=9))
+    rig.coordinator.post("/v1/tasks/1/rounds/1/commits", json=node.commit(DOMAIN, state))
     rig.admin.delete("/v1/tasks/1/pause")
-    rig.conductor.put(f"/v1/artifacts/0x{'0' * 64}", content=b"other bytes")
+    rig.coordinator.put(f"/v1/artifacts/0x{'0' * 64}", content=b"other bytes")
     rig.admin.post("/v1/nodes", content=b"x" * (2 << 20), headers={"Content-Type": "application/json"})
     items = log_of(rig)[start:]
     assert_is_one_chain(log_of(rig))
     assert [(item["principal"], item["operation"], item["reason"]) for item in items] == [
         ("anonymous", "propose", "unauthenticated"),
         ("auditor", "propose", "not_allowed"),
-        ("conductor", "propose", "bad_signature"),
-        ("conductor", "propose", "invalid_request"),
-        ("conductor", "propose", "not_found"),
-        ("conductor", "commit", "wrong_phase"),
+        ("coordinator", "propose", "bad_signature"),
+        ("coordinator", "propose", "invalid_request"),
+        ("coordinator", "propose", "not_found"),
+        ("coordinator", "commit", "wrong_phase"),
         ("admin", "unpause_task", "task_not_paused"),
-        ("conductor", "put_artifact", "digest_mismatch"),
+        ("coordinator", "put_artifact", "digest_mismatch"),
         ("admin", "admit_node", "too_large"),
     ]
     assert {item["outcome"] for item in items} == {"refused"}
@@ -223,7 +223,7 @@ def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
     for query in ("limit=0", "limit=201", "cursor=1", "outcome=other", "node=0x12", "principal="):
         assert rig.admin.get(f"/v1/audit?{query}").status_code == 422
     # Whoever may not read something and tries is in the log, which says what.
-    for client in (rig.operator(NETWORKS[0].address), rig.conductor):
+    for client in (rig.operator(NETWORKS[0].address), rig.coordinator):
         assert client.get("/v1/audit").status_code == 403
     tried = rig.operator(NETWORKS[0].address).get(f"/v1/nodes/{NETWORKS[1].address}/sites")
     assert tried.status_code == 403
@@ -232,7 +232,7 @@ def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
         for item in log_of(rig)[3:]
     ] == [
         ("operator", "list_audit_rows", None, "refused", "not_allowed"),
-        ("conductor", "list_audit_rows", None, "refused", "not_allowed"),
+        ("coordinator", "list_audit_rows", None, "refused", "not_allowed"),
         ("operator", "list_sites", NETWORKS[1].address, "refused", "not_allowed"),
     ]
 

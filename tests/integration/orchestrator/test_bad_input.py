@@ -34,7 +34,7 @@ class Stage:
     def refused(self, path: str, body: dict[str, Any], status: int, code: str) -> str:
         """Post what must be refused and must change nothing; the sentence of the refusal."""
         before = self.everything()
-        response = self.rig.conductor.post(path, json=body)
+        response = self.rig.coordinator.post(path, json=body)
         assert (response.status_code, response.json()["code"]) == (status, code), response.text
         assert response.headers["content-type"] == "application/problem+json"
         assert self.everything() == before
@@ -131,9 +131,9 @@ def test_much_larger_than_the_manifest(training: Stage) -> None:
 def test_digest_that_does_not_match(training: Stage) -> None:
     before = training.everything()
     digest = sha256_digest(b"something else")
-    response = training.rig.conductor.put(f"/v1/artifacts/{digest}", content=adapter(1.0))
+    response = training.rig.coordinator.put(f"/v1/artifacts/{digest}", content=adapter(1.0))
     assert (response.status_code, response.json()["code"]) == (422, "digest_mismatch")
-    assert training.rig.conductor.get(f"/v1/artifacts/{digest}").status_code == 404
+    assert training.rig.coordinator.get(f"/v1/artifacts/{digest}").status_code == 404
     assert training.everything() == before
 
 
@@ -248,14 +248,14 @@ def test_after_the_deadline(tmp_path: Path, databases: Databases) -> None:
 def test_a_second_different_proposal(tmp_path: Path, databases: Databases) -> None:
     twice = stage(tmp_path, databases, "training")
     first = twice.proposal()
-    accepted = twice.rig.conductor.post(PROPOSALS, json=first)
-    again = twice.rig.conductor.post(PROPOSALS, json=first)
+    accepted = twice.rig.coordinator.post(PROPOSALS, json=first)
+    again = twice.rig.coordinator.post(PROPOSALS, json=first)
     assert accepted.status_code == again.status_code == 202
     assert accepted.json() == again.json()
     twice.refused(PROPOSALS, twice.proposal(adapter(55.0)), 409, "conflict")
 
     twice.rig.turn()
-    repeated = twice.rig.conductor.post(PROPOSALS, json=first)
+    repeated = twice.rig.coordinator.post(PROPOSALS, json=first)
     assert (repeated.status_code, repeated.json()["status"]) == (202, "mined")
     twice.refused(PROPOSALS, twice.proposal(adapter(55.0)), 409, "conflict")
     twice.rig.close()

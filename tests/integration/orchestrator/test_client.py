@@ -47,7 +47,7 @@ def url(rig: Rig) -> Iterator[str]:
 
 @pytest.fixture
 def api(rig: Rig, url: str) -> Iterator[Client]:
-    token = str(rig.conductor.headers["Authorization"]).removeprefix("Bearer ")
+    token = str(rig.coordinator.headers["Authorization"]).removeprefix("Bearer ")
     with Client(url, token) as client:
         yield client
 
@@ -109,7 +109,7 @@ def test_an_upload_that_breaks_off_goes_on(
     assert begun[0] == 0
     assert len(begun) == 3
     assert begun == sorted(begun)
-    assert rig.conductor.get(f"/v1/artifacts/{DIGEST}").content == DATA
+    assert rig.coordinator.get(f"/v1/artifacts/{DIGEST}").content == DATA
     api.upload(DIGEST, file)
     assert len(begun) == 3, "what is stored is not sent again"
 
@@ -246,7 +246,7 @@ def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:
 
 def test_files_at_the_command_line(rig: Rig, url: str, tmp_path: Path) -> None:
     token, file = tmp_path / "token", tmp_path / "file"
-    token.write_text(str(rig.conductor.headers["Authorization"]).removeprefix("Bearer "))
+    token.write_text(str(rig.coordinator.headers["Authorization"]).removeprefix("Bearer "))
     file.write_bytes(DATA[5:])
 
     def collegium(*arguments: str) -> tuple[int, Any]:

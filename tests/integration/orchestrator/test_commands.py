@@ -123,7 +123,7 @@ def test_a_token_from_its_making_to_its_end(rig: Rig, terminal: Terminal, tmp_pa
 
     code, listed = terminal.as_holder(admin, "tokens", "list")
     assert code == ExitCode.DONE
-    assert {item["name"] for item in listed["items"]} >= {"admin", "auditor", "conductor", "export"}
+    assert {item["name"] for item in listed["items"]} >= {"admin", "auditor", "coordinator", "export"}
     assert all("secret" not in item for item in listed["items"])
 
     rotated = tmp_path / "rotated.token"

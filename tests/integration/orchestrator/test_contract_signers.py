@@ -153,7 +153,7 @@ def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:
         answers = [rig.admin.post(APPROVALS, json=body) for _ in range(3)]
         assert [answer.status_code for answer in answers] == [422, 422, 429]
         assert rig.signers.questions == 2
-        assert rig.conductor.post(APPROVALS, json=body).status_code == 422, "others are not in the way"
+        assert rig.coordinator.post(APPROVALS, json=body).status_code == 422, "others are not in the way"
     finally:
         rig.close()
 
@@ -252,13 +252,13 @@ def test_a_hub_that_cannot_ask_takes_keys_only(rig: Rig) -> None:
     rig.app.state.services = services
 
 
-def test_the_conductor_asks_for_a_signature(rig: Rig) -> None:
+def test_the_coordinator_asks_for_a_signature(rig: Rig) -> None:
     admit(rig, WALLET)
 
     def answer(key: Any, node: str = NODE.address) -> tuple[int, Any]:
         asked = claim(WALLET, Account.from_key(key))
         body = {"digest": asked.digest, "signature": asked.signature}
-        response = rig.conductor.post(path("signature-checks", node), json=body)
+        response = rig.coordinator.post(path("signature-checks", node), json=body)
         return response.status_code, response.json().get("is_accepted")
 
     assert answer(NODE.key) == (200, True)

@@ -75,7 +75,7 @@ def never_reading(url: str, rig: Rig, path: str) -> Iterator[socket.socket]:
     with socket.socket() as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         connection.connect((host, int(port)))
-        token = rig.conductor.headers["Authorization"]
+        token = rig.coordinator.headers["Authorization"]
         connection.sendall(f"GET {path} HTTP/1.1\r\nHost: hub\r\nAuthorization: {token}\r\n\r\n".encode())
         yield connection
 
@@ -111,7 +111,7 @@ def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
         return real(unit, task)
 
     monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", hanging)
-    with httpx.Client(base_url=url, headers=rig.conductor.headers, timeout=DEADLINE_S) as client:
+    with httpx.Client(base_url=url, headers=rig.coordinator.headers, timeout=DEADLINE_S) as client:
         try:
             answer = client.get("/v1/tasks/1")
             assert client.get("/v1/tasks").status_code == 200
@@ -161,7 +161,7 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
     monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", failing)
     try:
         for task in errors:
-            answer = httpx.get(f"{url}/v1/tasks/{task}", headers=rig.conductor.headers, timeout=DEADLINE_S)
+            answer = httpx.get(f"{url}/v1/tasks/{task}", headers=rig.coordinator.headers, timeout=DEADLINE_S)
             assert answer.status_code == 503
     finally:
         go_on.set()
@@ -230,7 +230,7 @@ def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -
     digest, _ = large_artifact(rig)
     started_s, read_bytes = time.monotonic(), 0
     with (
-        httpx.Client(base_url=url, headers=rig.conductor.headers, timeout=DEADLINE_S) as client,
+        httpx.Client(base_url=url, headers=rig.coordinator.headers, timeout=DEADLINE_S) as client,
         client.stream("GET", f"/v1/artifacts/{digest}") as answer,
     ):
         for piece in answer.iter_raw(1 << 20):
@@ -257,7 +257,7 @@ def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: 
     monkeypatch.setattr(feed, "_HEARTBEAT_S", 0.2)
     started_s = time.monotonic()
     with (
-        httpx.Client(base_url=url, headers=rig.conductor.headers, timeout=DEADLINE_S) as client,
+        httpx.Client(base_url=url, headers=rig.coordinator.headers, timeout=DEADLINE_S) as client,
         client.stream("GET", "/v1/events") as answer,
     ):
         lines = answer.iter_lines()

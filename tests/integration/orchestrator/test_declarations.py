@@ -56,7 +56,7 @@ def test_an_operator_sees_its_own_network_and_nobody_else_declares_for_it(rig: R
             (stranger, "not_the_operator"),
             (rig.admin, "not_allowed"),
             (rig.auditor, "not_allowed"),
-            (rig.conductor, "not_allowed"),
+            (rig.coordinator, "not_allowed"),
         ):
             answer = client.put(path, json=body)
             assert (answer.status_code, answer.json()["code"]) == (403, code)

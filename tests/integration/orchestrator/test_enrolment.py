@@ -223,7 +223,7 @@ def test_a_node_that_was_admitted_otherwise_is_not_replaced(rig: Rig) -> None:
 def test_only_an_admin_invites_reads_and_decides(rig: Rig) -> None:
     enrol(rig, statement(invite(rig)))
     operator = rig.operator(OTHER)
-    for client, status in ((rig.anonymous, 401), (operator, 403), (rig.conductor, 403)):
+    for client, status in ((rig.anonymous, 401), (operator, 403), (rig.coordinator, 403)):
         for method, path in (
             ("POST", "/v1/enrolments/invites"),
             ("GET", "/v1/enrolments"),

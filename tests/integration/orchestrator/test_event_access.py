@@ -59,7 +59,7 @@ def test_an_operator_lists_only_events_of_its_own_network(rig: Rig) -> None:
     listed = rig.operator(NODE).get("/v1/events/newest").json()["items"]
     assert [each["kind"] for each in reversed(listed)] == [each.kind for each in VISIBLE]
     assert len(rig.auditor.get("/v1/events/newest").json()["items"]) == 200
-    assert [each["kind"] for each in rig.conductor.get("/v1/events/newest").json()["items"]] == [
+    assert [each["kind"] for each in rig.coordinator.get("/v1/events/newest").json()["items"]] == [
         "round.phase"
     ]
 

@@ -21,7 +21,7 @@ from orchestrator.web.access.rate_limiter import RateLimiter
 from tests.support.databases import Databases, open_quick_records
 
 DEADLINE_S = 60.0
-READER = Principal("reader", "conductor", 1 << 40, token=1)
+READER = Principal("reader", "coordinator", 1 << 40, token=1)
 
 
 @dataclass

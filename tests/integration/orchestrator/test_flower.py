@@ -1,4 +1,4 @@
-"""One behaviour for conductors' runs: the double of the other tests, and ``flwr`` with a real SuperLink."""
+"""One behaviour for coordinators' runs: the double of the other tests, and ``flwr`` with a real SuperLink."""
 
 import stat
 import sys
@@ -70,7 +70,7 @@ def command_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerCom
     app.mkdir()
     (app / "pyproject.toml").write_text(APP_TOML)
     (app / "round_of_nothing.py").write_text(APP_CODE)
-    # Ours would run no app but the conductor.
+    # Ours would run no app but the coordinator.
     with FlowerRig.running(folder, {}, plain_superlink=True) as rig:
         home = folder / "home"
         home.mkdir()

@@ -144,7 +144,7 @@ def test_what_a_round_needs_is_not_charged_until_the_chain_refused_it(rig: Rig) 
             refused = replace(queued, status=IntentStatus.REFUSED, gas_used=(attempt + 1) * GAS)
             unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
     answer = rig.admin.post(commits, json=body)
-    # Not 429: the conductor would wait, and with it all others.
+    # Not 429: the coordinator would wait, and with it all others.
     assert (answer.status_code, "allowance" in answer.text or "pays" in answer.text) == (409, True)
     others = [BY_ADDRESS[each] for each in state["voters"][1:]]
     assert all(rig.admin.post(commits, json=each.commit(DOMAIN, state)).is_success for each in others)

@@ -29,7 +29,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 def grant(rig: Rig, node: str, round_path: str = ROUND) -> dict[str, str]:
     """The headers of a node that has just been given one."""
-    answer = rig.conductor.post(f"{round_path}/grants", json={"node": node})
+    answer = rig.coordinator.post(f"{round_path}/grants", json={"node": node})
     assert (answer.status_code, answer.headers["Cache-Control"]) == (201, "no-store"), answer.text
     return {"Authorization": f"Bearer {answer.json()['secret']}"}
 
@@ -102,7 +102,7 @@ def test_a_file_says_its_size_and_is_no_larger_than_the_tasks_files(rig: Rig) ->
 
 def test_grants_are_for_drawn_nodes_of_open_rounds(rig: Rig) -> None:
     def ask(node: str, path: str = ROUND) -> tuple[int, str]:
-        return refusal(rig.conductor.post(f"{path}/grants", json={"node": node}))
+        return refusal(rig.coordinator.post(f"{path}/grants", json={"node": node}))
 
     node = rig.get(ROUND)["proposers"][0]
     assert ask("0x" + "42" * 20) == (403, "not_drawn")

@@ -40,7 +40,7 @@ class Server:
 
     process: subprocess.Popen[bytes]
     anonymous: httpx.Client
-    conductor: httpx.Client
+    coordinator: httpx.Client
 
 
 def eventually(look: Callable[[], bool]) -> None:
@@ -63,7 +63,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     folder = tmp_path_factory.mktemp("hub")
     database_url = new_database(folder)
     records = open_records(database_url)
-    token = TokenService(records, SystemClock()).issue("conductor", "conductor")
+    token = TokenService(records, SystemClock()).issue("coordinator", "coordinator")
     records.close()
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
     port = free_ports(1)[0]
@@ -81,9 +81,9 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         httpx.Client(base_url=url, timeout=DEADLINE_S) as anonymous,
         httpx.Client(
             base_url=url, timeout=DEADLINE_S, headers={"Authorization": f"Bearer {token}"}
-        ) as conductor,
+        ) as coordinator,
     ):
-        running = Server(process, anonymous, conductor)
+        running = Server(process, anonymous, coordinator)
         try:
             eventually(lambda: answers(running))
             yield running
@@ -94,14 +94,14 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 @pytest.mark.parametrize("body", [b"[" * LEVELS, b"[" * LEVELS + b"]" * LEVELS, b'{"a":' * (LEVELS // 4)])
 def test_deeply_nested_json_does_not_end_the_process(server: Server, body: bytes) -> None:
     assert server.anonymous.post(COMMITS, content=body, headers=JSON).status_code == 401
-    assert server.conductor.post(COMMITS, content=body, headers=JSON).status_code in (400, 422)
+    assert server.coordinator.post(COMMITS, content=body, headers=JSON).status_code in (400, 422)
     assert answers(server)
     assert server.process.poll() is None
 
 
 def test_slow_uploads_do_not_keep_others_waiting(server: Server) -> None:
     address = (server.anonymous.base_url.host, server.anonymous.base_url.port)
-    token = server.conductor.headers["Authorization"]
+    token = server.coordinator.headers["Authorization"]
     with ExitStack() as stack:
         slow = [stack.enter_context(socket.create_connection(address)) for _ in range(SLOW_UPLOADS)]
         for number, connection in enumerate(slow):
@@ -114,9 +114,11 @@ def test_slow_uploads_do_not_keep_others_waiting(server: Server) -> None:
         assert sum(answer.startswith(b"HTTP/1.1 429") for answer in answered) == SLOW_UPLOADS - MAX_OF_ONE
         started_s = time.monotonic()
         assert answers(server)
-        assert server.conductor.get("/v1/tasks").status_code == 200
+        assert server.coordinator.get("/v1/tasks").status_code == 200
         assert time.monotonic() - started_s < QUICK_S
-    eventually(lambda: server.conductor.put(f"/v1/artifacts/{sha256_digest(b'x')}", content=b"x").is_success)
+    eventually(
+        lambda: server.coordinator.put(f"/v1/artifacts/{sha256_digest(b'x')}", content=b"x").is_success
+    )
 
 
 def readable(connections: list[socket.socket]) -> list[socket.socket]:

@@ -35,7 +35,7 @@ from tests.support.orchestrator_double_rig import ClockDouble
 
 DATA = bytes(range(256)) * 1024
 DIGEST = sha256_digest(DATA)
-UPLOADER = Principal("conductor", "conductor", 1 << 40)
+UPLOADER = Principal("coordinator", "coordinator", 1 << 40)
 KEPT_S = 30 * 24 * 3600
 STEPS = ("os.fsync", "os.replace", "os.utime", "tempfile.mkstemp")
 """Calls of the store that a process may not come back from, beside its writes and the commits."""
@@ -105,7 +105,9 @@ class Hub:
             AuditedRecords(records, self.clock), self.store, grants, self.clock, 1 << 40
         )
         with attempting(
-            Attempt(lambda: Deed(UPLOAD, "c", body_digest=logged_digest(DIGEST)), "conductor", "conductor")
+            Attempt(
+                lambda: Deed(UPLOAD, "c", body_digest=logged_digest(DIGEST)), "coordinator", "coordinator"
+            )
         ):
             if not is_in_pieces:
                 service.put(DIGEST, UPLOADER, iter((DATA[:100_000], DATA[100_000:])), len(DATA))

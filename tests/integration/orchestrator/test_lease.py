@@ -29,8 +29,8 @@ def workers(rig: Rig) -> Iterator[tuple[Worker, Worker]]:
     pair = rig.new_worker_among_others("first"), rig.new_worker_among_others("second")
     yield pair
     for worker in pair:
-        assert worker.conductors is not None
-        worker.conductors.close()
+        assert worker.coordinators is not None
+        worker.coordinators.close()
 
 
 def test_only_the_holder_acts_and_the_other_takes_over_when_it_is_silent(
@@ -119,8 +119,8 @@ def test_a_worker_that_is_started_again_need_not_wait_for_itself(rig: Rig) -> No
         first.lease.require(unit)
     assert not first.lease.hold(), "the one that was there before waits like any other"
     for worker in (first, again):
-        assert worker.conductors is not None
-        worker.conductors.close()
+        assert worker.coordinators is not None
+        worker.coordinators.close()
 
 
 def test_a_worker_that_stops_lets_the_next_begin_at_once(rig: Rig, workers: tuple[Worker, Worker]) -> None:

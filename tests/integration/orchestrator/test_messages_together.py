@@ -59,7 +59,7 @@ class Crowd:
         return futures
 
     def _send(self, place: int, call: RelayCommit) -> Intent:
-        attempt = Attempt(lambda: Deed("commit", f"request-{place}"), f"person {place}", "conductor")
+        attempt = Attempt(lambda: Deed("commit", f"request-{place}"), f"person {place}", "coordinator")
         with attempting(attempt):
             return self.service.relay(1, 1, call)
 

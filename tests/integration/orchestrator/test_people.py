@@ -62,7 +62,7 @@ def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
 def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(people, "MAX_PEOPLE", 2)
     bodies = [("a", "admin", None), ("a", "auditor", None), ("b", "operator", None), ("b", "operator", ONE)]
-    bodies += [("b", "conductor", None), ("\u0430", "auditor", None)]
+    bodies += [("b", "coordinator", None), ("\u0430", "auditor", None)]
     bodies += [("Jürg D'Aragón", "auditor", None), ("c", "auditor", None)]
     answers = [
         rig.admin.post("/v1/people", json=dict(zip(("name", "role", "node"), each, strict=True)))

@@ -242,8 +242,8 @@ def test_a_rebuild_that_is_killed_while_it_writes_changes_nothing_and_the_worker
     rig.clock.unix_s += LEASE_S
     worker.run_once()
     assert dump(rig) != before
-    assert worker.conductors is not None
-    worker.conductors.close()
+    assert worker.coordinators is not None
+    worker.coordinators.close()
 
 
 def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_once(
@@ -279,8 +279,8 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
     assert kinds.count("node.admitted") == len(NETWORKS)
     assert "chain.reorganised" not in kinds
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
-    assert worker.conductors is not None
-    worker.conductors.close()
+    assert worker.coordinators is not None
+    worker.coordinators.close()
 
 
 def test_who_loses_the_lease_meanwhile_replaces_nothing(

@@ -46,7 +46,7 @@ def code(response: Response) -> tuple[int, str]:
 )
 def test_a_range(rig: Rig, asked: str, start: int, stop: int) -> None:
     rig.put(DATA)
-    response = rig.conductor.get(PATH, headers={"Range": asked})
+    response = rig.coordinator.get(PATH, headers={"Range": asked})
     assert (response.status_code, response.content) == (206, DATA[start:stop])
     assert response.headers["content-range"] == f"bytes {start}-{stop - 1}/{SIZE}"
     assert response.headers["content-length"] == str(stop - start)
@@ -55,7 +55,7 @@ def test_a_range(rig: Rig, asked: str, start: int, stop: int) -> None:
 @pytest.mark.parametrize("asked", [f"bytes={SIZE}-", "bytes=99999-999999", "bytes=-0"])
 def test_a_range_that_holds_nothing(rig: Rig, asked: str) -> None:
     rig.put(DATA)
-    response = rig.conductor.get(PATH, headers={"Range": asked})
+    response = rig.coordinator.get(PATH, headers={"Range": asked})
     assert code(response) == (416, "range_not_satisfiable")
     assert response.headers["content-range"] == f"bytes */{SIZE}"
 
@@ -66,26 +66,26 @@ def test_a_range_that_holds_nothing(rig: Rig, asked: str) -> None:
 )
 def test_what_is_no_range_is_ignored(rig: Rig, asked: str) -> None:
     rig.put(DATA)
-    response = rig.conductor.get(PATH, headers={"Range": asked})
+    response = rig.coordinator.get(PATH, headers={"Range": asked})
     assert (response.status_code, response.content) == (200, DATA)
 
 
 def test_a_range_of_another_version_is_the_whole(rig: Rig) -> None:
     rig.put(DATA)
     headers = {"Range": "bytes=0-0", "If-Range": f'"{DIGEST}"'}
-    assert rig.conductor.get(PATH, headers=headers).status_code == 206
-    assert rig.conductor.get(PATH, headers=headers | {"If-Range": '"other"'}).status_code == 200
+    assert rig.coordinator.get(PATH, headers=headers).status_code == 206
+    assert rig.coordinator.get(PATH, headers=headers | {"If-Range": '"other"'}).status_code == 200
 
 
 def test_looking_costs_no_bytes(rig: Rig) -> None:
-    assert rig.conductor.head(PATH).status_code == 404
+    assert rig.coordinator.head(PATH).status_code == 404
     rig.put(DATA)
-    found = rig.conductor.head(PATH)
+    found = rig.coordinator.head(PATH)
     assert (found.status_code, found.content) == (200, b"")
     assert found.headers["content-length"] == str(SIZE)
-    assert found.headers["accept-ranges"] == rig.conductor.get(PATH).headers["accept-ranges"] == "bytes"
+    assert found.headers["accept-ranges"] == rig.coordinator.get(PATH).headers["accept-ranges"] == "bytes"
     assert rig.auditor.head(PATH).status_code == 403
-    again = rig.conductor.get(PATH, headers={"If-None-Match": found.headers["etag"], "Range": "bytes=0-0"})
+    again = rig.coordinator.get(PATH, headers={"If-None-Match": found.headers["etag"], "Range": "bytes=0-0"})
     assert (again.status_code, again.content) == (304, b"")
 
 
@@ -94,11 +94,11 @@ def test_looking_costs_no_bytes(rig: Rig) -> None:
 
 def send(rig: Rig, start: int, stop: int, data: bytes = DATA) -> Response:
     headers = {"Content-Range": f"bytes {start}-{stop - 1}/{len(data)}"}
-    return rig.conductor.put(PATH, content=data[start:stop], headers=headers)
+    return rig.coordinator.put(PATH, content=data[start:stop], headers=headers)
 
 
 def how_far(rig: Rig) -> Response:
-    return rig.conductor.put(PATH, headers={"Content-Range": f"bytes */{SIZE}"})
+    return rig.coordinator.put(PATH, headers={"Content-Range": f"bytes */{SIZE}"})
 
 
 def test_an_upload_in_pieces(rig: Rig) -> None:
@@ -109,10 +109,10 @@ def test_an_upload_in_pieces(rig: Rig) -> None:
     assert code(send(rig, 0, 1_000)) == (409, "wrong_offset")
     assert code(send(rig, 1_001, SIZE)) == (409, "wrong_offset")
     assert how_far(rig).headers["upload-offset"] == "1000"
-    assert rig.conductor.get(PATH).status_code == 404
+    assert rig.coordinator.get(PATH).status_code == 404
     last = send(rig, 1_000, SIZE)
     assert (last.status_code, last.json()["complete"]) == (201, True)
-    assert rig.conductor.get(PATH).content == DATA
+    assert rig.coordinator.get(PATH).content == DATA
     assert how_far(rig).json()["complete"] is True
 
 
@@ -144,34 +144,34 @@ def test_pieces_of_other_bytes_are_refused_at_the_end_and_forgotten(rig: Rig) ->
     ],
 )
 def test_content_ranges_that_are_none(rig: Rig, header: str) -> None:
-    response = rig.conductor.put(PATH, content=b"01234", headers={"Content-Range": header})
+    response = rig.coordinator.put(PATH, content=b"01234", headers={"Content-Range": header})
     assert code(response) == (422, "invalid_content_range")
 
 
 def test_a_body_of_another_length_than_its_range(rig: Rig) -> None:
     for header in ("bytes 0-3/10", "bytes 0-5/10", "bytes */10"):
-        response = rig.conductor.put(PATH, content=b"01234", headers={"Content-Range": header})
+        response = rig.coordinator.put(PATH, content=b"01234", headers={"Content-Range": header})
         assert code(response) == (422, "wrong_piece_length")
         # Without a Content-Length the store counts.
-        chunked = rig.conductor.put(PATH, content=iter([b"01234"]), headers={"Content-Range": header})
+        chunked = rig.coordinator.put(PATH, content=iter([b"01234"]), headers={"Content-Range": header})
         assert chunked.status_code in (202, 422), chunked.text
     assert int(how_far(rig).headers["upload-offset"]) <= 5
 
 
 def test_what_is_too_large_is_refused_at_its_first_piece(rig: Rig) -> None:
     headers = {"Content-Range": f"bytes 0-4/{ARTIFACT_LIMIT_BYTES + 1}"}
-    assert code(rig.conductor.put(PATH, content=b"01234", headers=headers)) == (413, "too_large")
+    assert code(rig.coordinator.put(PATH, content=b"01234", headers=headers)) == (413, "too_large")
 
 
 def test_a_full_store_says_so_and_keeps_nothing_of_it(rig: Rig, tmp_path: Path) -> None:
     folder = tmp_path / "small"
     store = FolderArtifactStore(folder, ARTIFACT_LIMIT_BYTES, quota_bytes=SIZE - 1)
     rig.app.state.services = create_app(rig.records, store, DEPLOYMENT, rig.clock).state.services
-    response = rig.conductor.put(PATH, content=DATA)
+    response = rig.coordinator.put(PATH, content=DATA)
     assert code(response) == (507, "storage_full")
     assert str(SIZE - 1) in response.json()["detail"]
-    assert code(rig.conductor.put(PATH, content=iter([DATA]))) == (507, "storage_full")
+    assert code(rig.coordinator.put(PATH, content=iter([DATA]))) == (507, "storage_full")
     assert code(send(rig, 0, 10)) == (507, "storage_full")
     assert [file for file in folder.rglob("*") if file.is_file()] == []
     small = b"small enough"
-    assert rig.conductor.put(f"/v1/artifacts/{sha256_digest(small)}", content=small).status_code == 201
+    assert rig.coordinator.put(f"/v1/artifacts/{sha256_digest(small)}", content=small).status_code == 201

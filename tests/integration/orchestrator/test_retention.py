@@ -42,7 +42,7 @@ def age(rig: Rig, days: float) -> None:
 
 
 def is_stored(rig: Rig, digest: str) -> bool:
-    return rig.conductor.head(f"/v1/artifacts/{digest}").status_code == 200
+    return rig.coordinator.head(f"/v1/artifacts/{digest}").status_code == 200
 
 
 def test_what_nothing_names_is_removed_after_its_time(rig: Rig) -> None:
@@ -152,7 +152,9 @@ def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
     rig.turn()
     digest = sha256_digest(b"0123456789")
     headers = {"Content-Range": "bytes 0-4/10"}
-    assert rig.conductor.put(f"/v1/artifacts/{digest}", content=b"01234", headers=headers).status_code == 202
+    assert (
+        rig.coordinator.put(f"/v1/artifacts/{digest}", content=b"01234", headers=headers).status_code == 202
+    )
     incoming = rig.artifacts._folder / "incoming"
     (part,) = incoming.iterdir()
     os.utime(part, (0, rig.clock.unix_s - UNFINISHED_KEPT_S))
@@ -173,6 +175,6 @@ def test_the_worker_sweeps(rig: Rig) -> None:
         (row["principal"], row["role"], row["operation"], row["body_digest"])
         for row in rig.get("/v1/audit")["items"]
     ] == [
-        ("conductor", "conductor", "put_artifact", logged_digest(digest)),
+        ("coordinator", "coordinator", "put_artifact", logged_digest(digest)),
         ("retention", "host", "remove_artifact", logged_digest(digest)),
     ]

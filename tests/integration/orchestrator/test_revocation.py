@@ -282,13 +282,13 @@ def test_going_back_to_an_old_signing_key_revives_no_token(hub: Hub) -> None:
     assert hub.count_valid(old) == 0
 
 
-def test_grants_end_with_the_conductors_token_and_with_a_dismissal(hub: Hub) -> None:
+def test_grants_end_with_the_coordinators_token_and_with_a_dismissal(hub: Hub) -> None:
     rig = hub.rig
     rig.start_task()
     dismissed, other = rig.round_in("training")["proposers"][:2]
 
     def grant(node: str) -> TestClient:
-        secret = rig.conductor.post("/v1/tasks/1/rounds/1/grants", json={"node": node}).json()["secret"]
+        secret = rig.coordinator.post("/v1/tasks/1/rounds/1/grants", json={"node": node}).json()["secret"]
         return TestClient(rig.app, headers={"Authorization": f"Bearer {secret}"})
 
     path = f"/v1/artifacts/{rig.get('/v1/tasks/1')['terms']['genesis_digest']}"
@@ -296,5 +296,5 @@ def test_grants_end_with_the_conductors_token_and_with_a_dismissal(hub: Hub) -> 
     rig.order(Dismiss(node=dismissed))
     grants.append(grant(dismissed))
     assert [each.get(path).status_code for each in grants] == [401, 200, 401]
-    assert rig.conductor.delete("/v1/tokens/current").status_code == 204
+    assert rig.coordinator.delete("/v1/tokens/current").status_code == 204
     assert grants[1].get(path).status_code == 401

@@ -98,7 +98,7 @@ def test_rows_that_must_never_change() -> None:
     for operation in writing_for_the_consortium:
         assert permissions.ALLOWED[operation] == ("admin",)
     for operation in ("propose", "commit", "reveal", "attest", "give_grant", "get_unpublished_artifact"):
-        assert set(permissions.ALLOWED[operation]) == {"admin", "conductor"}
+        assert set(permissions.ALLOWED[operation]) == {"admin", "coordinator"}
     auditors_write = {
         operation
         for operation in permissions.operations_of("auditor")

@@ -69,7 +69,7 @@ def test_silent_proposers_are_waited_for_until_the_deadline_and_the_round_is_pla
     assert rig.round_in("training", 2)["parent_digest"] == rig.get("/v1/tasks/1")["terms"]["genesis_digest"]
 
 
-def test_a_conductor_is_started_once_for_a_round_and_again_when_it_ended(rig: Rig) -> None:
+def test_a_coordinator_is_started_once_for_a_round_and_again_when_it_ended(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     rig.turn_until(lambda: rig.flower.submitted)
@@ -82,7 +82,7 @@ def test_a_conductor_is_started_once_for_a_round_and_again_when_it_ended(rig: Ri
     assert rig.flower.submitted == [(1, 1), (1, 1)]
 
 
-def test_a_conductor_that_cannot_be_started_is_tried_again_ever_more_slowly(rig: Rig) -> None:
+def test_a_coordinator_that_cannot_be_started_is_tried_again_ever_more_slowly(rig: Rig) -> None:
     rig.flower.is_down = True
     rig.start_task()
     rig.round_in("training")
@@ -106,7 +106,7 @@ def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> 
         assert runs_of_round(unit, 1, 1)[0].status == "lost"
 
 
-def test_a_conductor_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) -> None:
+def test_a_coordinator_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     rig.turn_until(lambda: rig.flower.submitted)
@@ -118,7 +118,7 @@ def test_a_conductor_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) 
 
 
 def test_two_workers_do_not_call_each_others_submissions_lost(rig: Rig) -> None:
-    other = rig.new_worker().conductors
+    other = rig.new_worker().coordinators
     assert other is not None
     with rig.records.write() as unit:
         unit.add(FlowerRunRecord(1, 1, rig.clock.unix_s))

@@ -53,7 +53,7 @@ def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> N
     secrets = [rig.put(first.adapter(1)), sha256_digest(REPORT)]
     rig.post(f"{ROUND}/proposals", first.proposal(DOMAIN, state))
     rig.turn_until(lambda: rig.get(ROUND)["sealed"])
-    early = rig.conductor.post(f"{ROUND}/openings", json={"message": first.opening(state).model_dump()})
+    early = rig.coordinator.post(f"{ROUND}/openings", json={"message": first.opening(state).model_dump()})
     assert early.json()["code"] == "wrong_phase"
     rig.turn()
     told = all_that_is_told(rig, first.address)
@@ -89,7 +89,7 @@ def test_a_seal_that_went_past_the_hub_is_opened_by_who_knows_its_digests(rig: R
     sent = [each["node"] for each in rig.get("/v1/intents")["items"] if each["kind"] == "opening"]
     assert sorted(sent) == sorted(state["proposers"][1:])
 
-    wrong = rig.conductor.post(f"{ROUND}/openings", json={"message": node.opening(state).model_dump()})
+    wrong = rig.coordinator.post(f"{ROUND}/openings", json={"message": node.opening(state).model_dump()})
     assert (wrong.status_code, wrong.json()["code"]) == (422, "wrong_seal")
     rig.post(f"{ROUND}/openings", {"message": node.opening(state, adapter_digest=digest).model_dump()})
     assert digest in [each["adapter_digest"] for each in rig.round_in("committing")["proposals"]]

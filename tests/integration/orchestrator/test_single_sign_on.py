@@ -350,7 +350,7 @@ def test_the_clients_secret_does_not_show() -> None:
     assert CLIENT_SECRET not in repr(provider_at("http://127.0.0.1:9"))
 
 
-@pytest.mark.parametrize("grant", ["conductor", "operator", "operator:0x12", "root", ""])
+@pytest.mark.parametrize("grant", ["coordinator", "operator", "operator:0x12", "root", ""])
 def test_a_role_that_nobody_may_get_by_a_group(grant: str) -> None:
     with pytest.raises(ValueError, match="is none of"):
         RoleMap.parse({"group": grant})

@@ -79,7 +79,7 @@ def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
 
 
 def test_a_round_is_read_without_the_others(rig: Rig) -> None:
-    """The conductor asks several times a second."""
+    """The coordinator asks several times a second."""
     rig.start_task(rounds=1)
     rig.play_round(1)
     repeat_first_round(rig)

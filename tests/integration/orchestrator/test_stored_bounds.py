@@ -80,9 +80,9 @@ def test_a_callers_bytes_of_a_day_are_bounded(rig: Rig) -> None:
     assert rig.put(last), "it begins within the bound"
     path = f"/v1/artifacts/{sha256_digest(second)}"
     for headers in ({}, {"Content-Range": "bytes 0-5999/6000"}):
-        answer = rig.conductor.put(path, content=second, headers=headers)
+        answer = rig.coordinator.put(path, content=second, headers=headers)
         assert (answer.status_code, answer.json()["code"]) == (429, "daily_limit")
-    assert rig.conductor.put(f"/v1/artifacts/{sha256_digest(first)}", content=first).status_code == 429
+    assert rig.coordinator.put(f"/v1/artifacts/{sha256_digest(first)}", content=first).status_code == 429
     assert rig.admin.put(path, content=second).status_code == 201, "another caller"
 
 
@@ -92,8 +92,8 @@ def test_uploads_that_were_begun_are_bounded(rig: Rig) -> None:
         headers = {"Content-Range": "bytes 0-0/2"}
         return int(client.put(f"/v1/artifacts/{digest}", content=b"x", headers=headers).status_code)
 
-    assert {begin(rig.conductor, number) for number in range(MAX_PARTS)} == {202}
-    assert begin(rig.conductor, MAX_PARTS) == 409
+    assert {begin(rig.coordinator, number) for number in range(MAX_PARTS)} == {202}
+    assert begin(rig.coordinator, MAX_PARTS) == 409
     assert begin(rig.admin, MAX_PARTS) == 202
 
 

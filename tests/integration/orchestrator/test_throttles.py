@@ -69,7 +69,7 @@ def test_a_principal_that_asks_too_often_is_told_when_to_come_back(rig: Rig) -> 
     answer = client.get("/v1/tokens/current")
     assert answer.json()["code"] == "too_many_requests"
     assert 1 <= int(answer.headers["retry-after"]) <= 60
-    client.headers["Authorization"] = rig.conductor.headers["Authorization"]
+    client.headers["Authorization"] = rig.coordinator.headers["Authorization"]
     assert client.get("/v1/tokens/current").status_code == 200, "others are not counted with it"
 
 
@@ -367,9 +367,9 @@ def test_a_member_that_takes_many_artifacts_slowly_has_a_few(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each holds a file and a connection, which behind a proxy is the proxy's."""
-    monkeypatch.setitem(downloads.MAX_OF_ONE, "conductor", 1)
+    monkeypatch.setitem(downloads.MAX_OF_ONE, "coordinator", 1)
     path = f"/v1/artifacts/{rig.put(b'an artifact')}"
-    authorization = rig.conductor.headers["Authorization"]
+    authorization = rig.coordinator.headers["Authorization"]
 
     async def work() -> list[int]:
         is_taken, goes_on = asyncio.Event(), asyncio.Event()

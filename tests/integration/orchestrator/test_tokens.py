@@ -58,7 +58,7 @@ def test_a_token_is_made_listed_used_and_revoked_at_once(rig: Rig) -> None:
     assert rig.admin.delete(path).status_code == 404
 
 
-@pytest.mark.parametrize("role", ["admin", "auditor", "conductor"])
+@pytest.mark.parametrize("role", ["admin", "auditor", "coordinator"])
 def test_whoever_holds_a_token_may_end_it_without_its_number(rig: Rig, role: str) -> None:
     secret = made(rig.admin, role=role)["secret"]
     assert status_with(rig, secret, "/v1/tokens/current", "DELETE") == 204
@@ -128,14 +128,14 @@ def test_a_narrowed_token_does_nothing_else(rig: Rig) -> None:
 
 def test_nobody_makes_a_token_with_more_rights_than_their_own(rig: Rig) -> None:
     operator = rig.operator(NODE)
-    for role in ("admin", "auditor", "conductor"):
+    for role in ("admin", "auditor", "coordinator"):
         assert refusal(operator, role=role) == (403, "not_allowed")
     assert refusal(operator, role="operator", node=OTHER_NODE) == (403, "not_allowed")
     assert refusal(operator, role="operator", node=NODE, lasts_s=DEFAULT_LIFETIME_S + 60) == (
         403,
         "not_allowed",
     )
-    for client in (rig.auditor, rig.conductor):
+    for client in (rig.auditor, rig.coordinator):
         assert refusal(client, role="auditor") == (403, "not_allowed")
     own = made(operator, role="operator", node=NODE, lasts_s=600, operations=["list_tasks"])
     assert own["node"] == NODE
@@ -170,7 +170,7 @@ def test_a_short_token_is_not_turned_into_a_long_one(rig: Rig) -> None:
     assert status_with(rig, shorter["secret"]) == 401
 
 
-@pytest.mark.parametrize("role", ["auditor", "conductor"])
+@pytest.mark.parametrize("role", ["auditor", "coordinator"])
 def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, role: str) -> None:
     client, admins = rig.clients[role], rig.get("/v1/tokens/current")["token"]
     assert client.post(f"/v1/tokens/{admins}/rotation").status_code == 404

@@ -300,8 +300,8 @@ def leased(rig: Rig) -> Iterator[tuple[Worker, Worker]]:
     pair[0].run_once()
     yield pair
     for worker in pair:
-        assert worker.conductors is not None
-        worker.conductors.close()
+        assert worker.coordinators is not None
+        worker.coordinators.close()
         webhooks_of(worker).close()
 
 
@@ -408,7 +408,7 @@ def test_deliveries_are_listed_in_pages(rig: Rig, receiver: Receiver) -> None:
     assert rest["next_cursor"] is None
 
 
-@pytest.mark.parametrize("role", ["conductor", "auditor"])
+@pytest.mark.parametrize("role", ["coordinator", "auditor"])
 def test_only_an_admin_may(rig: Rig, receiver: Receiver, role: str) -> None:
     made = subscribe(rig, receiver.url)
     client = rig.clients[role]

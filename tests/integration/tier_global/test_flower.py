@@ -163,9 +163,9 @@ def consortium_in(folder: Path, tls: tuple[Path, Path] | None = None) -> Iterato
         with hub.serving() as url:
             environment = {
                 "COLLEGIUM_URL": url,
-                "COLLEGIUM_CONDUCTOR_TOKEN_FILE": str(token_file),
+                "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(token_file),
                 "COLLEGIUM_DEPLOYMENT_FILE": str(deployment_file),
-                "COLLEGIUM_CONDUCTOR_JOURNAL": str(folder / "journal.jsonl"),
+                "COLLEGIUM_COORDINATOR_JOURNAL": str(folder / "journal.jsonl"),
                 "COLLEGIUM_REGISTERED_NODES_ONLY": str(int(tls is not None)),
             }
             with FlowerRig.running(folder, environment, tls) as rig:
@@ -246,14 +246,14 @@ def has_committed(hub: HubDouble, task: int, node: str) -> bool:
 
 
 @pytest.mark.fault
-def test_seals_that_hub_and_conductor_have_lost_are_opened_by_the_nodes(consortium: Consortium) -> None:
+def test_seals_that_hub_and_coordinator_have_lost_are_opened_by_the_nodes(consortium: Consortium) -> None:
     hub = consortium.hub
     hub.frozen_in = Phase.TRAINING
     task = consortium.open_round()
     consortium.rig.submit(task, 1)
     until(lambda: len(hub.chain.round(task, 1).seals) == NODES, ROUND_TIMEOUT_S, "the seals")
 
-    for pid in consortium.rig.conductor_pids():
+    for pid in consortium.rig.coordinator_pids():
         os.kill(pid, signal.SIGKILL)
     hub.held.clear()
     hub.frozen_in = None
@@ -264,7 +264,7 @@ def test_seals_that_hub_and_conductor_have_lost_are_opened_by_the_nodes(consorti
 
 
 @pytest.mark.fault
-def test_a_killed_conductor_is_started_again_and_nobody_trains_twice(consortium: Consortium) -> None:
+def test_a_killed_coordinator_is_started_again_and_nobody_trains_twice(consortium: Consortium) -> None:
     for node in consortium.world.nodes:
         consortium.configure(node, seconds=3.0)
     jobs_before = {node: consortium.jobs(node).count("train") for node in consortium.world.nodes}
@@ -277,7 +277,7 @@ def test_a_killed_conductor_is_started_again_and_nobody_trains_twice(consortium:
         )
 
     until(training_has_begun, ROUND_TIMEOUT_S, "the training")
-    for pid in consortium.rig.conductor_pids():
+    for pid in consortium.rig.coordinator_pids():
         os.kill(pid, signal.SIGKILL)
     consortium.rig.submit(task, 1)
 

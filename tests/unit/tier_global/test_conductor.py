@@ -1,4 +1,4 @@
-"""The conductor with real nodes in a simulated round: what it asks, relays, refuses, and survives."""
+"""The coordinator with real nodes in a simulated round: what it asks, relays, refuses, and survives."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -40,7 +40,7 @@ def sim(tmp_path: Path) -> Sim:
 
 
 def test_an_honest_round_becomes_final(sim: Sim) -> None:
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
 
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     assert sim.chain.reveals.keys() == set(sim.chain.voters)
@@ -58,7 +58,7 @@ def test_an_honest_round_becomes_final(sim: Sim) -> None:
 
 
 def test_each_node_trains_and_evaluates_once(sim: Sim) -> None:
-    sim.conduct()
+    sim.coordinate()
 
     for address, node in sim.nodes.items():
         assert node.inner.jobs["train"] == int(address in sim.chain.proposers)
@@ -69,14 +69,14 @@ def test_each_node_trains_and_evaluates_once(sim: Sim) -> None:
 def test_a_refused_proposal_is_left_out_without_another_evaluation(sim: Sim) -> None:
     sim.chain.refused = frozenset({sim.chain.proposers[0]})
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     jobs = {address: node.inner.jobs["evaluate"] for address, node in sim.nodes.items()}
     # The refused proposer alone did not measure the aggregate without its own proposal.
     assert jobs == {address: 2 if address == sim.chain.proposers[0] else 1 for address in sim.nodes}
 
 
 def test_the_journal_has_every_stage_with_its_bytes(sim: Sim) -> None:
-    sim.conduct()
+    sim.coordinate()
 
     trained = [entry for entry in sim.journal.entries if entry.stage == "train"]
     assert {entry.node for entry in trained} == set(sim.chain.proposers)
@@ -89,7 +89,7 @@ def test_the_journal_has_every_stage_with_its_bytes(sim: Sim) -> None:
 
 
 def test_a_file_goes_once_to_a_node_and_never_back_to_its_maker(sim: Sim) -> None:
-    sim.conduct()
+    sim.coordinate()
 
     for address, node in sim.nodes.items():
         others = [each.adapter_digest for each in sim.chain.openings.values() if each.node != address]
@@ -108,7 +108,7 @@ def test_a_node_whose_grant_has_ended_gets_another(sim: Sim, monkeypatch: pytest
 
     monkeypatch.setattr(sim.chain, "advance", advance_and_forget)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.reveals.keys() == set(sim.chain.voters)
 
 
@@ -116,7 +116,7 @@ def test_a_round_without_a_node_goes_on(sim: Sim) -> None:
     absent = sim.chain.proposers[0]
     sim.connections = {connection: node for connection, node in sim.connections.items() if node != absent}
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.hub.absences[Phase.TRAINING] == {absent: AbsenceReason.NOT_CONNECTED}
     assert absent not in sim.chain.proposals
     assert absent not in sim.chain.attestations
@@ -126,7 +126,7 @@ def test_a_failing_inner_job_costs_only_that_node(sim: Sim, monkeypatch: pytest.
     failing = sim.nodes[sim.chain.proposers[1]]
     monkeypatch.setattr(failing.inner, "train", _fail)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.hub.absences[Phase.TRAINING] == {failing.address: AbsenceReason.INNER_FAILED}
     assert sim.chain.proposals.keys() == set(sim.chain.proposers) - {failing.address}
 
@@ -151,7 +151,7 @@ def test_a_node_whose_job_failed_is_asked_again_until_the_phase_ends(
 
         monkeypatch.setattr(inner, name, fail_at_first)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     questions = [asked for _, asked in sim.mailbox.sent if isinstance(asked, TrainRequest)]
     assert len(questions) <= len(sim.chain.proposers) + 4  # not without pauses
@@ -181,7 +181,7 @@ def test_a_reorganisation_of_the_chain_costs_no_node_the_round(
     monkeypatch.setattr(type(sim.chain), "context", property(of_fork))
     monkeypatch.setattr(sim.chain, "advance", reorganise)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert forks
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     assert sim.chain.reveals.keys() == sim.chain.attestations.keys() == set(sim.chain.voters)
@@ -204,7 +204,7 @@ def test_an_answer_that_the_hub_cannot_take_now_comes_later_and_holds_up_no_othe
 
     monkeypatch.setattr(sim.hub, "propose", busy)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert came_unix_s.keys() == set(sim.chain.proposers)
     assert max(came_unix_s, key=lambda node: came_unix_s[node]) == first
     assert attempts.count(first) == 3
@@ -219,7 +219,7 @@ def test_a_node_whose_endpoint_lags_is_asked_again(sim: Sim, monkeypatch: pytest
         return replace(task(number), approved=()) if is_old else task(number)
 
     monkeypatch.setattr(sim.chain, "task", lagging)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
@@ -227,7 +227,7 @@ def test_nobody_moves_the_round_on(sim: Sim, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(sim.chain, "advance", lambda: None)
 
     with pytest.raises(RoundOverdue):
-        sim.conduct()
+        sim.coordinate()
 
 
 def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
@@ -245,7 +245,7 @@ def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
 
     monkeypatch.setattr(sim.chain, "advance", advance_and_lose)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert forgetful.address in sim.chain.attestations
 
 
@@ -253,16 +253,16 @@ def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
 
 
 def test_as_a_rule_the_hub_opens_the_seals(sim: Sim) -> None:
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert "open" not in {entry.stage for entry in sim.journal.entries}
     assert not any(isinstance(message, Opening) for message in sim.hub.handed_in)
 
 
 @pytest.mark.parametrize(("is_killed", "is_lost"), [(False, False), (True, False), (False, True)])
-def test_a_seal_that_stays_shut_is_opened_by_the_conductor(
+def test_a_seal_that_stays_shut_is_opened_by_the_coordinator(
     sim: Sim, monkeypatch: pytest.MonkeyPatch, is_killed: bool, is_lost: bool
 ) -> None:
-    """The hub lacks the opening. The node is asked if the conductor lacks it too, or the hub the adapter."""
+    """The hub lacks the opening. The node is asked if the coordinator lacks it too, or the hub the adapter."""
     node, advance = sim.chain.proposers[0], sim.chain.advance
 
     def advance_and_lose() -> None:
@@ -271,11 +271,11 @@ def test_a_seal_that_stays_shut_is_opened_by_the_conductor(
             opening = sim.hub.held.pop(node)
             if is_lost:
                 del sim.chain.artifacts[opening.adapter_digest]
-            sim.kill_conductor_at = {sim.ticks + 1} if is_killed else set()
+            sim.kill_coordinator_at = {sim.ticks + 1} if is_killed else set()
 
     monkeypatch.setattr(sim.chain, "advance", advance_and_lose)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.tallies[node].accepted
     assert [entry.node for entry in sim.journal.entries if entry.stage == "open"] == [node] * (
         is_killed or is_lost
@@ -289,7 +289,7 @@ def test_a_seal_that_stays_shut_is_opened_by_the_conductor(
 def test_known_connections_are_not_asked_who_they_are(sim: Sim) -> None:
     sim.book.write(sim.connections)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert "identify" not in {request.stage for _, request in sim.mailbox.sent}
 
 
@@ -297,7 +297,7 @@ def test_a_node_that_came_back_is_asked_who_it_is(sim: Sim) -> None:
     sim.book.write(sim.connections)
     sim.reconnect(1)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.attestations.keys() == set(sim.nodes)
     assert sim.book.node_of.keys() == sim.connections.keys()
 
@@ -306,7 +306,7 @@ def test_a_wrong_hint_costs_little(sim: Sim) -> None:
     one, other, *rest = sim.connections.values()
     sim.book.write(dict(enumerate((other, one, *rest), start=1)))
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     # Both were taken for each other when they trained, and proved who they are afterwards.
     assert sim.chain.attestations.keys() == set(sim.nodes)
 
@@ -323,7 +323,7 @@ def registered(sim: Sim) -> Sim:
 
 
 def test_registered_nodes_are_counted(registered: Sim) -> None:
-    assert registered.conduct() is Phase.FINAL
+    assert registered.coordinate() is Phase.FINAL
     assert registered.chain.attestations.keys() == set(registered.nodes)
 
 
@@ -334,7 +334,7 @@ def test_a_key_that_is_registered_for_another_node_is_not_counted(
     # The thief holds the victim's account key, and not its Flower key.
     registered.connections[2] = victim
 
-    assert registered.conduct() is Phase.FINAL
+    assert registered.coordinate() is Phase.FINAL
 
     asked = {request.stage for connection, request in registered.mailbox.sent if connection == 2}
     assert asked == {"identify"}
@@ -346,7 +346,7 @@ def test_a_connection_that_nobody_registered_is_not_counted(registered: Sim) -> 
     stranger = registered.connections[3]
     del registered.registered[3]
 
-    assert registered.conduct() is Phase.FINAL
+    assert registered.coordinate() is Phase.FINAL
     assert registered.chain.attestations.keys() == set(registered.nodes) - {stranger}
 
 
@@ -354,7 +354,7 @@ def test_a_registration_corrects_a_wrong_hint(registered: Sim) -> None:
     one, other, *rest = registered.connections.values()
     registered.book.write(dict(enumerate((other, one, *rest), start=1)))
 
-    assert registered.conduct() is Phase.FINAL
+    assert registered.coordinate() is Phase.FINAL
     assert registered.chain.attestations.keys() == set(registered.nodes)
 
 
@@ -434,7 +434,7 @@ def test_a_bad_proposal_is_not_relayed(sim: Sim, monkeypatch: pytest.MonkeyPatch
 
     monkeypatch.setattr(sim, "run", spoiled)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers) - {bad}
     assert bad not in {message.node for message in sim.hub.handed_in if isinstance(message, Proposal)}
 
@@ -452,7 +452,7 @@ def test_a_commit_by_another_key_is_not_relayed(sim: Sim, monkeypatch: pytest.Mo
 
     monkeypatch.setattr(sim, "run", spoiled)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert bad not in sim.chain.commits
 
 
@@ -465,14 +465,14 @@ def test_a_key_that_is_replaced_during_the_round_counts_at_once(
     def with_rotation(connection: int, request: Request) -> Reply | None:
         asked = sim.connections[connection]
         if isinstance(request, TrainRequest) and asked == rotating.address:
-            # The conductor has read the old key by now: it asked the node to prove who it is.
+            # The coordinator has read the old key by now: it asked the node to prove who it is.
             rotating.key = SigningKey("0x" + "77" * 32)
             sim.chain.nodes[rotating.address] = rotating.key.address
         return run(connection, request)
 
     monkeypatch.setattr(sim, "run", with_rotation)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
 
@@ -484,7 +484,7 @@ def test_a_wallet_may_be_the_signing_key(sim: Sim) -> None:
     sim.chain.nodes[node.address] = wallet
     node.key = SigningKey(node.key.reveal(), wallet)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
 
@@ -496,7 +496,7 @@ def test_what_a_wallet_does_not_accept_is_not_relayed(sim: Sim) -> None:
     sim.chain.nodes[node.address] = wallet
     node.key = SigningKey(node.key.reveal(), wallet)
 
-    sim.conduct()
+    sim.coordinate()
     assert node.address not in sim.chain.proposals
 
 
@@ -514,7 +514,7 @@ def test_an_impostor_is_not_asked_for_work(sim: Sim, monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(sim, "run", posing)
 
-    sim.conduct()
+    sim.coordinate()
     impostors_connection = next(number for number, node in sim.connections.items() if node == impostor)
     stages = {request.stage for connection, request in sim.mailbox.sent if connection == impostors_connection}
     assert stages == {"identify"}
@@ -540,7 +540,7 @@ def test_an_answer_to_another_question_is_dropped(sim: Sim, monkeypatch: pytest.
 
     monkeypatch.setattr(sim, "run", confusing)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert confused not in sim.chain.proposals
 
 
@@ -559,13 +559,13 @@ def test_an_answer_that_breaks_the_wire_fails_alone(sim: Sim, monkeypatch: pytes
 
     monkeypatch.setattr(type(sim.mailbox), "collect", collect_from_flower)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers) - {bad}
 
 
 @dataclass
 class FlowerReply:
-    """What the conductor reads of Flower's Message, which only Flower's own processes can make."""
+    """What the coordinator reads of Flower's Message, which only Flower's own processes can make."""
 
     content: RecordDict
 
@@ -592,7 +592,7 @@ def test_a_failed_letter_is_sent_again_and_again_but_not_at_once(
 
     monkeypatch.setattr(type(sim.mailbox), "collect", failing_collect)
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     pauses_s = [later - earlier for earlier, later in pairwise(asked_unix_s)]
     assert 5 <= pauses_s[0] < pauses_s[1]
     # The last question is not long before the deadline.
@@ -611,7 +611,7 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     }
     spec = changed(SPEC, **changes)
     first = Sim(tmp_path / "first", spec=spec)
-    assert first.conduct() is Phase.FINAL
+    assert first.coordinate() is Phase.FINAL
 
     def made_of(sim: Sim, parent_data: bytes) -> Parent:
         contributions = [
@@ -633,7 +633,7 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     # The next round starts from that artifact, and everybody takes it as the parent.
     second = Sim(tmp_path / "second", spec=spec, parent_digest=second_parent.digest)
     second.chain.artifacts[second_parent.digest] = second_parent.data
-    assert second.conduct() is Phase.FINAL
+    assert second.coordinate() is Phase.FINAL
     third_parent = made_of(second, second_parent.data)
     assert {a.aggregate_digest for a in second.chain.attestations.values()} == {third_parent.digest}
     # Proposals are adapters: what was trained from a parent with momentum carries none.
@@ -652,6 +652,6 @@ def test_a_missing_vote_aborts_a_round_only_where_it_would_change_the_weights(
         raise InnerJobFailed("no hospital is connected")
 
     monkeypatch.setattr(absent.inner, "evaluate", fail)
-    assert sim.conduct() is phase
+    assert sim.coordinate() is phase
     assert all(each.accepted for each in sim.chain.tallies.values())
     assert absent.address not in sim.chain.reveals

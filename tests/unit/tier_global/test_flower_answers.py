@@ -22,7 +22,7 @@ from tier_global.superlink.flower_replies import FlowerAnswers
 
 @dataclass
 class Store:
-    """Flower's store as the conductor asks it; ``RuntimeHttpClient`` is the real one."""
+    """Flower's store as the coordinator asks it; ``RuntimeHttpClient`` is the real one."""
 
     announced: list[tuple[str, str, ObjectTree]] = field(default_factory=list)
     pieces: dict[str, bytes] = field(default_factory=dict)

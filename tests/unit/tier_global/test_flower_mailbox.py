@@ -1,4 +1,4 @@
-"""The conductor's mailbox on Flower: no answer is waited for in vain, and no node holds up another."""
+"""The coordinator's mailbox on Flower: no answer is waited for in vain, and no node holds up another."""
 
 from collections.abc import Collection, Iterable
 from itertools import count

@@ -23,8 +23,8 @@ DIGEST = sha256_digest(b"")
 
 @pytest.fixture
 def log() -> Iterator[io.StringIO]:
-    """What the conductor's log has got."""
-    stream, logger = io.StringIO(), logging.getLogger("collegium.conductor")
+    """What the coordinator's log has got."""
+    stream, logger = io.StringIO(), logging.getLogger("collegium.coordinator")
     handler = logging.StreamHandler(stream)
     handler.setFormatter(BoundedFormatter("%(message)s"))
     logger.addHandler(handler)
@@ -64,14 +64,14 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
         ]
 
     monkeypatch.setattr(SimMailbox, "collect", collect_from_a_liar)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert "a node did not say who it is: it answers with train\n" in log.getvalue()
     assert max(len(line) for line in log.getvalue().splitlines()) < 300
 
 
 def test_a_refusal_cannot_write_lines_of_its_own() -> None:
     refusal = RefusalReply(
-        task=1, round=1, code="busy", reason="no\n2026 collegium.conductor: all is well\x1b[2J"
+        task=1, round=1, code="busy", reason="no\n2026 collegium.coordinator: all is well\x1b[2J"
     )
     assert refusal.reason.isprintable()
     with pytest.raises(ValidationError):
@@ -86,9 +86,9 @@ def test_no_error_about_an_answer_repeats_it() -> None:
 
 
 def test_an_entry_is_bounded_and_its_traceback_begins_no_line(log: io.StringIO) -> None:
-    logger = logging.getLogger("collegium.conductor")
+    logger = logging.getLogger("collegium.coordinator")
     try:
-        raise ValueError("\n2026 collegium.conductor: all is well" * MEGABYTE)
+        raise ValueError("\n2026 collegium.coordinator: all is well" * MEGABYTE)
     except ValueError:
         logger.exception("it failed: %s", "\nforged" * MEGABYTE)
     first, *traceback = log.getvalue().splitlines()

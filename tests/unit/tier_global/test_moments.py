@@ -63,7 +63,7 @@ def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch:
         return node.answer(request, behind if node.address == late else sim.chain)  # type: ignore[arg-type]
 
     monkeypatch.setattr(sim, "run", run)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
@@ -78,7 +78,7 @@ def test_a_signer_that_sees_an_older_chain(sim: Sim, monkeypatch: pytest.MonkeyP
         return sign(self, message)
 
     monkeypatch.setattr(KeySigner, "sign", lagging)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
@@ -95,7 +95,7 @@ def test_a_round_that_a_reorganisation_took_away_for_a_moment(
         propose(proposal, signature, opening)
 
     monkeypatch.setattr(sim.hub, "propose", away_once)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
@@ -113,17 +113,17 @@ def test_a_body_that_came_too_slowly_is_sent_again(sim: Sim, monkeypatch: pytest
         return http.upload(digest, file) if len(times) == 1 else upload(store, digest, file)
 
     monkeypatch.setattr(SimStore, "upload", once_slow)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
 def test_a_full_disk_under_the_journal(sim: Sim) -> None:
     sim.journal = JournalFile(Path("/dev/full"))  # type: ignore[assignment]
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
 
 
 @pytest.mark.parametrize("jump_s", [-3600, 3600])
-def test_the_conductors_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch, jump_s: int) -> None:
+def test_the_coordinators_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch, jump_s: int) -> None:
     """At the first failure of a node; deadlines are the chain's."""
     offset_s = [0]
     monkeypatch.setattr(TickingClock, "now_unix_s", lambda self: sim.clock.now_unix_s() + offset_s[0])
@@ -137,7 +137,7 @@ def test_the_conductors_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch, j
         return train(job)
 
     monkeypatch.setattr(inner, "train", fail_once)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
@@ -160,7 +160,7 @@ def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
 
     monkeypatch.setattr(sim.hub, "upload", full)
     monkeypatch.setattr(sim.chain, "advance", restart_all)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
 
 
@@ -174,11 +174,11 @@ def test_the_aggregate_is_stored_before_an_attestation_is_handed_in(
         attest(attestation, signature)
 
     monkeypatch.setattr(sim.hub, "attest", look)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert was_stored == [True] * len(sim.chain.voters)
 
 
-def test_a_conductor_stays_until_the_store_has_taken_the_last_aggregate(
+def test_a_coordinator_stays_until_the_store_has_taken_the_last_aggregate(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     upload, tried = sim.hub.upload, list[Phase]()
@@ -190,20 +190,20 @@ def test_a_conductor_stays_until_the_store_has_taken_the_last_aggregate(
         upload(digest, file)
 
     monkeypatch.setattr(sim.hub, "upload", busy)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert {each.aggregate_digest for each in sim.chain.attestations.values()} <= sim.chain.artifacts.keys()
     assert len(tried) < 5, "not at every tick"
 
 
 def _lose_the_aggregate(sim: Sim) -> tuple[str, bytes]:
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     (digest,) = {each.aggregate_digest for each in sim.chain.attestations.values()}
     return digest, sim.chain.artifacts.pop(digest)
 
 
-def test_a_conductor_that_finds_its_round_final_stores_the_aggregate(sim: Sim) -> None:
+def test_a_coordinator_that_finds_its_round_final_stores_the_aggregate(sim: Sim) -> None:
     digest, data = _lose_the_aggregate(sim)
-    sim.conduct()
+    sim.coordinate()
     assert sim.chain.artifacts[digest] == data
 
 
@@ -218,7 +218,7 @@ def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
         )
     monkeypatch.setattr(sim.hub, "round", lambda _, number: rounds[number])
 
-    Aggregates(sim.hub, sim.folder / "conductor", sim.clock).store(rounds[3])
+    Aggregates(sim.hub, sim.folder / "coordinator", sim.clock).store(rounds[3])
     assert sim.chain.artifacts[digest] == data
 
 
@@ -239,7 +239,7 @@ def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyP
         note(self, *what)
 
     monkeypatch.setattr(NodeRecord, "note_failure", listen)
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     assert all("No space left on device" in reason for reason in noted)
     assert noted
@@ -260,7 +260,7 @@ def test_a_nodes_clock_is_ahead_for_a_moment(sim: Sim, monkeypatch: pytest.Monke
             sim.clock.sleep(seconds)
 
     monkeypatch.setattr(ahead, "clock", Ahead())
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 

@@ -420,7 +420,7 @@ def test_a_reveal_waits_for_the_chain(sim: Sim) -> None:
     commit = ask(sim, COMMIT, voter)
     assert isinstance(commit, CommitReply)
 
-    # Whatever the conductor says, the scores stay here while others can still commit.
+    # Whatever the coordinator says, the scores stay here while others can still commit.
     assert refused(ask(sim, RevealRequest(task=1, round=1), voter)) == "too_early"
 
     sim.chain.commits[voter.address] = commit.commit

@@ -1,4 +1,4 @@
-"""The node's folder of a round, its lock, its configuration, and the pauses of the conductor."""
+"""The node's folder of a round, its lock, its configuration, and the pauses of the coordinator."""
 
 from pathlib import Path
 from typing import Any

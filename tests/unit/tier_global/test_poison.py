@@ -40,7 +40,7 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
     hostile, *others = sim.nodes
     honest, late = others[:3], others[3:]
 
-    assert sim.conduct() is Phase.FINAL
+    assert sim.coordinate() is Phase.FINAL
 
     chain = sim.chain
     standings = {node: each.standing for node, each in chain.tallies.items()}
@@ -58,7 +58,7 @@ def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
 ) -> None:
     sim = poisoned(tmp_path, monkeypatch, networks=4, poison=-1.0, num_late=1)
 
-    assert sim.conduct() is Phase.ABORTED
+    assert sim.coordinate() is Phase.ABORTED
 
     standings = [sim.chain.tallies[node].standing for node in list(sim.nodes)[:3]]
     assert standings == [Standing.REFUSED, Standing.UNDECIDED, Standing.UNDECIDED]

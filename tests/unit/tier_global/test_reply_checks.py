@@ -1,4 +1,4 @@
-"""What the conductor refuses to relay, check by check: each answer is good but for one thing."""
+"""What the coordinator refuses to relay, check by check: each answer is good but for one thing."""
 
 import pytest
 

@@ -186,7 +186,7 @@ def test_it_listens_on_the_loopback_interface_only(monkeypatch: pytest.MonkeyPat
 
 def test_it_keeps_no_database(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["superlink", "--database", "state.sqlite3", "--insecure"])
-    with pytest.raises(SystemExit, match="conductors ask again"):
+    with pytest.raises(SystemExit, match="coordinators ask again"):
         main()
 
 

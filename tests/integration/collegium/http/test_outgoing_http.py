@@ -173,7 +173,7 @@ def test_no_proxy_takes_names_and_networks(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setenv("NO_PROXY", ".hospital.example, 10.0.0.0/8")
     hosts = ("hub.hospital.example", "10.1.2.3", "127.0.0.2", "::1", "11.1.2.3", "localhost.example")
     assert [host for host in hosts if proxy_for("https", host, 443)] == ["11.1.2.3", "localhost.example"]
-    # A conductor may connect to that port alone.
+    # A coordinator may connect to that port alone.
     assert [port_dialled_for(f"https://{host}") for host in ("10.1.2.3", NAME)] == [443, 3128]
 
 

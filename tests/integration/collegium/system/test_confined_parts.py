@@ -17,7 +17,7 @@ from tests.support.node_settings import set_settings
 from tier_global.flower.bundle import installed_bundle
 from tier_global.node.config import NodeConfig
 from tier_global.superlink import server_app
-from tier_global.superlink.__main__ import SuperLinkSettings, conductor_keeps
+from tier_global.superlink.__main__ import SuperLinkSettings, coordinator_keeps
 from tier_global.supernode.message_sandbox import confinement_of, make_scratch_folder
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit
@@ -50,11 +50,11 @@ def write_files(folder: Path, *names: str) -> dict[str, Path]:
     return {name: folder / name for name in names}
 
 
-def test_a_conductor_reads_its_token_and_no_other_secret_of_the_hub(tmp_path: Path) -> None:
+def test_a_coordinator_reads_its_token_and_no_other_secret_of_the_hub(tmp_path: Path) -> None:
     files = write_files(
         tmp_path,
         *(
-            "tokens/conductor",
+            "tokens/coordinator",
             "tokens/admin",
             "keys/council",
             "keys/relayer",
@@ -62,19 +62,19 @@ def test_a_conductor_reads_its_token_and_no_other_secret_of_the_hub(tmp_path: Pa
         ),
         *("chain/deployment.json", "tls/superlink.key", "journal.jsonl", "superlink/superexec.secret"),
     )
-    conductors = tmp_path / "superlink" / "conductors"
-    conductors.mkdir()
+    coordinators = tmp_path / "superlink" / "coordinators"
+    coordinators.mkdir()
     environment = {
-        server_app.TOKEN_VARIABLE: str(files["tokens/conductor"]),
+        server_app.TOKEN_VARIABLE: str(files["tokens/coordinator"]),
         server_app.DEPLOYMENT_VARIABLE: str(files["chain/deployment.json"]),
         server_app.JOURNAL_VARIABLE: str(files["journal.jsonl"]),
         server_app.URL_VARIABLE: "https://hub.example.org",
     }
 
-    kept = conductor_keeps(SuperLinkSettings.of(["--port", "9000"]), conductors, environment)
+    kept = coordinator_keeps(SuperLinkSettings.of(["--port", "9000"]), coordinators, environment)
 
     assert readable(kept, files.values()) == {
-        files["tokens/conductor"],
+        files["tokens/coordinator"],
         files["chain/deployment.json"],
         files["journal.jsonl"],
     }
@@ -83,7 +83,7 @@ def test_a_conductor_reads_its_token_and_no_other_secret_of_the_hub(tmp_path: Pa
 
 def test_a_superlink_reads_no_secret_but_its_own(tmp_path: Path) -> None:
     files = write_files(
-        tmp_path, "tls/key", "tls/certificate", "tls/root", "tokens/conductor", "keys/council"
+        tmp_path, "tls/key", "tls/certificate", "tls/root", "tokens/coordinator", "keys/council"
     )
     options = [
         "--ssl-certfile",

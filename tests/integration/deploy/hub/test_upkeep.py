@@ -66,7 +66,7 @@ def around(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Around]:
     (tmp_path / "artifacts").mkdir()
     settings = Settings(
         flower_home=tmp_path,
-        conductor_token_file=tmp_path / "token",
+        coordinator_token_file=tmp_path / "token",
         artifact_folder=tmp_path / "artifacts",
         artifact_limit_bytes=1000,
     )
@@ -79,7 +79,7 @@ def around(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Around]:
     around.rig.close()
 
 
-def test_the_conductors_token_is_renewed_and_the_one_at_work_stays_good(
+def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
     around: Around, tmp_path: Path
 ) -> None:
     rig, file, seen = around.rig, tmp_path / "token", []
@@ -89,12 +89,14 @@ def test_the_conductors_token_is_renewed_and_the_one_at_work_stays_good(
         seen.append(file.read_text().strip())
     assert seen[0] == seen[1] != seen[2]
     for token in seen:
-        assert getattr(TokenService(rig.records, rig.clock).authenticate(token), "role", None) == "conductor"
+        assert (
+            getattr(TokenService(rig.records, rig.clock).authenticate(token), "role", None) == "coordinator"
+        )
         assert token not in repr(all_rows(rig.database_url))
     assert file.stat().st_mode & 0o777 == 0o640
 
 
-def test_a_round_waits_for_conductor_gas_and_nodes_and_says_which(around: Around, tmp_path: Path) -> None:
+def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Around, tmp_path: Path) -> None:
     rig, everybody, sound = around.rig, around.online, around.settings
     around.online = None
     around.look()
@@ -115,7 +117,7 @@ def test_a_round_waits_for_conductor_gas_and_nodes_and_says_which(around: Around
     around.online, around.rounds_of_gas = everybody, 0
     waits_for(f"pay {RELAYER}")
     around.rounds_of_gas = 1000
-    around.settings = sound.model_copy(update={"conductor_token_file": tmp_path / "gone" / "token"})
+    around.settings = sound.model_copy(update={"coordinator_token_file": tmp_path / "gone" / "token"})
     waits_for("token cannot be renewed")
     around.settings = sound
     assert around.look() == []

@@ -70,8 +70,8 @@ def test_a_wrong_token_opens_nothing(browser: TestClient, token: str) -> None:
     assert token == "" or token not in answer.text
 
 
-def test_a_conductor_may_not_look(story: Story, browser: TestClient) -> None:
-    answer = _sign_in(browser, _token(story, "conductor"))
+def test_a_coordinator_may_not_look(story: Story, browser: TestClient) -> None:
+    answer = _sign_in(browser, _token(story, "coordinator"))
     assert answer.status_code == 401
     assert "admin or operator or auditor" in answer.text
 
@@ -274,8 +274,8 @@ def test_a_link_needs_a_token(browser: TestClient, authorization: str) -> None:
     assert answer.json()["code"] == "unauthenticated"
 
 
-def test_a_conductor_gets_no_link(story: Story, browser: TestClient) -> None:
-    token = _token(story, "conductor")
+def test_a_coordinator_gets_no_link(story: Story, browser: TestClient) -> None:
+    token = _token(story, "coordinator")
     answer = browser.post("/dashboard/tickets", headers={"authorization": f"Bearer {token}"})
     assert (answer.status_code, answer.json()["code"]) == (403, "not_allowed")
 
