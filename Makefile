@@ -203,7 +203,7 @@ pictures: setup ## a picture of every page of the dashboard, into docs/pictures;
 
 .PHONY: tables
 tables: setup ## write the pages that are made from the code
-	$(BIN)/python -m tier_local.nvflare_patches.messages > docs/inner-messages.md
+	$(BIN)/python -m tier_local.nvflare_patches.message_rules > docs/inner-messages.md
 	$(BIN)/python -m deploy.hub.settings_file > docs/settings.md
 	$(BIN)/python -m deploy.network.reference > docs/settings-network.md
 

@@ -44,7 +44,7 @@ from nvflare.private.fed.client.client_req_processors import ClientRequestProces
 from nvflare.private.fed.server.server_commands import ServerCommands
 from nvflare.private.fed.utils.fed_utils import fobs_initialize
 
-from tier_local.nvflare_patches.messages import MESSAGES, STREAM, STREAM_DATA, Party, may_send
+from tier_local.nvflare_patches.message_rules import MESSAGES, STREAM, STREAM_DATA, Party, may_send
 from tier_local.provisioning.kit import Kit
 
 _FORGED = "forged"

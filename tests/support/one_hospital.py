@@ -12,8 +12,8 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import policy_fields
-from tests.support.local_wire import WireDouble
 from tests.support.local_world import draft
+from tests.support.transport_double import WireDouble
 from tier_local.job.exchange import (
     PARENT,
     Assignment,

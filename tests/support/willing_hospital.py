@@ -48,7 +48,7 @@ from nvflare.private.scheduler_constants import ShareableHeader
 
 from tests.support.federation import NETWORK
 from tests.support.hostile_hospital import Hostile, repeated_cookie, written_as_a_data_class
-from tier_local.nvflare_patches.messages import STREAM, STREAM_RECEIPT
+from tier_local.nvflare_patches.message_rules import STREAM, STREAM_RECEIPT
 from tier_local.provisioning.kit import Kit
 
 FORGED = "[E:forged]"

@@ -40,7 +40,14 @@ from tier_local.nvflare_patches.inbound_limiter import (
 from tier_local.nvflare_patches.listener import FairServer, UnreadConnection
 from tier_local.nvflare_patches.log_escaping import keep_entries_apart
 from tier_local.nvflare_patches.message_filter import Names, Refused, judge, may_order, site_of_job
-from tier_local.nvflare_patches.messages import ANSWERS, ORDERS, STREAM_DATA, STREAM_ERROR, Party, is_judged
+from tier_local.nvflare_patches.message_rules import (
+    ANSWERS,
+    ORDERS,
+    STREAM_DATA,
+    STREAM_ERROR,
+    Party,
+    is_judged,
+)
 from tier_local.nvflare_patches.payload_checks import (
     take_known_types,
     take_no_arrays,
@@ -239,7 +246,7 @@ def _register_judged(
 
 def _for_judged_requests(take: Callable[..., Any]) -> Callable[..., Any]:
     """The server's answer to a site's process of a job, if it speaks for itself and makes sense."""
-    from tier_local.nvflare_patches.requests import judge_request
+    from tier_local.nvflare_patches.job_requests import judge_request
 
     @functools.wraps(take)
     def judged(request: Message, *args: Any, **kwargs: Any) -> Any:

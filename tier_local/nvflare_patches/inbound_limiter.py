@@ -25,7 +25,7 @@ from nvflare.fuel.f3.streaming.byte_streamer import TxTask
 from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 
 from tier_local.nvflare_patches.message_filter import Refused, is_from, sender_of_piece
-from tier_local.nvflare_patches.messages import ANSWERS, Party
+from tier_local.nvflare_patches.message_rules import ANSWERS, Party
 
 MAX_MESSAGES = 16
 """Of a site, or of the server at one; NVFlare has 128 threads for all. Honest ones have two or three."""

@@ -18,7 +18,7 @@ from nvflare.fuel.f3.streaming.byte_streamer import ByteStreamer
 from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 from nvflare.private.defs import CellMessageHeaderKeys
 
-from tier_local.nvflare_patches.messages import (
+from tier_local.nvflare_patches.message_rules import (
     ANSWERS,
     ORDERS,
     STREAM,

@@ -83,7 +83,7 @@ def _start(request: JobRequest, scratch: Path, tree: ProcessTree) -> subprocess.
     _write_site_files(request, scratch)
     sites = sorted(site.name for site in request.network.sites)
     command = [
-        *(sys.executable, "-P", "-m", "tier_local.runners.simulator_process"),
+        *(sys.executable, "-P", "-m", "tier_local.nvflare_patches.simulator_process"),
         str(request.write_folder(scratch)),
         *("-w", str(workspace), "-c", ",".join(sites)),
         # As many threads as sites: with fewer, NVFlare would start each site's process anew for each task.

@@ -35,7 +35,7 @@ from tier_local.errors import BadInput
 from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import write_job_folder
 from tier_local.network import Network
-from tier_local.nvflare_patches.messages import is_judged
+from tier_local.nvflare_patches.message_rules import is_judged
 from tier_local.policy.egress import Departure, check_log, read_rows
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.kit import Kit

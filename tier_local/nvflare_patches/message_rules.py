@@ -219,7 +219,7 @@ _INTRODUCTION = """\
 
 Every message of NVFlare's that a process of a [federation](inner.md) could answer, what it does, and who may
 send it to whom. What is not here is refused. `*` is every topic of a channel. Written by `make tables` from
-`tier_local/nvflare_patches/messages.py`; `tier_local/nvflare_patches/message_filter.py` applies it.
+`tier_local/nvflare_patches/message_rules.py`; `tier_local/nvflare_patches/message_filter.py` applies it.
 
 A site's process and its processes of jobs take messages of their own server only, and of each other. A site
 speaks for itself, by the certificate of its connection, whatever a message says of its sender. Nothing goes

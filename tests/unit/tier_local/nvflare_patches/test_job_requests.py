@@ -6,8 +6,8 @@ import pytest
 from nvflare.apis.fl_context import FLContext
 from nvflare.apis.shareable import Shareable
 
+from tier_local.nvflare_patches.job_requests import judge_request
 from tier_local.nvflare_patches.message_filter import Refused
-from tier_local.nvflare_patches.requests import judge_request
 
 
 def answer(site: str = "one", **headers: Any) -> Shareable:

@@ -17,9 +17,9 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import FLOOR, policy_fields
-from tests.support.local_wire import WireDouble
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
+from tests.support.transport_double import WireDouble
 from tier_local.job import trainer
 from tier_local.job.exchange import (
     PARENT,

@@ -10,9 +10,9 @@ from safetensors.numpy import load_file
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from tests.support.local_policies import FLOOR, policy_fields
-from tests.support.local_wire import WireDouble
 from tests.support.one_hospital import make_site, make_task
 from tests.support.task_specs import changed
+from tests.support.transport_double import WireDouble
 from tier_local.job.exchange import PARENT, Assignment, assignment_meta, failure_in, reply_in
 from tier_local.job.trainer import answer
 from tier_local.job.transfers import fetch_adapter, offer_adapter

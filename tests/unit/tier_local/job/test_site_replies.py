@@ -14,9 +14,9 @@ from contracts.aggregation.mean import mean
 from contracts.aggregation.spec import Mean
 from contracts.digests import ZERO_DIGEST
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
-from tests.support.local_wire import WireDouble
 from tests.support.lora_adapters import lora_adapter
 from tests.support.task_specs import task_spec
+from tests.support.transport_double import WireDouble
 from tier_local.errors import BadInput, ExitCode
 from tier_local.job.exchange import (
     JobFile,

@@ -18,10 +18,10 @@ from nvflare.private import admin_defs
 from nvflare.private.defs import new_cell_message
 
 from tests.support.hostile_hospital import known_messages
-from tests.support.local_gate import restore_nvflare
+from tests.support.nvflare_patches import restore_nvflare
 from tier_local.nvflare_patches.filtered_cell import close_gate
 from tier_local.nvflare_patches.message_filter import Names, Refused, judge
-from tier_local.nvflare_patches.messages import document, is_judged
+from tier_local.nvflare_patches.message_rules import document, is_judged
 from tier_local.provisioning.kit import Kit, Role
 
 SERVER = Names(own="flare.example", server="flare.example")

@@ -28,7 +28,7 @@ from nvflare.fuel.utils.fobs.datum import Datum
 from nvflare.private.fed.utils.fed_utils import fobs_initialize
 
 from tests.support.hostile_hospital import echoed_file, repeated_cookie, written_as_a_data_class
-from tests.support.local_gate import restore_nvflare
+from tests.support.nvflare_patches import restore_nvflare
 from tier_local.nvflare_patches.filtered_cell import _describe_by_name
 from tier_local.nvflare_patches.inbound_limiter import (
     MAX_GREETING_BYTES,

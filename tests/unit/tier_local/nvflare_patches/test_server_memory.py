@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.unit.tier_local.test_kit import make_kit
+from tests.unit.tier_local.provisioning.test_kit import make_kit
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Role
 from tier_local.runners.environment import OF_A_SERVER, OF_A_SITE

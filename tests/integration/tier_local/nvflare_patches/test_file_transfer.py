@@ -17,7 +17,7 @@ from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from deploy.demo.ports import free_ports
-from tests.support.local_wire import WireDouble
+from tests.support.transport_double import WireDouble
 from tier_local.errors import JobFailed
 from tier_local.job.exchange import OfferedFile
 from tier_local.job.transfers import PIECE_BYTES, CellWire, _Pieces

@@ -114,7 +114,7 @@ def test_two_processes_take_turns(tmp_path: Path) -> None:
 import sys
 from pathlib import Path
 sys.path.insert(0, {str(REPOSITORY)!r})
-from tests.unit.tier_local.test_egress import work
+from tests.unit.tier_local.policy.test_egress import work
 from tier_local.policy.egress import locked
 for number in range(20):
     with locked(Path(sys.argv[1])) as log:
@@ -324,7 +324,7 @@ def test_a_killed_process_leaves_all_that_it_said_it_wrote(tmp_path: Path) -> No
 import sys
 from pathlib import Path
 sys.path.insert(0, {str(REPOSITORY)!r})
-from tests.unit.tier_local.test_egress import departure
+from tests.unit.tier_local.policy.test_egress import departure
 from tier_local.policy.egress import locked
 while True:
     with locked(Path(sys.argv[1])) as log:

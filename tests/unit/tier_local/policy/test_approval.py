@@ -11,8 +11,8 @@ from collegium.system.files import partial
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from deploy.network.hospital_cli import app
-from tests.support.local_wire import WireDouble
 from tests.support.task_specs import task_spec
+from tests.support.transport_double import WireDouble
 from tier_local.errors import ExitCode, Refused
 from tier_local.job.exchange import Assignment, Meta, assignment_meta, failure_in, news_in, refused_rule_in
 from tier_local.job.trainer import answer, errand_of

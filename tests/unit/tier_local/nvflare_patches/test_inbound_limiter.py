@@ -22,8 +22,8 @@ from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 from nvflare.fuel.f3.streaming.byte_streamer import TxTask
 from nvflare.fuel.f3.streaming.stream_types import StreamError
 
-from tests.support.local_gate import restore_nvflare
-from tests.unit.tier_local.test_gate import SERVER, in_pieces, message
+from tests.support.nvflare_patches import restore_nvflare
+from tests.unit.tier_local.nvflare_patches.test_message_filter import SERVER, in_pieces, message
 from tier_local.nvflare_patches.filtered_cell import close_gate
 from tier_local.nvflare_patches.inbound_limiter import (
     MAX_FRAME_BYTES,
