@@ -3,14 +3,12 @@
 import re
 from enum import IntEnum
 
-from tier_local.rules import LESS_MEMORY, Rule
+from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 
-_NO_MEMORY = re.compile(r"can't allocate memory|bad_alloc")
+_CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|bad_alloc")
 """What torch says of the machine's memory, for which it has no class of its own."""
 
-KILLED = (
-    f"its process was killed, mostly because the machine's memory was full ({LESS_MEMORY}), or it is cut off"
-)
+PROCESS_KILLED_MESSAGE = f"its process was killed, mostly because the machine's memory was full ({REDUCE_MEMORY_HINT}), or it is cut off"
 """Why a site falls silent before time is up. The system says nothing to a process that it kills."""
 
 
@@ -30,27 +28,27 @@ class InnerRoundError(Exception):
     exit_code = ExitCode.FAILED
 
 
-class JobFailed(InnerRoundError):
+class JobFailedError(InnerRoundError):
     """The federation of the hospitals ended without a result."""
 
 
-class BadInput(InnerRoundError):
+class InvalidInputError(InnerRoundError):
     """Something that was handed in is missing, malformed, or does not fit the task."""
 
     exit_code = ExitCode.BAD_INPUT
 
 
-class ModelMissing(BadInput):
+class ModelNotFoundError(InvalidInputError):
     """A task's base model is not in the cache."""
 
 
-class DeadlinePassed(InnerRoundError):
+class DeadlineExceededError(InnerRoundError):
     """The deadline came before the result."""
 
     exit_code = ExitCode.DEADLINE_PASSED
 
 
-class Refused(InnerRoundError):
+class PolicyRefusalError(InnerRoundError):
     """A hospital's policy forbids what it was asked.
 
     What leaves the hospital is the rule's name and that rule's fixed sentence. ``detail`` may name paths and
@@ -60,18 +58,18 @@ class Refused(InnerRoundError):
     exit_code = ExitCode.REFUSED
 
     def __init__(self, rule: Rule, detail: str) -> None:
-        super().__init__(f"policy rule {rule.value}: {rule.sentence}")
+        super().__init__(f"policy rule {rule.value}: {rule.public_message}")
         self.rule = rule
         self.detail = detail
 
 
-class RefusedBySite(InnerRoundError):
+class SiteRefusalError(InnerRoundError):
     """A hospital's policy refused the job; ``site`` and ``rule`` say which one by what."""
 
     exit_code = ExitCode.REFUSED
 
     def __init__(self, site: str, rule: Rule) -> None:
-        super().__init__(f"site {site}: policy rule {rule.value}: {rule.sentence}")
+        super().__init__(f"site {site}: policy rule {rule.value}: {rule.public_message}")
         self.site = site
         self.rule = rule
 
@@ -81,5 +79,5 @@ def is_out_of_memory(error: Exception) -> bool:
     return (
         isinstance(error, MemoryError)
         or type(error).__name__ == "OutOfMemoryError"
-        or (isinstance(error, RuntimeError) and _NO_MEMORY.search(str(error)) is not None)
+        or (isinstance(error, RuntimeError) and _CPU_OUT_OF_MEMORY.search(str(error)) is not None)
     )

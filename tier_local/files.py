@@ -10,12 +10,12 @@ from pathlib import Path
 
 from collegium.system.files import PARTIAL, partial
 from collegium.system.text_file import MAX_BYTES, read_text
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 
 
-def replace_quickly(path: Path, data: bytes) -> None:
+def atomic_write_unsynced(path: Path, data: bytes) -> None:
     """As ``collegium.system.files.atomic_write``, but not waiting for the disk: for progress rewritten all the time.
 
     Where ``path`` is a link, the file that it names is replaced.
@@ -33,23 +33,23 @@ def read_input(path: Path, what: str) -> bytes:
     """The bytes of an input file; ``what`` names it in the error.
 
     Raises:
-        BadInput: the file cannot be read.
+        InvalidInputError: the file cannot be read.
     """
     try:
         return path.read_bytes()
     except OSError as error:
-        raise BadInput(f"cannot read {what} {path}: {error.strerror}") from error
+        raise InvalidInputError(f"cannot read {what} {path}: {error.strerror}") from error
 
 
-def read_edited(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
-    """The text of a file that people edit, as ``collegium.system.text_file`` reads it. Raises BadInput."""
+def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
+    """The text of a file that people edit, as ``collegium.system.text_file`` reads it. Raises InvalidInputError."""
     try:
         return read_text(path, max_bytes)
     except OSError as error:
-        raise BadInput(f"cannot read {what} {path}: {error.strerror}") from error
+        raise InvalidInputError(f"cannot read {what} {path}: {error.strerror}") from error
 
 
-def mapped(pieces: Iterable[bytes | memoryview], folder: Path | None = None) -> memoryview:
+def mmap_chunks(pieces: Iterable[bytes | memoryview], folder: Path | None = None) -> memoryview:
     """The pieces as one, read-only; they take no memory but pages that the kernel can give to others.
 
     They lie in ``folder`` or the temporary one, in a file without a name, which goes with its last view.
@@ -63,22 +63,22 @@ def mapped(pieces: Iterable[bytes | memoryview], folder: Path | None = None) -> 
         return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) if file.tell() else b"")
 
 
-def mapped_copy(path: Path) -> memoryview:
-    """A file's bytes, ``mapped``: what was checked stays, whatever becomes of the file. Raises OSError."""
+def mmap_copy(path: Path) -> memoryview:
+    """A file's bytes, ``mmap_chunks``: what was checked stays, whatever becomes of the file. Raises OSError."""
     with path.open("rb") as file:
-        return mapped(iter(lambda: file.read(_PIECE_BYTES), b""))
+        return mmap_chunks(iter(lambda: file.read(_CHUNK_BYTES), b""))
 
 
 def make_output_folder(path: Path) -> None:
     """Create ``path`` if need be.
 
     Raises:
-        BadInput: it cannot be created or is no folder.
+        InvalidInputError: it cannot be created or is no folder.
     """
     try:
         path.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise BadInput(f"cannot create the output folder {path}: {error.strerror}") from error
+        raise InvalidInputError(f"cannot create the output folder {path}: {error.strerror}") from error
 
 
 @contextmanager
@@ -101,7 +101,7 @@ def sync_folder(folder: Path) -> None:
         os.close(descriptor)
 
 
-def newest_first(folder: Path) -> list[Path]:
+def list_newest_first(folder: Path) -> list[Path]:
     """List the complete files of a folder by modification time, newest first."""
     files = [file for file in folder.iterdir() if not file.name.startswith(PARTIAL)]
     return sorted(files, key=lambda file: file.lstat().st_mtime_ns, reverse=True)
@@ -112,6 +112,6 @@ def keep_newest(file: Path, max_files: int) -> None:
 
     This includes partial files of killed writers, so the caller must hold the lock that writers take.
     """
-    others = [other for other in newest_first(file.parent) if other != file]
+    others = [other for other in list_newest_first(file.parent) if other != file]
     for other in set(file.parent.iterdir()) - {file, *others[: max_files - 1]}:
         other.unlink()

@@ -8,8 +8,8 @@ from pydantic import BaseModel, ConfigDict, Field, StringConstraints, Validation
 from collegium.system.settings_file import InvalidSettings, below, read_settings, require_safe_paths
 from contracts.digests import Digest
 from contracts.sanitize import first_fault
-from tier_local.errors import BadInput
-from tier_local.files import read_edited
+from tier_local.errors import InvalidInputError
+from tier_local.files import read_user_text
 
 SITE_NAME_PATTERN = r"^[a-z][a-z0-9\-]{0,39}$"
 SiteName = Annotated[str, StringConstraints(pattern=SITE_NAME_PATTERN)]
@@ -60,7 +60,7 @@ class Network(BaseModel):
     """The folder with the key and certificate by which the node gives jobs to the network's server."""
     min_sites: Annotated[int | None, Field(ge=1, examples=[2])] = None
     """So many hospitals must answer in a round; all of them, when it is not said."""
-    answer_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
+    reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
     """A hospital whose answer is not there so long after the round was asked for is left out. It is needed
     with ``min_sites``."""
     tracking: Annotated[
@@ -84,10 +84,10 @@ class Network(BaseModel):
 
     @model_validator(mode="after")
     def _sites_can_answer(self) -> Self:
-        if self.sites_that_must_answer > len(self.sites):
+        if self.required_sites > len(self.sites):
             raise ValueError("min_sites: there are fewer sites")
-        if self.sites_that_must_answer < len(self.sites) and self.answer_seconds is None:
-            raise ValueError("answer_seconds: say how long to wait for the sites that need not answer")
+        if self.required_sites < len(self.sites) and self.reply_timeout_seconds is None:
+            raise ValueError("reply_timeout_seconds: say how long to wait for the sites that need not answer")
         return self
 
     @model_validator(mode="after")
@@ -102,7 +102,7 @@ class Network(BaseModel):
         return self
 
     @property
-    def sites_that_must_answer(self) -> int:
+    def required_sites(self) -> int:
         """How many answers an inner round needs."""
         return len(self.sites) if self.min_sites is None else self.min_sites
 
@@ -118,26 +118,26 @@ class Network(BaseModel):
         Relative folders in it start at the file's own folder.
 
         Raises:
-            BadInput: the file is missing or not the schema; the message names the field.
+            InvalidInputError: the file is missing or not the schema; the message names the field.
         """
         try:
             if path.suffix == ".toml":
                 network = read_settings(cls, path, "network")
             else:
-                network = cls.model_validate_json(read_edited(path, "the network file"))
+                network = cls.model_validate_json(read_user_text(path, "the network file"))
             here = path.resolve().parent
             network, sites = below(here, network), tuple(below(here, site) for site in network.sites)
             for values in (dict(network), *(dict(site) for site in sites)):
                 require_safe_paths(path, values)
         except InvalidSettings as error:
-            raise BadInput(str(error)) from error
+            raise InvalidInputError(str(error)) from error
         except ValidationError as error:
-            raise BadInput(f"network file {path}: {first_fault(error, 'the file')}") from error
-        tracking = _tracking_below(here, network.tracking)
+            raise InvalidInputError(f"network file {path}: {first_fault(error, 'the file')}") from error
+        tracking = _resolve_tracking(here, network.tracking)
         return network.model_copy(update={"sites": sites, "tracking": tracking})
 
 
-def _tracking_below(here: Path, tracking: str | None) -> str | None:
+def _resolve_tracking(here: Path, tracking: str | None) -> str | None:
     """A relative folder of TensorBoard's starts at ``here`` too."""
     kind, _, folder = (tracking or "").partition(":")
     return f"tensorboard:{here / folder}" if kind == "tensorboard" else tracking

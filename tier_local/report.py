@@ -13,7 +13,7 @@ from collegium.system.files import atomic_write
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
 from contracts.task.training import Schedule
-from tier_local.files import replace_quickly
+from tier_local.files import atomic_write_unsynced
 from tier_local.network import SiteName
 
 REPORT_FILE = "report.json"
@@ -23,14 +23,14 @@ PROGRESS_FILE = "progress.json"
 FAILURE_FILE = "failure.json"
 NETWORK_POLICY_FILE = "network-policy.json"
 
-LeftOut = Literal["no answer", "failed"]
+ExclusionReason = Literal["no answer", "failed"]
 """Why a site is not in a result."""
 
 Loss = Annotated[float, Field(allow_inf_nan=False)] | None
 """Nats per record; null where the loss is NaN or infinite, or no stratum holds enough records."""
 
 
-class _Written(BaseModel):
+class _Report(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     def to_json(self) -> bytes:
@@ -42,7 +42,7 @@ class _Written(BaseModel):
         atomic_write(folder / REPORT_FILE, self.to_json())
 
 
-class TrainReport(_Written):
+class TrainReport(_Report):
     """What a network says about an adapter that it trained."""
 
     kind: Literal["train"] = "train"
@@ -53,7 +53,7 @@ class TrainReport(_Written):
     adapter_bytes: int
     sites: int
     """Those whose work is in the adapter."""
-    sites_left_out: dict[SiteName, LeftOut]
+    sites_left_out: dict[SiteName, ExclusionReason]
     records: int
     """Training records of these hospitals."""
     records_too_long: int
@@ -68,7 +68,7 @@ class TrainReport(_Written):
     checkpointing: bool
     learning_rate: float
     schedule: Schedule
-    learnt_tokens: int
+    trained_tokens: int
     """Answer tokens that the steps of all sites learnt from; 0 where a trainer of others does not count."""
     first_loss_nats: Loss
     """Mean training loss over the first quarter of the steps, equal weight per hospital."""
@@ -77,7 +77,7 @@ class TrainReport(_Written):
     seconds: float
 
 
-class EvaluateReport(_Written):
+class EvaluateReport(_Report):
     """A network's losses of the parent and of the candidates on its hospitals' held-out records."""
 
     kind: Literal["evaluate"] = "evaluate"
@@ -89,7 +89,7 @@ class EvaluateReport(_Written):
     """``parent`` and every candidate."""
     sites: int
     """Those whose records were measured."""
-    sites_left_out: dict[SiteName, LeftOut]
+    sites_left_out: dict[SiteName, ExclusionReason]
     records: int
     strata: int
     """Strata that held enough records in the whole network to count."""
@@ -118,7 +118,7 @@ class Stage(StrEnum):
     STARTING = "starting"
     LOADING = "loading"
     TRAINING = "training"
-    MEASURING = "measuring"
+    EVALUATING = "measuring"
     DONE = "done"
 
 
@@ -134,9 +134,9 @@ class Progress(BaseModel):
 
     def write(self, path: Path) -> None:
         """Replace the file at ``path``."""
-        replace_quickly(path, self.model_dump_json().encode())
+        atomic_write_unsynced(path, self.model_dump_json().encode())
 
 
-def finite(loss_nats: float) -> float | None:
+def finite_or_none(loss_nats: float) -> float | None:
     """The loss, or None when it is NaN or infinite (JSON has neither)."""
     return loss_nats if abs(loss_nats) < float("inf") else None

@@ -5,7 +5,7 @@ The sentences hold no figure and no path: whoever reads a refusal learns which r
 
 from enum import Enum
 
-LESS_MEMORY = (
+REDUCE_MEMORY_HINT = (
     "smaller data.max_tokens or training.micro_batch_size need less, and so does training.checkpointing"
 )
 """What of a task to change."""
@@ -39,12 +39,12 @@ class Rule(Enum):
     CONSENT = "consent"
 
     @property
-    def sentence(self) -> str:
+    def public_message(self) -> str:
         """What the hospital says when it refuses by this rule."""
-        return _SENTENCES[self]
+        return _PUBLIC_MESSAGES[self]
 
 
-_SENTENCES = {
+_PUBLIC_MESSAGES = {
     Rule.POLICY_FILE: "the hospital's policy is missing, unsafe or not valid, so nothing is permitted",
     Rule.SITE: "the policy is another hospital's",
     Rule.APPROVED: "the policy is no longer the one that the network approved the task with",
@@ -62,8 +62,8 @@ _SENTENCES = {
     Rule.STEPS_PER_TASK: "the steps that the policy permits to this task are used up",
     Rule.MIN_RECORDS: "there are fewer records than the policy demands",
     Rule.REPLIES_PER_DAY: "the replies about records that the policy permits in 24 hours are used up",
-    Rule.MEMORY: f"the work needs more memory than the hospital has for it; {LESS_MEMORY}",
-    Rule.GPU: f"the work needs more GPU memory than the hospital has for it; {LESS_MEMORY}",
+    Rule.MEMORY: f"the work needs more memory than the hospital has for it; {REDUCE_MEMORY_HINT}",
+    Rule.GPU: f"the work needs more GPU memory than the hospital has for it; {REDUCE_MEMORY_HINT}",
     Rule.FIGURES: "the policy lets no figures about records out, and this work is nothing else",
     Rule.PRIVACY_BUDGET: "the privacy budget of the year is used up",
     Rule.EGRESS_LOG: "the hospital cannot keep its egress log",

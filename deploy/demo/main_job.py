@@ -59,7 +59,7 @@ from deploy.demo.system import (
 from deploy.demo.test_set import BASE, TRAINED, Measured, TestSet
 from deploy.demo.watch import RoundWatcher
 from deploy.hub.proxy import find_nginx
-from tier_local.training.model_cache import folder_of
+from tier_local.training.model_cache import model_path
 from tier_local.training.records import HELDOUT_FILE, count_lines
 
 COMMAND_TIMEOUT_S = 120.0
@@ -372,7 +372,7 @@ class MainJob:
         """How ``export`` names the base model: as its hub does, else by its folder here."""
         if spec.base_model.source.kind == "hub":
             return []
-        return ["--base", folder_of(spec.base_model.digest, self._options.model_cache).resolve()]
+        return ["--base", model_path(spec.base_model.digest, self._options.model_cache).resolve()]
 
     def _report(
         self,

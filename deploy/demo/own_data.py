@@ -24,14 +24,14 @@ from contracts.task.data import ChatData, ChoicesData, Data
 from deploy.demo.layout import write_json
 from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Sizes, deal
 from tier_local.data import drafts
-from tier_local.data.check import Checked, Checker, text_of
-from tier_local.data.columns import named_columns
+from tier_local.data.check import CheckResult, DataChecker, record_text
+from tier_local.data.columns import parse_column_options
 from tier_local.data.layouts import Layout
-from tier_local.data.near_duplicates import groups_of
+from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
-from tier_local.data.sizes import parameters_of
+from tier_local.data.sizes import count_parameters
 from tier_local.data.task_files import read_draft
-from tier_local.errors import BadInput, ExitCode, InnerRoundError
+from tier_local.errors import ExitCode, InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
@@ -64,14 +64,14 @@ class SomeRows(RowFile):
         Raises:
             BadInput: it cannot be read, or holds no rows.
         """
-        whole, draw = RowFile.examine(path), random.Random(1)
+        whole, draw = RowFile.detect(path), random.Random(1)
         kept: list[Row] = []
         # Algorithm R (Vitter 1985): each row is kept with the same chance, however many come.
         for number, row in enumerate(whole.rows()):
             place = number if number < most else draw.randrange(number + 1)
             if place < most:
                 kept[place : place + 1] = [row]
-        return cls(**vars(whole), kept=tuple(sorted(kept, key=lambda row: row.place)))
+        return cls(**vars(whole), kept=tuple(sorted(kept, key=lambda row: row.number)))
 
     def rows(self) -> Iterator[Row]:
         """Those that are kept."""
@@ -87,25 +87,27 @@ def prepare(
         BadInput: the file or the model cannot be used; the message says why.
     """
     file = SomeRows.of(path)
-    layouts: Mapping[RowFile, Layout] = {file: Layout.of(file, named_columns(columns))}
-    source = models.named(model, model_cache)
-    folder = models.folder_of(models.add(source, model_cache), model_cache)
+    layouts: Mapping[RowFile, Layout] = {file: Layout.detect(file, parse_column_options(columns))}
+    source = models.resolve_source(model, model_cache)
+    folder = models.model_path(models.add(source, model_cache), model_cache)
     tokenizer = load_tokenizer(folder)
-    document = tomllib.loads(drafts.draft(source, folder, tokenizer, layouts))
+    document = tomllib.loads(drafts.build_draft(source, folder, tokenizer, layouts))
     document["data"]["min_stratum_records"] = 1
     asked, checked = _checked(document["data"], tokenizer, layouts)
     document["data"]["max_tokens"] = asked.max_tokens
     # Of near copies one is taken, so that nothing is tested that was learnt.
-    groups = groups_of([text_of(line) for line in checked.lines]) if checked.lines else np.zeros(0)
+    groups = (
+        group_near_duplicates([record_text(line) for line in checked.lines]) if checked.lines else np.zeros(0)
+    )
     taken = np.unique(groups, return_index=True)[1]
     if len(taken) < MIN_RECORDS:
-        raise BadInput(
+        raise InvalidInputError(
             f"{path} has {len(taken)} usable records that are not nearly the same, and eight hospitals need "
             f"{MIN_RECORDS}; collegium local data check says what is wrong with the others"
         )
-    answers = Encoder(tokenizer, asked).answers
+    answers = Encoder(tokenizer, asked).label_token_ids
     sizes = Sizes.fitting(
-        parameters_of(folder),
+        count_parameters(folder),
         record_tokens=float(np.minimum(checked.lengths, asked.max_tokens).mean()),
         rows_measured=len(answers) if max(map(len, answers), default=1) > 1 else 1,
     )
@@ -130,15 +132,15 @@ def prepare(
 
 def _checked(
     data: Mapping[str, Any], tokenizer: "PreTrainedTokenizerFast", layouts: Mapping[RowFile, Layout]
-) -> tuple[ChatData | ChoicesData, Checked]:
+) -> tuple[ChatData | ChoicesData, CheckResult]:
     """The records as a trainer takes them; of long answers the beginning, if questions leave room for it."""
     asked = _DATA.validate_json(json.dumps(data))
     if isinstance(asked, ChatData) and asked.max_tokens > _CHAT_TOKENS:
         brief = asked.model_copy(update={"max_tokens": _CHAT_TOKENS})
-        checked = Checker(brief, tokenizer).check(layouts, lambda _done: None)
+        checked = DataChecker(brief, tokenizer).check(layouts, lambda _done: None)
         if len(checked.lines) > 0.9 * len(checked.lengths):
             return brief, checked
-    return asked, Checker(asked, tokenizer).check(layouts, lambda _done: None)
+    return asked, DataChecker(asked, tokenizer).check(layouts, lambda _done: None)
 
 
 def _fitted(document: dict[str, Any], sizes: Sizes, model: Path) -> dict[str, Any]:

@@ -70,7 +70,7 @@ def init(
     from deploy.system import SYSTEM_UNITS
     from tier_local.provisioning import hospital as hospitals
     from tier_local.provisioning.provision import read_request
-    from tier_local.training.model_cache import take
+    from tier_local.training.model_cache import add_by_name
     from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
     is_of_system = folder is None and os.geteuid() == 0
@@ -113,7 +113,7 @@ def init(
         if model is not None:
             typer.echo(f"getting {model} …", err=True)
             wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
-            by_owner_of(home, str, lambda: take(wanted, made.model_cache))
+            by_owner_of(home, str, lambda: add_by_name(wanted, made.model_cache))
     lines = [
         f"{made.name} is in {home}, with its settings in {file.name}" + ("." if text else " as they were."),
         *([f"The user {owner_of(home)} may now read the two files in {records}, by an ACL."] * is_let),
@@ -316,7 +316,7 @@ def withdraw(
 ) -> None:
     """Never train or vote on some records again, and say which rounds they went into. It cannot be undone."""
     from deploy.network.machine import Failure, telling
-    from tier_local.errors import Refused
+    from tier_local.errors import PolicyRefusalError
     from tier_local.policy import consent
     from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, messages_by_line
 
@@ -337,7 +337,7 @@ def withdraw(
                 if not dry_run:
                     book.withdraw(hashes, int(time.time()))
                 found = book.findings(hashes)
-        except Refused as error:
+        except PolicyRefusalError as error:
             raise Failure(error.detail, ExitCode.FAILED) from error
     unused = len(hashes.difference(*(each.hashes for each in found)))
     commands = [
@@ -409,12 +409,12 @@ def _parse_digest(text: str) -> str:
 
 def _read_policy(hospital: "Hospital") -> "Policy":
     from deploy.network.machine import Failure
-    from tier_local.errors import Refused
+    from tier_local.errors import PolicyRefusalError
     from tier_local.policy.schema import read_policy
 
     try:
         return read_policy(hospital.policy_file)
-    except Refused as error:
+    except PolicyRefusalError as error:
         raise Failure(error.detail) from error
 
 
@@ -434,9 +434,9 @@ def _find_offer(hospital: "Hospital", digest: str | None, policy: "Policy") -> "
 
 
 def _restart_hint(hospital: "Hospital") -> str:
-    from tier_local.runners.sandbox_profiles import has_own_folder
+    from tier_local.runners.sandbox_profiles import has_dedicated_folder
 
-    if has_own_folder(hospital.site_file(), hospital.policy_file):
+    if has_dedicated_folder(hospital.site_file(), hospital.policy_file):
         return ""
     return " The policy lies among other files, so restart the site: until then it refuses all work."
 

@@ -32,7 +32,7 @@ from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.assembly import read_deployment
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_local.errors import BadInput, ExitCode
+from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.network import Network
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
@@ -164,7 +164,7 @@ def _answer(authority: Path, name: str, request: bytes, fingerprint: str) -> tup
         asked.write_bytes(request)
         try:
             provision.approve(authority, asked, name, fingerprint, answer)
-        except BadInput as error:
+        except InvalidInputError as error:
             raise Failure(str(error).replace(str(asked), "the request")) from error
         return answer.read_bytes(), provision.authority_fingerprint(authority)
 

@@ -19,7 +19,7 @@ from contracts.task import TaskSpec
 
 if TYPE_CHECKING:
     from tier_local.training.encoding import Example
-    from tier_local.training.learner import Learner, OfRecords
+    from tier_local.training.learner import Learner, PerExampleMetrics
 
 
 def processes() -> ProcessPoolExecutor:
@@ -43,7 +43,7 @@ class Consortium:
 
     def measure(
         self, adapters: Mapping[str, Tensors], examples: Sequence["Example"]
-    ) -> Future[dict[str, "OfRecords"]]:
+    ) -> Future[dict[str, "PerExampleMetrics"]]:
         """What each adapter makes of every example."""
         return self.pool.submit(_measure, self.model, self.spec, adapters, examples)
 
@@ -69,8 +69,8 @@ def _train(
 
 def _measure(
     model: Path, spec: TaskSpec, adapters: Mapping[str, Tensors], examples: Sequence["Example"]
-) -> dict[str, "OfRecords"]:
-    return _learner(model, spec).measure_each(adapters, examples, lambda *_: None)
+) -> dict[str, "PerExampleMetrics"]:
+    return _learner(model, spec).evaluate_per_example(adapters, examples, lambda *_: None)
 
 
 @lru_cache(maxsize=1)

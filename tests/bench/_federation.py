@@ -22,7 +22,7 @@ from deploy.demo.own_data import DEMO_MODEL, SomeRows
 from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row
 from tests.support.task_specs import task_spec
-from tier_local.evaluation.intervals import mean
+from tier_local.evaluation.intervals import bootstrap_mean
 from tier_local.training import model_cache
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
     )
 
     def row(name: str, one: str, other: str, target: float) -> Row:
-        more = mean(found[one] - found[other])
+        more = bootstrap_mean(found[one] - found[other])
         assert more.low is not None, f"{one} and {other} learnt the same"
         how = f"{one} less {other}, 95 % interval {more.low:+.4f} to {more.high:+.4f}; {what}"
         return Row.at_most(f"training.{name}_nats", more.value, "nats", target, how)
@@ -81,10 +81,10 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
 
     from tier_local.training.adapters import genesis
     from tier_local.training.encoding import Encoder, load_tokenizer
-    from tier_local.training.language_model import load
+    from tier_local.training.language_model import load_model
 
     torch.manual_seed(1)
-    model = model_cache.folder_of(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
+    model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
     spec = _spec(STEPS, BATCH_RECORDS, ROUNDS)
     tokenizer = load_tokenizer(model)
     encoder = Encoder(tokenizer, spec.data)
@@ -92,7 +92,7 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
     if len(files) != HOSPITALS:
         raise SystemExit(f"{data_folder} has {len(files)} files of records, and {HOSPITALS} are needed")
     train, heldout = zip(*(_records(file, spec, encoder, tokenizer) for file in files), strict=True)
-    first = genesis(spec.adapter, load(model, "float32", torch.device("cpu")), seed=1)
+    first = genesis(spec.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
 
     with processes() as pool:
         # One run, so that the optimiser keeps its memory, as it would.
@@ -134,17 +134,17 @@ def _records(
     file: Path, spec: TaskSpec, encoder: "Encoder", tokenizer: Any
 ) -> tuple[Sequence["Example"], Sequence["Example"]]:
     """A hospital's examples to learn from, and those held out, with near copies on one side."""
-    from tier_local.data.check import Checker, text_of
+    from tier_local.data.check import DataChecker, record_text
     from tier_local.data.layouts import Layout
-    from tier_local.data.split import split
+    from tier_local.data.split import split_records
     from tier_local.training.records import RecordReader
 
     some = SomeRows.of(file, RECORDS)
-    checked = Checker(spec.data, tokenizer).check({some: Layout.of(some, {})}, lambda _done: None)
+    checked = DataChecker(spec.data, tokenizer).check({some: Layout.detect(some, {})}, lambda _done: None)
     reader = RecordReader(spec.data)
     examples = encoder.encode([reader.record(line) for line in checked.lines]).examples
-    texts = [text_of(line) for line in checked.lines]
-    is_out = split(texts, np.array(checked.strata)).is_held_out.tolist()
+    texts = [record_text(line) for line in checked.lines]
+    is_out = split_records(texts, np.array(checked.strata)).is_held_out.tolist()
     return (
         [example for example, is_held_out in zip(examples, is_out, strict=True) if not is_held_out],
         [example for example, is_held_out in zip(examples, is_out, strict=True) if is_held_out][

@@ -46,7 +46,7 @@ SAVING_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "checkpo
 
 def rows(data_folder: Path, cache: Path) -> list[Row]:
     """``training.tokens_vs_trainer`` and ``training.copy_overhead``, on the folder's fourth file."""
-    model = model_cache.folder_of(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
+    model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
     file = sorted(data_folder.glob("*.jsonl.gz"))[3]
     ours, theirs = zip(
         *(
@@ -102,7 +102,7 @@ def _ours(model: Path, file: Path) -> float:
     learner = _learner(model, SPEC, encoder)
     began_s = time.perf_counter()
     trained = learner.train(parent, examples, "1", 1, lambda *_: None)
-    return trained.learnt_tokens / (time.perf_counter() - began_s)
+    return trained.trained_tokens / (time.perf_counter() - began_s)
 
 
 def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Example"]]:
@@ -110,10 +110,10 @@ def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Exampl
 
     from tier_local.training.adapters import genesis
     from tier_local.training.encoding import Encoder, load_tokenizer
-    from tier_local.training.language_model import load
+    from tier_local.training.language_model import load_model
 
     encoder = Encoder(load_tokenizer(model), SPEC.data)
-    parent = genesis(SPEC.adapter, load(model, "float32", torch.device("cpu")), seed=1)
+    parent = genesis(SPEC.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
     return encoder, parent, encoder.encode(_records(file)).examples
 
 
@@ -130,7 +130,7 @@ def _trainers(model: Path, file: Path) -> float:
 
     from tier_local.training.adapters import attach
     from tier_local.training.encoding import Encoder, load_tokenizer
-    from tier_local.training.language_model import load
+    from tier_local.training.language_model import load_model
 
     torch.set_num_threads(THREADS)
     tokenizer = load_tokenizer(model)
@@ -143,17 +143,17 @@ def _trainers(model: Path, file: Path) -> float:
             return batch
 
     examples = Encoder(tokenizer, SPEC.data).encode(_records(file)).examples
-    attached = attach(load(model, "float32", torch.device("cpu")), SPEC.adapter)
+    attached = attach(load_model(model, "float32", torch.device("cpu")), SPEC.adapter)
     trainer = Trainer(
-        model=attached.outer,
+        model=attached.module,
         data_collator=Counting(tokenizer),
         train_dataset=[
             {
-                "input_ids": example.tokens.tolist(),
-                "attention_mask": [1] * len(example.tokens),
+                "input_ids": example.input_ids.tolist(),
+                "attention_mask": [1] * len(example.input_ids),
                 "labels": [
                     int(t) if is_learnt else -100
-                    for t, is_learnt in zip(example.tokens, example.learnt, strict=True)
+                    for t, is_learnt in zip(example.input_ids, example.loss_mask, strict=True)
                 ],
             }
             for example in examples
@@ -184,10 +184,10 @@ def _memory(model: Path, file: Path) -> tuple[float, float]:
     import torch
 
     from tier_local.training.encoding import load_tokenizer
-    from tier_local.training.language_model import load
+    from tier_local.training.language_model import load_model
 
     with tempfile.TemporaryDirectory() as stored:
-        for part in (load(model, "float32", torch.device("cpu")), load_tokenizer(model)):
+        for part in (load_model(model, "float32", torch.device("cpu")), load_tokenizer(model)):
             part.save_pretrained(stored)
         return _memory_with(Path(stored), file)
 

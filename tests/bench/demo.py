@@ -31,7 +31,7 @@ SEEDS = range(1, 6)
 
 def run() -> list[Row]:
     """``demo.accuracy``."""
-    model = model_cache.folder_of(model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE), MODEL_CACHE)
+    model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE), MODEL_CACHE)
     with tempfile.TemporaryDirectory() as name, processes() as pool, ThreadPoolExecutor(2) as seeds:
         folder = Path(name)
         # Not in the threads: while the library makes its list of codes, it gives others a part of it.
@@ -63,4 +63,6 @@ def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) 
             for name in draw.sample(NETWORK_NAMES, DEMO.terms["proposers"])
         ]
         parent = next_parent(trained, parent, spec.aggregation.space)
-    return float(consortium.measure({"last": parent}, examples("test.jsonl")).result()["last"].right.mean())
+    return float(
+        consortium.measure({"last": parent}, examples("test.jsonl")).result()["last"].is_correct.mean()
+    )

@@ -29,7 +29,7 @@ from tests.bench._rows import Row
 from tests.support.federation import Federation, provision
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, start, write_records
 from tests.support.local_world import run as run_command
-from tier_local.runners.participant import running_process
+from tier_local.runners.participant import get_running_pid
 from tier_local.training import model_cache
 
 MAX_OVERHEAD_S = 15.0
@@ -164,7 +164,7 @@ def _frozen_site(folder: Path) -> list[Row]:
     over_s: dict[str, float] = {}
     with _running(world, sites) as federation:
         network = federation.network_file(
-            "patient.json", min_sites=FROZEN_OF - 1, answer_seconds=ANSWER_SECONDS
+            "patient.json", min_sites=FROZEN_OF - 1, reply_timeout_seconds=ANSWER_SECONDS
         )
 
         def measure(what: str, site: str, act: Callable[[], object] | None) -> None:
@@ -264,7 +264,7 @@ def _running(world: LocalWorld, sites: tuple[str, ...], *, prepared: bool = Fals
     try:
         for name in ("server", *sites):
             federation.start(name)
-        _wait_for(lambda: running_process(federation.kits["server"]) is not None, "the server runs")
+        _wait_for(lambda: get_running_pid(federation.kits["server"]) is not None, "the server runs")
         _wait_for(federation.all_sites_are_in, "all sites are in")
         yield federation
     finally:

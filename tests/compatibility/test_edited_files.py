@@ -17,7 +17,7 @@ from tests.unit.tier_global.test_node_files import CONFIG
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 from tier_local.data.task_files import read_draft
-from tier_local.errors import BadInput, InnerRoundError, Refused
+from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
 from tier_local.network import Network
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import Hospital, first_policy, settings_text
@@ -63,7 +63,7 @@ def test_another_encoding_is_refused_with_the_remedy(tmp_path: Path, name: str) 
     file.write_text(text + "ü", "cp1252")
     with pytest.raises(REFUSALS) as refusal:
         read(file)
-    words = refusal.value.detail if isinstance(refusal.value, Refused) else str(refusal.value)
+    words = refusal.value.detail if isinstance(refusal.value, PolicyRefusalError) else str(refusal.value)
     assert str(file) in words
     assert "save it as UTF-8" in words
 
@@ -76,7 +76,7 @@ def test_a_wrong_line_of_the_settings_is_named(tmp_path: Path) -> None:
         ("threads = 0", "threads"),
     ):
         file.write_text(f"{settings_text(HOSPITAL)}{line}\n")
-        with pytest.raises(BadInput, match=words):
+        with pytest.raises(InvalidInputError, match=words):
             Hospital.read(file)
 
 
@@ -87,6 +87,6 @@ def test_a_model_cache_that_cannot_be_written_gives_what_it_has(tmp_path: Path) 
     there, missing = (f"hub:some/{name}@{'0' * 40}" for name in ("model", "other"))
     (tmp_path / "sources.json").write_text(json.dumps({there: "0x12"}))
 
-    assert model_cache.add(model_cache.source_in(there, tmp_path), tmp_path) == "0x12"
-    with pytest.raises(BadInput, match=r"cannot write to the model cache .* as a user who can"):
-        model_cache.add(model_cache.source_in(missing, tmp_path), tmp_path)
+    assert model_cache.add(model_cache.parse_model_name(there, tmp_path), tmp_path) == "0x12"
+    with pytest.raises(InvalidInputError, match=r"cannot write to the model cache .* as a user who can"):
+        model_cache.add(model_cache.parse_model_name(missing, tmp_path), tmp_path)

@@ -32,7 +32,7 @@ from tests.support.certificates import self_signed
 from tests.support.flower_rig import BINARIES, FlowerRig, free_port, until
 from tests.support.local_world import COMMAND, draft, write_records
 from tests.support.orchestrator_server import serving
-from tier_local.training.model_cache import named
+from tier_local.training.model_cache import resolve_source
 
 PATIENCE_S = 400.0
 pytestmark = pytest.mark.timeout(2400)
@@ -249,7 +249,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     assert "runs already" in at_node.says("node", "start", exit_code=2)
 
     random_llama.write(tmp_path / "random-llama")
-    named(str(tmp_path / "random-llama"), tmp_path / "models")
+    resolve_source(str(tmp_path / "random-llama"), tmp_path / "models")
     (tmp_path / "draft.json").write_text(json.dumps(draft(), indent=2), "utf-8-sig", newline="\r\n")
     (tmp_path / "token").write_text(consortium.hub.tokens["admin"] + "\n", "utf-16", newline="\r\n")
     order = terminal.data(

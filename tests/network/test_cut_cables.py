@@ -129,7 +129,7 @@ class Run:
         for name in NETWORK_NAMES:
             file = self.layout.node_settings(name)
             self.until(file.exists, f"the file of {name}")
-            patient = {"min_sites": 1, "answer_seconds": ANSWER_S}
+            patient = {"min_sites": 1, "reply_timeout_seconds": ANSWER_S}
             set_settings(file, network=settings_in(file)["network"] | patient)
 
 

@@ -37,7 +37,7 @@ class Scene:
 
     def begin_round(self, name: str) -> "Round":
         """Ask for a round, at the network's host; it needs one hospital, and waits a while for the other."""
-        network = self.federation.network_file(f"{name}.json", min_sites=1, answer_seconds=ANSWER_S)
+        network = self.federation.network_file(f"{name}.json", min_sites=1, reply_timeout_seconds=ANSWER_S)
         out = self.folder / name
         arguments = self.federation.world.job("train", out, "--purpose", name)
         arguments[arguments.index("--network") + 1] = str(network)

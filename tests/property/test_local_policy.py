@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from contracts.adapter.manifest import FloatArray
 from tests.support.local_policies import FLOOR, NOON_UNIX_S, Hospital, make_tensors
-from tier_local.errors import Refused
+from tier_local.errors import PolicyRefusalError
 from tier_local.policy.budgets import DAY_S, YEAR_S
 from tier_local.policy.egress import Departure, EgressRow, Work, check_log, read_rows
 from tier_local.policy.enforcer import Answer
@@ -225,7 +225,7 @@ def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
         answer = guard.let_out(make_tensors(99), Answer(adapter=adapter, figures={"records": 24}))
         if answer.adapter is not None:
             left.append(hospital.spec.manifest.encode(answer.adapter))
-    except Refused:
+    except PolicyRefusalError:
         pass
 
 

@@ -2,7 +2,7 @@
 
 from typing import BinaryIO
 
-from tier_local.errors import JobFailed
+from tier_local.errors import JobFailedError
 from tier_local.job.exchange import OfferedFile
 
 
@@ -23,7 +23,7 @@ class WireDouble:
         """As in ``Wire``."""
         data = self._offered.get(offered.reference)
         if data is None or len(data) != size_bytes:
-            raise JobFailed("a file did not come")
+            raise JobFailedError("a file did not come")
         into.write(data)
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from tier_local.cli.output import JsonOption, finish, telling
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.imports import do_without_torch
 
 data_app = typer.Typer(help="A hospital's records: see what a trainer makes of them.", no_args_is_help=True)
@@ -42,40 +42,46 @@ def check(
 
     No record is quoted but the one that --show asks for.
     """
-    from tier_local.data.columns import named_columns
+    from tier_local.data.columns import parse_column_options
     from tier_local.data.layouts import Layout
     from tier_local.data.row_files import RowFile
     from tier_local.data.task_files import read_task
 
     with telling(as_json):
         spec, folder = read_task(task, model_cache)
-        named = named_columns(column or ())
-        layouts = {file: Layout.of(file, named) for file in map(RowFile.examine, files)}
+        named = parse_column_options(column or ())
+        layouts = {file: Layout.detect(file, named) for file in map(RowFile.detect, files)}
         if show is not None and len(layouts) > 1:
-            raise BadInput("--show takes a record of one file")
+            raise InvalidInputError("--show takes a record of one file")
         # Late: transformers is needed for the tokenizer only, and bad files are refused before.
         do_without_torch()
-        from tier_local.data.check import Checker, write_split
-        from tier_local.data.findings import facts_of, words_of
-        from tier_local.data.sizes import require_room
+        from tier_local.data.check import DataChecker, write_split
+        from tier_local.data.findings import build_check_report, format_check_report
+        from tier_local.data.sizes import require_fits_context
         from tier_local.training.encoding import load_tokenizer
 
-        require_room(spec, folder)
-        checker = Checker(spec.data, load_tokenizer(folder))
+        require_fits_context(spec, folder)
+        checker = DataChecker(spec.data, load_tokenizer(folder))
         checked = checker.check(layouts, _say_progress)
         if not checked.lines:
-            facts = facts_of(layouts, spec.data, checked, None)
-            raise BadInput(f"no record is usable\n{words_of(facts)}")
+            facts = build_check_report(layouts, spec.data, checked, None)
+            raise InvalidInputError(f"no record is usable\n{format_check_report(facts)}")
         if show is None:
-            record = checker.made_up(
+            record = checker.preview_synthetic(
                 checked.lines[0], any("options" in each.columns for each in layouts.values())
             )
         else:
-            record = checker.chosen(*next(iter(layouts.items())), show)
+            record = checker.preview_row(*next(iter(layouts.items())), show)
         split = None if out is None else write_split(checked, out)
-    facts = facts_of(layouts, spec.data, checked, split)
+    facts = build_check_report(layouts, spec.data, checked, split)
     shown = "a made-up record" if show is None else f"the record at {show}"
-    words = [words_of(facts), f"{shown}, of which the model learns what is between ⟦ and ⟧:", "", record, ""]
+    words = [
+        format_check_report(facts),
+        f"{shown}, of which the model learns what is between ⟦ and ⟧:",
+        "",
+        record,
+        "",
+    ]
     finish(facts | {"shown": record}, "\n".join(words), as_json)
 
 

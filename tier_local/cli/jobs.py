@@ -19,7 +19,14 @@ from collegium.system.files import atomic_write
 from collegium.system.privileges import NotForThisUser, UnsafePath, become_owner_of, require_root_only
 from contracts.api.status import STATUS_FILE
 from contracts.protocol.terms import MAX_ROUNDS
-from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, Refused, RefusedBySite
+from tier_local.errors import (
+    ExitCode,
+    InnerRoundError,
+    InvalidInputError,
+    JobFailedError,
+    PolicyRefusalError,
+    SiteRefusalError,
+)
 from tier_local.files import make_output_folder
 from tier_local.job.exchange import PARENT
 from tier_local.network import Network
@@ -62,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return error.exit_code
     except OSError as error:
         # For the node's status: its disk is full, say.
-        failure = JobFailed(f"the node's machine: {error.strerror or type(error).__name__}")
+        failure = JobFailedError(f"the node's machine: {error.strerror or type(error).__name__}")
         _write_failure(options.out, failure)
         logging.getLogger("collegium.inner").exception("%s", failure)
         return failure.exit_code
@@ -84,8 +91,8 @@ def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
     """For the caller; whether or not it can be written, the exit code says what kind of failure it was."""
     if out_folder is None:
         return
-    rule = error.rule.value if isinstance(error, Refused | RefusedBySite) else None
-    site = error.site if isinstance(error, RefusedBySite) else None
+    rule = error.rule.value if isinstance(error, PolicyRefusalError | SiteRefusalError) else None
+    site = error.site if isinstance(error, SiteRefusalError) else None
     with suppress(OSError):
         out_folder.mkdir(parents=True, exist_ok=True)
         FailureReport(message=str(error), rule=rule, site=site).write(out_folder)
@@ -170,9 +177,9 @@ def _add_job_arguments(command: argparse.ArgumentParser) -> None:
 def _job_options(options: argparse.Namespace) -> commands.JobOptions:
     purpose = secrets.token_hex(16) if options.purpose is None else options.purpose
     if _PURPOSE.fullmatch(purpose) is None:
-        raise BadInput(f"--purpose {purpose!r}: at most 96 letters, digits, '.', '_', ':' and '-'")
+        raise InvalidInputError(f"--purpose {purpose!r}: at most 96 letters, digits, '.', '_', ':' and '-'")
     if not 1 <= options.round <= MAX_ROUNDS:
-        raise BadInput(f"--round {options.round}: rounds count from 1 to {MAX_ROUNDS}")
+        raise InvalidInputError(f"--round {options.round}: rounds count from 1 to {MAX_ROUNDS}")
     asked_unix_s, deadline_unix_s = time.time(), options.deadline_unix_s
     return commands.JobOptions(
         spec_file=options.spec,
@@ -192,21 +199,21 @@ def named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict
     """Files by the names that an option gives them, none of which is ``taken``.
 
     Raises:
-        BadInput.
+        InvalidInputError.
     """
     files: dict[str, Path] = {}
     for pair in pairs:
         name, separator, file = pair.partition("=")
         if not separator or not file or _ADAPTER_NAME.fullmatch(name) is None:
-            raise BadInput(
+            raise InvalidInputError(
                 f"{option} {pair!r}: NAME=FILE is needed, NAME of letters, digits, '.', '_' and '-'"
             )
         if name in files or name in taken:
-            raise BadInput(f"{option} {pair!r}: the name {name!r} is taken")
+            raise InvalidInputError(f"{option} {pair!r}: the name {name!r} is taken")
         try:
             require_root_only(Path(file))
         except UnsafePath as error:
-            raise BadInput(f"{option}: {error}") from error
+            raise InvalidInputError(f"{option}: {error}") from error
         files[name] = Path(file)
     return files
 
@@ -216,11 +223,13 @@ def _genesis(options: argparse.Namespace) -> None:
 
 
 def _template(options: argparse.Namespace) -> None:
-    from tier_local.data.templates import template_draft
+    from tier_local.data.templates import build_template_draft
 
     make_output_folder(options.out)
     draft = options.out / "draft.json"
-    atomic_write(draft, template_draft(options.model, options.model_cache, options.rank, options.max_tokens))
+    atomic_write(
+        draft, build_template_draft(options.model, options.model_cache, options.rank, options.max_tokens)
+    )
     commands.genesis(draft, options.model_cache, options.out)
 
 
@@ -277,9 +286,9 @@ def _check(options: argparse.Namespace) -> None:
 
 
 def _status(options: argparse.Namespace) -> None:
-    from tier_local.runners.network_status import status_of
+    from tier_local.runners.network_status import get_network_status
 
-    status = status_of(Network.read(options.network))
+    status = get_network_status(Network.read(options.network))
     make_output_folder(options.out)
     atomic_write(options.out / STATUS_FILE, status.model_dump_json().encode())
 
@@ -288,9 +297,9 @@ def _serve(options: argparse.Namespace) -> None:
     try:
         become_owner_of(options.kit)
     except (NotForThisUser, UnsafePath) as error:
-        raise BadInput(str(error)) from error
+        raise InvalidInputError(str(error)) from error
     serve(Kit.at(options.kit), options.exit_with_parent)
 
 
 def _network_policy(options: argparse.Namespace) -> None:
-    commands.network_policy(options.network, options.out)
+    commands.write_network_policy(options.network, options.out)

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from tier_local.cli.output import JsonOption, finish, telling
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 
 model_app = typer.Typer(
     help="Base models on this machine: get one by name, see which are there.", no_args_is_help=True
@@ -28,11 +28,11 @@ def add(
     from tier_local.training import model_cache as models
 
     with telling(as_json):
-        wanted = models.source_in(source, model_cache)
+        wanted = models.parse_model_name(source, model_cache)
         if (wanted.kind == "folder") != (at is not None):
-            raise BadInput("--at says where a folder:NAME is; other sources have none")
+            raise InvalidInputError("--at says where a folder:NAME is; other sources have none")
         digest = models.add(wanted, model_cache, at)
-    folder = models.folder_of(digest, model_cache)
+    folder = models.model_path(digest, model_cache)
     finish({"digest": digest, "folder": str(folder)}, f"{wanted} is in {folder}\ndigest {digest}", as_json)
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import typer
 
 from tier_local.errors import ExitCode, InnerRoundError, is_out_of_memory
-from tier_local.rules import LESS_MEMORY
+from tier_local.rules import REDUCE_MEMORY_HINT
 
 if TYPE_CHECKING:
     from rich.progress import TaskID
@@ -43,7 +43,7 @@ def telling(as_json: bool) -> Iterator[None]:
     except (MemoryError, RuntimeError) as error:
         if not is_out_of_memory(error):
             raise
-        fail(ExitCode.FAILED, f"this machine has too little memory for it; {LESS_MEMORY}", as_json)
+        fail(ExitCode.FAILED, f"this machine has too little memory for it; {REDUCE_MEMORY_HINT}", as_json)
 
 
 @contextmanager

@@ -88,13 +88,13 @@ def _become_owner(path: Path, as_json: bool) -> None:
 
 
 def _policy(file: Path, as_json: bool) -> "Policy":
-    from tier_local.errors import Refused
+    from tier_local.errors import PolicyRefusalError
     from tier_local.policy.schema import read_policy
 
     _become_owner(file, as_json)
     try:
         return read_policy(file)
-    except Refused as error:
+    except PolicyRefusalError as error:
         fail(ExitCode.BAD_INPUT, error.detail, as_json, {"rule": error.rule.value})
 
 
@@ -112,7 +112,7 @@ def _refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "
     from collegium.system.text_file import read_text
     from contracts.errors import ProtocolError
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
-    from tier_local.errors import Refused
+    from tier_local.errors import PolicyRefusalError
     from tier_local.policy.schema import Refusal, Wish, refusals, require_not_stopped
 
     try:
@@ -121,7 +121,7 @@ def _refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "
         fail(ExitCode.BAD_INPUT, f"{spec_file}: {error}", as_json)
     try:
         require_not_stopped(file, policy)
-    except Refused as error:
+    except PolicyRefusalError as error:
         yield Refusal(error.rule, error.detail)
     yield from refusals(policy, Wish.of(spec, "train", data_folder=None), time.time())
 

@@ -8,7 +8,7 @@ import typer
 from collegium.system.files import atomic_write
 from tier_local.cli.data import ColumnOption, FilesArgument
 from tier_local.cli.output import JsonOption, finish, telling
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.imports import do_without_torch
 
 app = typer.Typer(help="Write a task, and make its first adapter.", no_args_is_help=True)
@@ -28,25 +28,25 @@ def draft(
     as_json: JsonOption = False,
 ) -> None:
     """Write a draft of a task for a base model and a sample of data, with a reason for each choice."""
-    from tier_local.data.columns import named_columns
+    from tier_local.data.columns import parse_column_options
     from tier_local.data.layouts import Layout
     from tier_local.data.row_files import RowFile
     from tier_local.training import model_cache as models
 
     with telling(as_json):
         if out.suffix != ".toml" or out.exists():
-            raise BadInput(f"--out {out}: a new file is needed, with a name that ends with .toml")
-        named = named_columns(column or ())
-        layouts = {file: Layout.of(file, named) for file in map(RowFile.examine, files)}
-        source = models.named(model, model_cache)
-        take = models.add if source.kind == "hub" else models.digest_from
-        folder = models.folder_of(take(source, model_cache), model_cache)
+            raise InvalidInputError(f"--out {out}: a new file is needed, with a name that ends with .toml")
+        named = parse_column_options(column or ())
+        layouts = {file: Layout.detect(file, named) for file in map(RowFile.detect, files)}
+        source = models.resolve_source(model, model_cache)
+        take = models.add if source.kind == "hub" else models.resolve_digest
+        folder = models.model_path(take(source, model_cache), model_cache)
         # Late: transformers is needed for the tokenizer only, and bad files are refused before.
         do_without_torch()
         from tier_local.data import drafts
         from tier_local.training.encoding import load_tokenizer
 
-        text = drafts.draft(source, folder, load_tokenizer(folder), layouts)
+        text = drafts.build_draft(source, folder, load_tokenizer(folder), layouts)
         atomic_write(out, text.encode())
     finish(
         {"draft": str(out)},
@@ -64,15 +64,15 @@ def genesis(
     as_json: JsonOption = False,
 ) -> None:
     """Complete a draft: the base model's digest, and the adapter that the first round starts from."""
-    from tier_local.data.sizes import needs_of_step
+    from tier_local.data.sizes import estimate_step_cost
     from tier_local.report import ADAPTER_FILE, SPEC_FILE
     from tier_local.runners import commands
-    from tier_local.training.model_cache import folder_of
+    from tier_local.training.model_cache import model_path
 
     with telling(as_json):
         spec = commands.genesis(draft, model_cache, out)
     task, adapter = out / SPEC_FILE, out / ADAPTER_FILE
-    memory_bytes, core_s = needs_of_step(spec, folder_of(spec.base_model.digest, model_cache))
+    memory_bytes, core_s = estimate_step_cost(spec, model_path(spec.base_model.digest, model_cache))
     finish(
         {
             "task": str(task),

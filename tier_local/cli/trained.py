@@ -13,7 +13,7 @@ import typer
 from contracts.sanitize import readable
 from tier_local.cli.data import ColumnOption
 from tier_local.cli.output import JsonOption, finish, progress_bars, telling
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.evaluation.medical_sets import MedicalSet
 
 if TYPE_CHECKING:
@@ -64,26 +64,26 @@ def evaluate(
 ) -> None:
     """Say whether it got better: base model and adapters side by side, with 95 % intervals."""
     from tier_local.cli.jobs import named_files
-    from tier_local.data.layouts import records_of
-    from tier_local.evaluation.medical_sets import read_questions
+    from tier_local.data.layouts import load_records
+    from tier_local.evaluation.medical_sets import load_benchmark
     from tier_local.runners import commands
 
     with telling(as_json):
         if medical_set and column:
-            raise BadInput("the columns of a --medical-set are known; leave out --column")
+            raise InvalidInputError("the columns of a --medical-set are known; leave out --column")
         spec = commands.read_spec(task)
         files = named_files(adapter or (), "--adapter", taken=["base"])
-        adapters = {name: commands.tensors_in(spec, file, name) for name, file in files.items()}
+        adapters = {name: commands.load_adapter_tensors(spec, file, name) for name, file in files.items()}
         found = (
-            read_questions(records, medical_set)
+            load_benchmark(records, medical_set)
             if medical_set
-            else records_of(records, column or (), spec.data)
+            else load_records(records, column or (), spec.data)
         )
         folder = _model_of(spec, model_cache)
         # Late, as in ``commands.genesis``.
         from tier_local.evaluation import evaluation
 
-        amounts = evaluation.Amounts(records=limit, written=written, shown=answers)
+        amounts = evaluation.EvaluationLimits(max_records=limit, num_generated=written, num_samples=answers)
         with progress_bars() as say:
             report = evaluation.evaluate(spec, folder, adapters, found, amounts, _threads(threads), say)
     # By way of text, which has null for what is not finite.
@@ -113,7 +113,7 @@ def export(
 
     with telling(as_json):
         spec = commands.read_spec(task)
-        tensors = commands.tensors_in(spec, adapter, "adapter")
+        tensors = commands.load_adapter_tensors(spec, adapter, "adapter")
         name = None if merged else _base_name(spec, base)
         folder = _model_of(spec, model_cache)
         make_output_folder(out)
@@ -121,9 +121,9 @@ def export(
         from tier_local.training import export as take_home
 
         if name is None:
-            take_home.write_merged(spec, tensors, folder, rounds, out)
+            take_home.export_merged(spec, tensors, folder, rounds, out)
         else:
-            take_home.write_adapter(spec, tensors, folder, take_home.BaseName(*name), rounds, out)
+            take_home.export_adapter(spec, tensors, folder, take_home.BaseModelName(*name), rounds, out)
     finish({"folder": str(out)}, f"{out / 'README.md'} says how to use it", as_json)
 
 
@@ -140,20 +140,22 @@ def chat(
 
     with telling(False):
         spec = commands.read_spec(task)
-        tensors = {} if adapter is None else {"adapter": commands.tensors_in(spec, adapter, "adapter")}
+        tensors = (
+            {} if adapter is None else {"adapter": commands.load_adapter_tensors(spec, adapter, "adapter")}
+        )
         folder = _model_of(spec, model_cache)
         # Late, as in ``commands.genesis``.
-        from tier_local.evaluation.comparison import BASE, Models
-        from tier_local.evaluation.conversation import Conversation
+        from tier_local.evaluation.comparison import BASE, ModelComparison
+        from tier_local.evaluation.conversation import ChatSession
 
-        models = Models(spec, spec.data, folder, tensors, _threads(threads))
+        models = ModelComparison(spec, spec.data, folder, tensors, _threads(threads))
         names = [BASE, *tensors] if compare or not tensors else list(tensors)
-        talks = {name: Conversation(models, name, spec.data) for name in names}
+        talks = {name: ChatSession(models, name, spec.data) for name in names}
         for question in _questions():
             for name, talk in talks.items():
                 if len(talks) > 1:
                     typer.secho(f"{name}: ", bold=True, nl=False)
-                talk.ask(question, lambda text: typer.echo(readable(text), nl=False))
+                talk.send(question, lambda text: typer.echo(readable(text), nl=False))
                 typer.echo()
 
 
@@ -162,7 +164,7 @@ def _questions() -> Iterator[str]:
     if not sys.stdin.isatty():
         question = sys.stdin.read().strip()
         if not question:
-            raise BadInput("there is no question on the standard input")
+            raise InvalidInputError("there is no question on the standard input")
         yield question
         return
     with suppress(EOFError):
@@ -179,7 +181,7 @@ def _base_name(spec: "TaskSpec", said: str | None) -> tuple[str, str | None]:
         return name, revision or None
     source = spec.base_model.source
     if source.kind != "hub":
-        raise BadInput(
+        raise InvalidInputError(
             f"other machines do not know the base model {source}: say with --base what it is called there, "
             "or take --merged, which needs no base model"
         )
@@ -205,7 +207,7 @@ def _threads(said: int | None) -> int:
 
 _HEADINGS = {
     "accuracy": "accuracy",
-    "board_accuracy": "accuracy as the board reads it",
+    "leaderboard_accuracy": "accuracy as the board reads it",
     "loss_nats": "loss (nats)",
     "exact_match": "exact match",
     "chrf": "chrF",
@@ -215,22 +217,22 @@ _HEADINGS = {
 def _words(report: "EvaluationReport") -> str:
     left_out = f", {report.too_long} left out because they are too long" if report.too_long else ""
     lines = [f"{report.records} records{left_out}; in brackets 95 % intervals"]
-    if report.always_commonest is not None:
-        lines.append(f"always the commonest answer: accuracy {report.always_commonest:.3f}")
+    if report.majority_baseline is not None:
+        lines.append(f"always the commonest answer: accuracy {report.majority_baseline:.3f}")
     metrics = next(iter(report.models.values()))
     for metric in metrics:
-        of_written = f", of {report.written} written answers" if metric in ("exact_match", "chrf") else ""
+        of_written = f", of {report.generated} written answers" if metric in ("exact_match", "chrf") else ""
         lines.append(f"\n{_HEADINGS[metric]}{of_written}")
         width = max(map(len, report.models))
         for name, figures in report.models.items():
             figure = figures[metric]
             line = f"  {name:{width}}  {_interval(figure)}"
-            if figure.minus_base is not None:
-                line += f"   against base: {_interval(figure.minus_base, '+')}"
+            if figure.delta_vs_base is not None:
+                line += f"   against base: {_interval(figure.delta_vs_base, '+')}"
             lines.append(line)
-    for shown in report.answers:
-        lines += ["", f"question: {shown.question}", f"in the file: {shown.right}"]
-        lines += [f"{name}: {text}" for name, text in shown.written.items()]
+    for shown in report.samples:
+        lines += ["", f"question: {shown.prompt}", f"in the file: {shown.reference}"]
+        lines += [f"{name}: {text}" for name, text in shown.completions.items()]
     # Models say what others taught them.
     return readable("\n".join(lines))
 

@@ -20,38 +20,38 @@ from contracts.sanitize import readable
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.layouts import Conversation, Layout
 from tier_local.data.row_files import RowFile
-from tier_local.data.split import Split, split
-from tier_local.data.synthetic import made_up
-from tier_local.errors import BadInput
+from tier_local.data.split import Split, split_records
+from tier_local.data.synthetic import synthetic_conversation
+from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.training.encoding import Encoder, Example
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, NotUsable, Record, RecordReader
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, InvalidRecordError, Record, RecordReader
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
 
-_PLACES_NAMED = 5
+_MAX_LOCATIONS = 5
 _PROGRESS_RECORDS = 1000
-ANY_LENGTH_TOKENS = 1 << 20
+UNLIMITED_TOKENS = 1 << 20
 """No record has more: it has at most as many bytes."""
 
 
 @dataclass
-class Refused:
+class Rejections:
     """How many records a reason keeps out, and where the first of them are."""
 
     records: int = 0
-    places: list[str] = field(default_factory=list)
+    locations: list[str] = field(default_factory=list)
 
     def add(self, place: str) -> None:
         """Count one more."""
         self.records += 1
-        if len(self.places) < _PLACES_NAMED:
-            self.places.append(place)
+        if len(self.locations) < _MAX_LOCATIONS:
+            self.locations.append(place)
 
 
 @dataclass
-class Checked:
+class CheckResult:
     """What was found in the files.
 
     ``lines`` are the usable records as a trainer reads them, and ``strata`` their strata's numbers.
@@ -61,79 +61,81 @@ class Checked:
     lines: list[bytes] = field(default_factory=list)
     strata: list[int] = field(default_factory=list)
     lengths: list[int] = field(default_factory=list)
-    refused: dict[str, Refused] = field(default_factory=dict)
-    cut: int = 0
+    rejected: dict[str, Rejections] = field(default_factory=dict)
+    truncated: int = 0
 
 
-class Checker:
+class DataChecker:
     """Does with records what the trainer of one task does."""
 
     def __init__(self, data: ChatData | ChoicesData, tokenizer: PreTrainedTokenizerFast) -> None:
-        """Raises BadInput when the base model's template cannot ask what the task asks."""
+        """Raises InvalidInputError when the base model's template cannot ask what the task asks."""
         self._data, self._tokenizer = data, tokenizer
         self._reader = RecordReader(data)
         self._encoder = Encoder(tokenizer, data)
-        self._whole = Encoder(tokenizer, data.model_copy(update={"max_tokens": ANY_LENGTH_TOKENS}))
+        self._whole = Encoder(tokenizer, data.model_copy(update={"max_tokens": UNLIMITED_TOKENS}))
 
-    def check(self, files: Mapping[RowFile, Layout], progress: Callable[[int], None]) -> Checked:
+    def check(self, files: Mapping[RowFile, Layout], progress: Callable[[int], None]) -> CheckResult:
         """Go through all records of the files; ``progress`` is told now and then how many are done.
 
         Raises:
-            BadInput: a file is damaged, so that its other records cannot be found.
+            InvalidInputError: a file is damaged, so that its other records cannot be found.
         """
-        found = Checked()
+        found = CheckResult()
         done = 0
         for file, layout in files.items():
             named = f"{file.path.name} " if len(files) > 1 else ""
             for row in file.rows():
                 try:
-                    if isinstance(row.fields, NotUsable):
+                    if isinstance(row.fields, InvalidRecordError):
                         raise row.fields
-                    self._add(found, layout.conversation(row.fields).line(self._data))
-                except (NotUsable, BadInput) as reason:
-                    found.refused.setdefault(str(reason), Refused()).add(f"{named}{file.unit} {row.place}")
+                    self._add(found, layout.parse_row(row.fields).to_json_line(self._data))
+                except (InvalidRecordError, InvalidInputError) as reason:
+                    found.rejected.setdefault(str(reason), Rejections()).add(
+                        f"{named}{file.unit} {row.number}"
+                    )
                 done += 1
                 if done % _PROGRESS_RECORDS == 0:
                     progress(done)
         return found
 
-    def tokens_of(self, line: bytes) -> tuple[int, int]:
+    def count_tokens(self, line: bytes) -> tuple[int, int]:
         """How many tokens the record in a line has, its answer included, and how many the first question.
 
         Raises:
-            NotUsable, BadInput: the trainer would refuse it.
+            InvalidRecordError, InvalidInputError: the trainer would refuse it.
         """
         example = self._any_length(self._reader.record(line))
-        asked = int(example.learnt.argmax()) if example.learnt.any() else len(example.tokens)
+        asked = int(example.loss_mask.argmax()) if example.loss_mask.any() else len(example.input_ids)
         return self._tokens_of(example), asked
 
-    def made_up(self, line: bytes, has_options: bool) -> str:
+    def preview_synthetic(self, line: bytes, has_options: bool) -> str:
         """A record that nobody wrote, in the shape of the one in ``line``, marked."""
-        return self._marked(made_up(line, self._data, has_options))
+        return self._marked(synthetic_conversation(line, self._data, has_options))
 
-    def chosen(self, file: RowFile, layout: Layout, place: int) -> str:
+    def preview_row(self, file: RowFile, layout: Layout, place: int) -> str:
         """The file's record at a place, marked.
 
         Raises:
-            BadInput: there is none, or it is not usable.
+            InvalidInputError: there is none, or it is not usable.
         """
-        row = next((row for row in file.rows() if row.place == place), None)
+        row = next((row for row in file.rows() if row.number == place), None)
         if row is None:
-            raise BadInput(f"{file.path} has no record at {file.unit} {place}")
+            raise InvalidInputError(f"{file.path} has no record at {file.unit} {place}")
         try:
-            if isinstance(row.fields, NotUsable):
+            if isinstance(row.fields, InvalidRecordError):
                 raise row.fields
-            return self._marked(layout.conversation(row.fields))
-        except NotUsable as reason:
-            raise BadInput(f"{file.unit} {place} is not usable: {reason}") from None
+            return self._marked(layout.parse_row(row.fields))
+        except InvalidRecordError as reason:
+            raise InvalidInputError(f"{file.unit} {place} is not usable: {reason}") from None
 
     def _marked(self, conversation: Conversation) -> str:
         """The record as the model gets it, with ⟦ and ⟧ around what it learns."""
-        record = self._reader.record(conversation.line(self._data))
+        record = self._reader.record(conversation.to_json_line(self._data))
         example = self._fitting(record) or self._any_length(record)
-        tokens, learnt = example.tokens.tolist(), example.learnt.tolist()
-        if self._encoder.answers:
-            answer = self._encoder.answers[record.stratum]
+        tokens, learnt = example.input_ids.tolist(), example.loss_mask.tolist()
+        if self._encoder.label_token_ids:
+            answer = self._encoder.label_token_ids[record.stratum]
             tokens, learnt = [*tokens, *answer], [*learnt, *(True for _ in answer)]
         changes = [at for at in range(1, len(tokens)) if learnt[at] != learnt[at - 1]]
         parts = []
@@ -142,19 +144,21 @@ class Checker:
             parts.append(f"⟦{text}⟧" if learnt[start] else text)
         return readable("".join(parts))
 
-    def _add(self, found: Checked, line: bytes) -> None:
+    def _add(self, found: CheckResult, line: bytes) -> None:
         record = self._reader.record(line)
         tokens = self._tokens_of(self._any_length(record))
         found.lengths.append(tokens)
         if tokens > self._data.max_tokens:
             if self._fitting(record) is None:
-                raise NotUsable("the record", f"longer than the task's {self._data.max_tokens} tokens")
-            found.cut += 1
+                raise InvalidRecordError(
+                    "the record", f"longer than the task's {self._data.max_tokens} tokens"
+                )
+            found.truncated += 1
         found.lines.append(line)
         found.strata.append(record.stratum)
 
     def _tokens_of(self, example: Example) -> int:
-        return len(example.tokens) + max(map(len, self._encoder.answers), default=0)
+        return len(example.input_ids) + max(map(len, self._encoder.label_token_ids), default=0)
 
     def _any_length(self, record: Record) -> Example:
         return self._whole.encode([record]).examples[0]
@@ -163,20 +167,22 @@ class Checker:
         """The record as it is learnt; None where it is left out."""
         try:
             return self._encoder.encode([record]).examples[0]
-        except BadInput:
+        except InvalidInputError:
             return None
 
 
-def write_split(checked: Checked, folder: Path) -> Split:
+def write_split(checked: CheckResult, folder: Path) -> Split:
     """Write the hospital's two files into ``folder``; which record is in which.
 
     Raises:
-        BadInput: there are no two unlike records, or the files cannot be written.
+        InvalidInputError: there are no two unlike records, or the files cannot be written.
     """
-    parted = split([text_of(line) for line in checked.lines], np.array(checked.strata, dtype=np.int64))
+    parted = split_records(
+        [record_text(line) for line in checked.lines], np.array(checked.strata, dtype=np.int64)
+    )
     is_held_out = parted.is_held_out
     if is_held_out.all() or not is_held_out.any():
-        raise BadInput(
+        raise InvalidInputError(
             "no stratum has two usable records that are not nearly the same: none can be held out; an "
             "instruction that all have in common belongs before what differs, or into a system message"
         )
@@ -189,11 +195,11 @@ def write_split(checked: Checked, folder: Path) -> Split:
             for line, is_out in zip(checked.lines, is_held_out.tolist(), strict=True):
                 (heldout if is_out else train).write(line + b"\n")
     except OSError as error:
-        raise BadInput(f"cannot write into {folder}: {error.strerror}") from error
+        raise InvalidInputError(f"cannot write into {folder}: {error.strerror}") from error
     return parted
 
 
-def text_of(line: bytes) -> str:
+def record_text(line: bytes) -> str:
     """What makes a record this one and no other; one system message stands before many."""
     fields = json.loads(line)
     if "text" in fields:

@@ -17,13 +17,13 @@ from string import ascii_lowercase
 from typing import Any
 
 from tier_local.data.row_files import RowFile
-from tier_local.errors import BadInput
-from tier_local.training.records import NotUsable
+from tier_local.errors import InvalidInputError
+from tier_local.training.records import InvalidRecordError
 
 Columns = Mapping[str, tuple[str, ...]]
-"""The columns by what they are, a name of ``KNOWN``."""
+"""The columns by what they are, a name of ``COLUMN_ALIASES``."""
 
-KNOWN: Mapping[str, Sequence[str]] = {
+COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "messages": ("messages", "conversations", "conversation"),
     "prompt": ("prompt", "instruction", "question", "query", "text", "input"),
     "answer": ("completion", "output", "response", "answer", "answers.text", "label"),
@@ -35,7 +35,7 @@ KNOWN: Mapping[str, Sequence[str]] = {
     "stratum": ("stratum",),
 }
 """What a column can be, and the names by which it is known, the most telling first."""
-_FORMS: Mapping[tuple[str, ...], str] = {
+_DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
     ("messages",): "messages",
     ("conversations",): "ShareGPT",
     ("prompt", "completion"): "prompt and completion",
@@ -43,39 +43,45 @@ _FORMS: Mapping[tuple[str, ...], str] = {
     ("text", "label"): "text and label",
     ("question", "answer"): "question and answer",
 }
-_MAIN = ("messages", "prompt", "answer")
-_MAIN_NAMES = frozenset(name for what in _MAIN for name in KNOWN[what])
-_LOOKED_AT_ROWS = 1000
+_MAIN_ROLES = ("messages", "prompt", "answer")
+_MAIN_NAMES = frozenset(name for what in _MAIN_ROLES for name in COLUMN_ALIASES[what])
+_SAMPLE_ROWS = 1000
 
 
-def named_columns(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
+def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
     """The columns that WHAT=NAME or WHAT=NAME,NAME,… say.
 
     Raises:
-        BadInput: one says nothing of the kind.
+        InvalidInputError: one says nothing of the kind.
     """
     named = {}
     for option in options:
         said, _, names = option.partition("=")
         # People also say "label=" for the answer, as the column would be called.
-        what = said if said in KNOWN else next((what for what in KNOWN if said in KNOWN[what]), None)
+        what = (
+            said
+            if said in COLUMN_ALIASES
+            else next((what for what in COLUMN_ALIASES if said in COLUMN_ALIASES[what]), None)
+        )
         if what is None or not names:
-            raise BadInput(f"--column {option}: WHAT=NAME is needed, WHAT one of {', '.join(KNOWN)}")
+            raise InvalidInputError(
+                f"--column {option}: WHAT=NAME is needed, WHAT one of {', '.join(COLUMN_ALIASES)}"
+            )
         named[what] = tuple(names.split(",")) if what == "options" else (names,)
     return named
 
 
-def columns_of(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, ...]]:
+def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, ...]]:
     """The file's columns, and those of which nothing is learnt.
 
     Raises:
-        BadInput: a named column is not there, or question and answer are not found.
+        InvalidInputError: a named column is not there, or question and answer are not found.
     """
-    beginning: list[Mapping[str, Any] | NotUsable] = []
+    beginning: list[Mapping[str, Any] | InvalidRecordError] = []
     together: set[frozenset[str]] = set()
     # All rows: files are often put one behind the other.
     for row in file.rows():
-        if len(beginning) < _LOOKED_AT_ROWS:
+        if len(beginning) < _SAMPLE_ROWS:
             beginning.append(row.fields)
         if isinstance(row.fields, Mapping):
             together.add(frozenset(_main_names(row.fields)))
@@ -83,22 +89,24 @@ def columns_of(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, ...]]
     if not rows:
         hint = (
             "each line must be an object, or the file an array of them"
-            if "JSON" in file.form
+            if "JSON" in file.format
             else next(map(str, beginning), "it has no more than the names of columns")
         )
-        raise BadInput(f"{file.path} has no record that can be read as {file.form}; {hint}")
-    finder = _Finder([name for fields in rows for name in _names(fields)], together)
+        raise InvalidInputError(f"{file.path} has no record that can be read as {file.format}; {hint}")
+    finder = _ColumnFinder([name for fields in rows for name in _names(fields)], together)
     finder.take(file.path, named)
     finder.find()
     columns = finder.columns
     is_known = "messages" in columns or {"prompt", "answer"} <= columns.keys()
     # As pandas writes a table, or with the records under a name of their own.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
-    if file.form == "JSON lines" and len(beginning) == 1 and is_table:
-        raise BadInput(f"{file.path} is one JSON object; an array of records is needed, or one in each line")
+    if file.format == "JSON lines" and len(beginning) == 1 and is_table:
+        raise InvalidInputError(
+            f"{file.path} is one JSON object; an array of records is needed, or one in each line"
+        )
     if not is_known:
-        where = " in its first line" if file.form == "CSV" else ""
-        raise BadInput(
+        where = " in its first line" if file.format == "CSV" else ""
+        raise InvalidInputError(
             f"{file.path} has no columns for question and answer that are known by their names{where}; say "
             "which they are: --column prompt=NAME --column answer=NAME (inside another field: OUTER.NAME)"
         )
@@ -107,12 +115,12 @@ def columns_of(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, ...]]
     return columns, tuple(dict.fromkeys(name for fields in rows for name in fields if name not in used))
 
 
-def form_of(columns: Columns) -> str:
+def describe_format(columns: Columns) -> str:
     """What people call files with such columns."""
-    main = [columns[what] for what in _MAIN if what in columns]
-    if any(len(names) > 1 for names in main) or len(main) == len(_MAIN):
+    main = [columns[what] for what in _MAIN_ROLES if what in columns]
+    if any(len(names) > 1 for names in main) or len(main) == len(_MAIN_ROLES):
         return "several forms"
-    return _FORMS.get(tuple(names[0].strip().casefold() for names in main), "named columns")
+    return _DATASET_FORMATS.get(tuple(names[0].strip().casefold() for names in main), "named columns")
 
 
 def has_value(value: object) -> bool:
@@ -122,7 +130,7 @@ def has_value(value: object) -> bool:
     return value is not None and not (isinstance(value, float | Decimal) and math.isnan(value))
 
 
-class _Finder:
+class _ColumnFinder:
     """Finds columns by their names.
 
     ``names`` are those that the file has, and ``together`` has the main ones that are filled in in one row.
@@ -136,11 +144,11 @@ class _Finder:
         self.columns: dict[str, tuple[str, ...]] = {}
 
     def take(self, path: Path, named: Columns) -> None:
-        """Take those that somebody named. Raises BadInput where one is not there."""
+        """Take those that somebody named. Raises InvalidInputError where one is not there."""
         for what, names in named.items():
             for name in names:
                 if not self._called(name):
-                    raise BadInput(f"{path} has no column {name!r}")
+                    raise InvalidInputError(f"{path} has no column {name!r}")
             self.columns[what] = tuple(self._called(name)[0] for name in names)
 
     def find(self) -> None:
@@ -165,7 +173,10 @@ class _Finder:
     def _has_questions_beside(self, columns: Collection[str]) -> bool:
         """Whether there are rows that have none of the columns, and a question and an answer."""
         return any(
-            all(not row.isdisjoint(chain(*map(self._called, KNOWN[part]))) for part in ("prompt", "answer"))
+            all(
+                not row.isdisjoint(chain(*map(self._called, COLUMN_ALIASES[part])))
+                for part in ("prompt", "answer")
+            )
             for row in self._together
             if row.isdisjoint(columns)
         )
@@ -174,8 +185,10 @@ class _Finder:
         for what in wanted:
             taken = {name for names in self.columns.values() for name in names}
             found: list[str] = []
-            for name in chain(*map(self._called, KNOWN[what])):
-                if name not in taken and (not found or (what in _MAIN and self._stands_alone(name, found))):
+            for name in chain(*map(self._called, COLUMN_ALIASES[what])):
+                if name not in taken and (
+                    not found or (what in _MAIN_ROLES and self._stands_alone(name, found))
+                ):
                     found.append(name)
             if found and what not in self.columns:
                 self.columns[what] = tuple(found)

@@ -19,12 +19,17 @@ import numpy as np
 
 from contracts.task.base_model import Source
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.data.check import ANY_LENGTH_TOKENS, Checker
-from tier_local.data.layouts import Conversation, Layout, folded
+from tier_local.data.check import UNLIMITED_TOKENS, DataChecker
+from tier_local.data.layouts import Conversation, Layout, normalize_label
 from tier_local.data.row_files import RowFile
-from tier_local.data.sizes import habit_of, parameters_of, positions_of, records_at_once
-from tier_local.errors import BadInput
-from tier_local.training.records import NotUsable
+from tier_local.data.sizes import (
+    count_parameters,
+    get_context_length,
+    select_preset,
+    suggest_micro_batch_size,
+)
+from tier_local.errors import InvalidInputError
+from tier_local.training.records import InvalidRecordError
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
@@ -38,17 +43,17 @@ _MAX_NAMES = 1000
 _MAX_NAME_CHARACTERS = 80
 _MAX_SYSTEM_CHARACTERS = 10_000
 _MAX_LABELS_IN_PROMPT = 20
-_MEASURED_RECORDS = 2000
+_SAMPLE_RECORDS = 2000
 _TOKENS_STEP = 64
-_MAX_ANSWER_TOKENS = 1024
+_MAX_COMPLETION_TOKENS = 1024
 """Memory grows with the longest record, and of a long answer the beginning is learnt all the same."""
-_NEARLY_ALL = 0.9
+_MIN_COVERAGE = 0.9
 
-_ANY_CHAT = ChatData(kind="chat", max_tokens=ANY_LENGTH_TOKENS)
+_ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
 
 
 @dataclass
-class _Seen:
+class _DatasetStats:
     """What the records have in common."""
 
     records: int = 0
@@ -74,7 +79,7 @@ class _Seen:
         """The answers in order, if they are short and come again and again."""
         if self.several_turns or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
-        return _common(_together(self.answers), self.records)
+        return _frequent_names(_merge_spellings(self.answers), self.records)
 
     @property
     def system(self) -> str:
@@ -82,46 +87,48 @@ class _Seen:
         return next(iter(self.systems))
 
 
-def draft(
+def build_draft(
     source: Source, model: Path, tokenizer: PreTrainedTokenizerFast, layouts: Mapping[RowFile, Layout]
 ) -> str:
     """The text of a draft for the base model in the folder ``model`` and the records of the files.
 
     Raises:
-        BadInput: no record of the files can be used.
+        InvalidInputError: no record of the files can be used.
     """
-    seen, refused = _Seen(), Counter[str]()
+    seen, refused = _DatasetStats(), Counter[str]()
     for conversation in _conversations(layouts, refused):
         seen.add(conversation)
     if not seen.records:
-        raise BadInput(f"no record of the files has a question and an answer{_mostly(refused)}")
+        raise InvalidInputError(
+            f"no record of the files has a question and an answer{_most_common_reason(refused)}"
+        )
     try:
-        data, lengths = _measured(seen, "model", tokenizer, layouts)
-    except BadInput:
-        data, lengths = _measured(seen, "plain", tokenizer, layouts)
+        data, lengths = _sample_lengths(seen, "model", tokenizer, layouts)
+    except InvalidInputError:
+        data, lengths = _sample_lengths(seen, "plain", tokenizer, layouts)
     tokens, asked = np.array(lengths).T
-    needed = np.minimum(tokens, asked + _MAX_ANSWER_TOKENS)
-    most = min(_up(np.percentile(needed, 99)), positions_of(model) or ANY_LENGTH_TOKENS)
-    return draft_text(source, data, parameters_of(model), most, fitting=float(np.mean(tokens <= most)))
+    needed = np.minimum(tokens, asked + _MAX_COMPLETION_TOKENS)
+    most = min(_round_up_tokens(np.percentile(needed, 99)), get_context_length(model) or UNLIMITED_TOKENS)
+    return render_draft(source, data, count_parameters(model), most, fitting=float(np.mean(tokens <= most)))
 
 
-def _measured(
-    seen: _Seen,
+def _sample_lengths(
+    seen: _DatasetStats,
     template: Literal["model", "plain"],
     tokenizer: PreTrainedTokenizerFast,
     layouts: Mapping[RowFile, Layout],
 ) -> tuple[ChatData | ChoicesData, list[tuple[int, int]]]:
     """How the records are asked by a template, and how many tokens some of them and their questions have."""
-    data = _data(seen, template)
-    checker = Checker(data, tokenizer)
+    data = _build_data_spec(seen, template)
+    checker = DataChecker(data, tokenizer)
     lengths, refused = [], Counter[str]()
-    for conversation in islice(_conversations(layouts), 0, None, seen.records // _MEASURED_RECORDS + 1):
+    for conversation in islice(_conversations(layouts), 0, None, seen.records // _SAMPLE_RECORDS + 1):
         try:
-            lengths.append(checker.tokens_of(conversation.line(data)))
-        except (NotUsable, BadInput) as error:
+            lengths.append(checker.count_tokens(conversation.to_json_line(data)))
+        except (InvalidRecordError, InvalidInputError) as error:
             refused[str(error)] += 1
     if not lengths:
-        raise BadInput(f"no record of the files can be learnt from{_mostly(refused)}")
+        raise InvalidInputError(f"no record of the files can be learnt from{_most_common_reason(refused)}")
     return data, lengths
 
 
@@ -132,24 +139,24 @@ def _conversations(
     for file, layout in layouts.items():
         for row in file.rows():
             try:
-                if isinstance(row.fields, NotUsable):
+                if isinstance(row.fields, InvalidRecordError):
                     raise row.fields
-                conversation = layout.conversation(row.fields)
+                conversation = layout.parse_row(row.fields)
                 # What cannot be written as a line cannot be written into a draft either.
-                conversation.line(_ANY_CHAT)
-            except NotUsable as error:
+                conversation.to_json_line(_ANY_CHAT)
+            except InvalidRecordError as error:
                 if refused is not None:
                     refused[str(error)] += 1
                 continue
             yield conversation
 
 
-def _mostly(refused: Counter[str]) -> str:
+def _most_common_reason(refused: Counter[str]) -> str:
     """The commonest reason; it quotes no record."""
     return f"; mostly: {refused.most_common(1)[0][0]}" if refused else ""
 
 
-def _common(names: Counter[str], records: int) -> tuple[str, ...] | None:
+def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None:
     """The names in order that several records have, if nearly all records have one of these."""
     common = sorted(
         name
@@ -157,32 +164,32 @@ def _common(names: Counter[str], records: int) -> tuple[str, ...] | None:
         if count >= _MIN_RECORDS and name and len(name) <= _MAX_NAME_CHARACTERS
     )
     covered = sum(names[name] for name in common)
-    return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _NEARLY_ALL * records else None
+    return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
 
 
-def _together(answers: Counter[str]) -> Counter[str]:
+def _merge_spellings(answers: Counter[str]) -> Counter[str]:
     """The answers, rare spellings of one counted as the common one; "Aa" and "aa" can be genotypes."""
     together = Counter[str]()
     common: dict[str, str] = {}
     for answer, count in answers.most_common():
-        spelt = common.setdefault(folded(answer), answer)
+        spelt = common.setdefault(normalize_label(answer), answer)
         together[spelt if count < _RARE_SPELLING * answers[spelt] else answer] += count
     return together
 
 
-def _up(tokens: float) -> int:
+def _round_up_tokens(tokens: float) -> int:
     return math.ceil(tokens / _TOKENS_STEP) * _TOKENS_STEP
 
 
-def _data(seen: _Seen, template: Literal["model", "plain"]) -> ChatData | ChoicesData:
+def _build_data_spec(seen: _DatasetStats, template: Literal["model", "plain"]) -> ChatData | ChoicesData:
     """The part ``data`` of the spec, with no limit of tokens yet."""
     labels = seen.labels()
     if labels is None:
         return ChatData(
             kind="chat",
             template=template,
-            max_tokens=ANY_LENGTH_TOKENS,
-            strata=_common(seen.strata, seen.records),
+            max_tokens=UNLIMITED_TOKENS,
+            strata=_frequent_names(seen.strata, seen.records),
         )
     hint = ""
     if seen.options:
@@ -193,18 +200,18 @@ def _data(seen: _Seen, template: Literal["model", "plain"]) -> ChatData | Choice
     return ChoicesData(
         kind="choices",
         template=template,
-        max_tokens=ANY_LENGTH_TOKENS,
+        max_tokens=UNLIMITED_TOKENS,
         system=seen.system or None,
         prompt="{text}" + hint,
         labels=labels,
     )
 
 
-def draft_text(
+def render_draft(
     source: Source, data: ChatData | ChoicesData, parameters: int, most: int, fitting: float
 ) -> str:
     """A draft whose records have at most ``most`` tokens, as the share ``fitting`` of them has."""
-    habit = habit_of(parameters)
+    habit = select_preset(parameters)
     answer = data.labels[0] if isinstance(data, ChoicesData) else "Its answer."
     fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
     return f"""\
@@ -236,7 +243,7 @@ blocks = "all"
 # {math.floor(100 * fitting)} % of the records have at most so many tokens; more take more memory.
 # Of longer ones the end is cut off ("cut"), or they are left out ("skip").
 max_tokens = {most}
-too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _NEARLY_ALL else "skip")}
+too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _MIN_COVERAGE else "skip")}
 # A stratum with fewer records in a whole network does not count.
 min_stratum_records = 2
 
@@ -248,7 +255,7 @@ steps = 10
 batch_size = 16
 # So many records of a batch are computed at once; fewer take less memory, and so does checkpointing.
 # The command genesis says what a step takes.
-micro_batch_size = {records_at_once(most)}
+micro_batch_size = {suggest_micro_batch_size(most)}
 checkpointing = {_toml(habit.checkpointing)}
 seed = 1
 
@@ -282,7 +289,7 @@ def _data_lines(data: ChatData | ChoicesData) -> str:
         lines.append(f"system = {_toml(data.system)}")
     if isinstance(data, ChoicesData):
         lines += ["# What the model is asked; {text} is the record's text.", f"prompt = {_toml(data.prompt)}"]
-        if len(set(map(folded, data.labels))) < len(data.labels):
+        if len(set(map(normalize_label, data.labels))) < len(data.labels):
             lines.append("# Some differ only in capitals. If they mean the same, leave one, also in prompt.")
         lines.append(f"labels = {_toml(data.labels)}")
         lines += [

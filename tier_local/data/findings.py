@@ -6,16 +6,16 @@ from typing import Any
 import numpy as np
 
 from contracts.task.data import ChatData, ChoicesData, strata_of
-from tier_local.data.check import Checked
+from tier_local.data.check import CheckResult
 from tier_local.data.layouts import Layout
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split
 
 
-def facts_of(
+def build_check_report(
     layouts: Mapping[RowFile, Layout],
     data: ChatData | ChoicesData,
-    checked: Checked,
+    checked: CheckResult,
     split: Split | None,
 ) -> dict[str, Any]:
     """All that was found; no word of a record is in it. ``split`` is there if files were written."""
@@ -35,8 +35,8 @@ def facts_of(
         ],
         "usable": usable,
         "not_usable": [
-            {"reason": reason, "records": refused.records, "first": refused.places}
-            for reason, refused in sorted(checked.refused.items(), key=lambda each: -each[1].records)
+            {"reason": reason, "records": refused.records, "first": refused.locations}
+            for reason, refused in sorted(checked.rejected.items(), key=lambda each: -each[1].records)
         ],
         "tokens": {
             "median": int(np.median(lengths)),
@@ -44,16 +44,16 @@ def facts_of(
             "longest": int(lengths.max()),
             "limit": data.max_tokens,
             "over_limit": int((lengths > data.max_tokens).sum()),
-            "cut": checked.cut,
+            "cut": checked.truncated,
         },
         "strata": strata,
-        "kept_by_copies": 0 if split is None else split.kept_by_copies,
-        "alike_by_beginning": 0 if split is None else split.alike_by_beginning,
+        "kept_in_training": 0 if split is None else split.kept_in_training,
+        "possible_leaks": 0 if split is None else split.possible_leaks,
         "min_stratum_records": data.min_stratum_records,
     }
 
 
-def words_of(facts: Mapping[str, Any]) -> str:
+def format_check_report(facts: Mapping[str, Any]) -> str:
     """The facts as lines for a person."""
     tokens, refused = facts["tokens"], facts["not_usable"]
     total = facts["usable"] + sum(reason["records"] for reason in refused)
@@ -61,7 +61,7 @@ def words_of(facts: Mapping[str, Any]) -> str:
     lines = [
         *(f"{file['name']}: {file['form']}; {file['columns']}" for file in facts["files"]),
         f"{facts['usable']} of {total} records are usable",
-        *(f"  {each['records']} not: {each['reason']} ({_places(each)})" for each in refused),
+        *(f"  {each['records']} not: {each['reason']} ({_format_locations(each)})" for each in refused),
     ]
     if tokens["longest"]:
         lines += [
@@ -72,9 +72,9 @@ def words_of(facts: Mapping[str, Any]) -> str:
         ]
     if facts["usable"]:
         lines += _strata_lines(facts["strata"], facts["min_stratum_records"])
-    if kept := facts["kept_by_copies"]:
+    if kept := facts["kept_in_training"]:
         lines.append(f"{kept} more would be held out, but near copies of them are to train")
-    if alike := facts["alike_by_beginning"]:
+    if alike := facts["possible_leaks"]:
         lines += [
             f"{alike} held-out records are nearly the same as some to train, by what nearly all begin with",
             "  if that is an instruction, all is well",
@@ -96,6 +96,6 @@ def _strata_lines(strata: Sequence[Mapping[str, Any]], least: int) -> list[str]:
     return lines
 
 
-def _places(refused: Mapping[str, Any]) -> str:
+def _format_locations(refused: Mapping[str, Any]) -> str:
     first = refused["first"]
     return ", ".join(first) + (", …" if refused["records"] > len(first) else "")

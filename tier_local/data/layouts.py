@@ -17,13 +17,13 @@ from typing import Any
 
 from contracts.sanitize import shown
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.data.columns import Columns, columns_of, form_of, has_value, named_columns
-from tier_local.data.options import Reading, by_letter, lettered, reading_of
+from tier_local.data.columns import Columns, describe_format, detect_columns, has_value, parse_column_options
+from tier_local.data.options import OptionParser, format_question, infer_option_parser, match_letter
 from tier_local.data.row_files import RowFile
-from tier_local.errors import BadInput
-from tier_local.training.records import NotUsable, Record, RecordReader
+from tier_local.errors import InvalidInputError
+from tier_local.training.records import InvalidRecordError, Record, RecordReader
 
-_SPEAKERS = {
+_ROLE_ALIASES = {
     "developer": "system",
     "human": "user",
     "patient": "user",
@@ -33,7 +33,7 @@ _SPEAKERS = {
     "bot": "assistant",
     "model": "assistant",
 }
-_WHO, _WHAT = ("role", "from", "speaker"), ("content", "value", "text")
+_ROLE_KEYS, _CONTENT_KEYS = ("role", "from", "speaker"), ("content", "value", "text")
 """What the parts of a turn are called."""
 _SHOWN_UNUSED = 12
 
@@ -51,38 +51,38 @@ class Conversation:
     stratum: str | None = None
     choice: tuple[str, str] | None = None
 
-    def line(self, data: ChatData | ChoicesData) -> bytes:
+    def to_json_line(self, data: ChatData | ChoicesData) -> bytes:
         """The line that a trainer reads for a task with such data.
 
         Raises:
-            NotUsable: it has no place in a task of choices, or bytes that are no characters.
+            InvalidRecordError: it has no place in a task of choices, or bytes that are no characters.
         """
         if isinstance(data, ChatData):
             return _json({"messages": self.turns} | ({"stratum": self.stratum} if data.strata else {}))
         turns = self.turns
         if turns and turns[0]["role"] == "system":
             if turns[0]["content"] != data.system:
-                raise NotUsable(
+                raise InvalidRecordError(
                     "system", "another than the task's; a task of choices has one for all records"
                 )
             turns = turns[1:]
         if [turn["role"] for turn in turns] != ["user", "assistant"]:
-            raise NotUsable("messages", "a task of choices takes one question and one answer")
+            raise InvalidRecordError("messages", "a task of choices takes one question and one answer")
         letter, words = self.choice or ("", turns[1]["content"])
-        label = letter if letter in data.labels else _as_spelt(words, data.labels)
+        label = letter if letter in data.labels else _match_label(words, data.labels)
         return _json({"text": turns[0]["content"], "label": label})
 
 
-def folded(words: object) -> str:
+def normalize_label(words: object) -> str:
     """What people mean alike: "Yes", "yes" and "yes."."""
     return str(words).casefold().strip(" .")
 
 
-def _as_spelt(words: object, labels: Sequence[str]) -> object:
+def _match_label(words: object, labels: Sequence[str]) -> object:
     """The label that the words are but for capitals and a full stop, if there is one such label."""
     if words in labels:
         return words
-    alike = [label for label in labels if folded(label) == folded(words)]
+    alike = [label for label in labels if normalize_label(label) == normalize_label(words)]
     return alike[0] if len(alike) == 1 else words
 
 
@@ -93,23 +93,23 @@ class Layout:
     columns: Columns
     unused: tuple[str, ...] = ()
     """The other columns, of which nothing is learnt."""
-    reading: Reading = by_letter
+    option_parser: OptionParser = match_letter
     """How answers name an option, where there are options."""
 
     @classmethod
-    def of(cls, file: RowFile, named: Columns) -> "Layout":
+    def detect(cls, file: RowFile, named: Columns) -> "Layout":
         """Take the columns that are ``named``, and find the others by their names.
 
         Raises:
-            BadInput: a named column is not there, or question and answer are not found.
+            InvalidInputError: a named column is not there, or question and answer are not found.
         """
-        columns, unused = columns_of(file, named)
+        columns, unused = detect_columns(file, named)
         layout = cls(columns, unused)
         if "options" not in columns:
             return layout
         # All rows, because files are often sorted by their answers.
-        if (reading := reading_of(layout._answered(file))) is None:
-            raise BadInput(
+        if (reading := infer_option_parser(layout._answered(file))) is None:
+            raise InvalidInputError(
                 f"{file.path}: the answers are numbers, and none shows whether the first option is 0 or 1; "
                 "write letters"
             )
@@ -118,16 +118,16 @@ class Layout:
     def __str__(self) -> str:
         columns = (f"{what}={','.join(names)}" for what, names in self.columns.items())
         unused = f", not used: {', '.join(map(shown, self.unused[:_SHOWN_UNUSED]))}" if self.unused else ""
-        return f"{form_of(self.columns)} ({' '.join(columns)}){unused}"
+        return f"{describe_format(self.columns)} ({' '.join(columns)}){unused}"
 
-    def conversation(self, fields: Mapping[str, Any]) -> Conversation:
+    def parse_row(self, fields: Mapping[str, Any]) -> Conversation:
         """What the row says.
 
         Raises:
-            NotUsable: there is no question or no answer in it.
+            InvalidRecordError: there is no question or no answer in it.
         """
         stratum = self._text(fields, "stratum") or None
-        system = _text("system", _in_one(self._value(fields, "system")))
+        system = _text("system", _join_text_parts(self._value(fields, "system")))
         if "messages" in self.columns and (
             "prompt" not in self.columns or has_value(self._value(fields, "messages"))
         ):
@@ -145,13 +145,13 @@ class Layout:
                     else _turns("answer", self._value(fields, "answer"), "assistant")
                 ),
             ]
-        turns = _answered(turns)
+        turns = _trim_turns(turns)
         if system and turns and turns[0]["role"] != "system":
             turns = [_turn("system", system), *turns]
         return Conversation(tuple(turns), stratum, choice)
 
     def _value(self, fields: Mapping[str, Any], what: str) -> Any:
-        values = (_at(fields, name) for name in self.columns.get(what, ()))
+        values = (_get_nested(fields, name) for name in self.columns.get(what, ()))
         return next(filter(has_value, values), None)
 
     def _text(self, fields: Mapping[str, Any], what: str) -> str:
@@ -162,15 +162,15 @@ class Layout:
         if _has_turns(asked):
             return _turns("prompt", asked, "user")
         if not (text := _text("prompt", asked)):
-            raise NotUsable("prompt", "empty")
+            raise InvalidRecordError("prompt", "empty")
         if options:
-            text = lettered(text, options)
+            text = format_question(text, options)
         parts = (self._text(fields, "context"), text, self._text(fields, "input"))
         return [_turn("user", "\n".join(part for part in parts if part))]
 
     def _history(self, fields: Mapping[str, Any]) -> list[Turn]:
         """Alpaca's earlier turns: pairs of question and answer."""
-        pairs = _parsed(self._value(fields, "history")) or []
+        pairs = _parse_cell(self._value(fields, "history")) or []
         try:
             return [
                 _turn(role, _text("history", text))
@@ -178,91 +178,91 @@ class Layout:
                 for role, text in (("user", asked), ("assistant", answered))
             ]
         except (TypeError, ValueError):
-            raise NotUsable("history", "no pairs of question and answer") from None
+            raise InvalidRecordError("history", "no pairs of question and answer") from None
 
     def _options(self, fields: Mapping[str, Any]) -> list[str]:
         columns = self.columns.get("options", ())
         found = (
-            [_at(fields, name) for name in columns]
+            [_get_nested(fields, name) for name in columns]
             if len(columns) > 1
-            else _parsed(self._value(fields, "options"))
+            else _parse_cell(self._value(fields, "options"))
         )
         if isinstance(found, list) and all(
             isinstance(o, Mapping) and {"key", "value"} <= o.keys() for o in found
         ):
             found = {str(option["key"]): option["value"] for option in found}
         if isinstance(found, Mapping):
-            found = found["text"] if isinstance(found.get("text"), list) else _in_order(found)
+            found = found["text"] if isinstance(found.get("text"), list) else _sort_options(found)
         if found is not None and not isinstance(found, list):
-            raise NotUsable("options", "no list")
+            raise InvalidRecordError("options", "no list")
         options = [_text("options", option) for option in found or ()]
         while options and not options[-1]:
             options.pop()
         if len(options) > len(ascii_uppercase):
-            raise NotUsable("options", f"more than {len(ascii_uppercase)}")
+            raise InvalidRecordError("options", f"more than {len(ascii_uppercase)}")
         return options
 
     def _answered(self, file: RowFile) -> Iterator[tuple[str, Sequence[str]]]:
         """All answers with the options that they are for."""
         for row in file.rows():
-            with suppress(NotUsable):
+            with suppress(InvalidRecordError):
                 if isinstance(row.fields, Mapping):
                     yield self._text(row.fields, "answer"), self._options(row.fields)
 
     def _choice(self, fields: Mapping[str, Any], options: Sequence[str]) -> tuple[str, str]:
         """The option that the answer names, as its letter and its words."""
-        place = self.reading(self._text(fields, "answer"), options)
+        place = self.option_parser(self._text(fields, "answer"), options)
         if place is None:
-            raise NotUsable("answer", "none of the options")
+            raise InvalidRecordError("answer", "none of the options")
         return ascii_uppercase[place], options[place]
 
 
-def records_of(path: Path, columns: Sequence[str], data: ChatData | ChoicesData) -> tuple[Record, ...]:
-    """All records of a file in any form; ``columns`` as for ``named_columns``.
+def load_records(path: Path, columns: Sequence[str], data: ChatData | ChoicesData) -> tuple[Record, ...]:
+    """All records of a file in any form; ``columns`` as for ``parse_column_options``.
 
     Raises:
-        BadInput: it cannot be read, or a record is not one of the task.
+        InvalidInputError: it cannot be read, or a record is not one of the task.
     """
-    file, reader = RowFile.examine(path), RecordReader(data)
-    layout = Layout.of(file, named_columns(columns))
+    file, reader = RowFile.detect(path), RecordReader(data)
+    layout = Layout.detect(file, parse_column_options(columns))
     records = []
     for row in file.rows():
         try:
-            if isinstance(row.fields, NotUsable):
+            if isinstance(row.fields, InvalidRecordError):
                 raise row.fields
-            records.append(reader.record(layout.conversation(row.fields).line(data)))
-        except NotUsable as reason:
-            raise BadInput(f"{path} {file.unit} {row.place}: {reason}") from None
+            records.append(reader.record(layout.parse_row(row.fields).to_json_line(data)))
+        except InvalidRecordError as reason:
+            raise InvalidInputError(f"{path} {file.unit} {row.number}: {reason}") from None
     return tuple(records)
 
 
-def _in_order(options: Mapping[str, Any]) -> list[Any]:
+def _sort_options(options: Mapping[str, Any]) -> list[Any]:
     """Options as they are lettered, whatever stands first; others as they stand."""
     letters = sorted(name.upper() for name in options)
     if not all(len(letter) == 1 and letter in ascii_uppercase for letter in letters):
         return list(options.values())
     if "".join(letters) != ascii_uppercase[: len(letters)]:
-        raise NotUsable("options", "a letter is missing, or there twice")
+        raise InvalidRecordError("options", "a letter is missing, or there twice")
     return [options[name] for name in sorted(options, key=str.upper)]
 
 
-def _at(fields: Mapping[str, Any], name: str) -> Any:
+def _get_nested(fields: Mapping[str, Any], name: str) -> Any:
     if name in fields:
         return fields[name]
     outer, _, inner = name.partition(".")
     within = fields.get(outer)
-    return _at(within, inner) if isinstance(within, Mapping) else None
+    return _get_nested(within, inner) if isinstance(within, Mapping) else None
 
 
 def _turn(role: object, content: object) -> Turn:
     if isinstance(role, str):
         role = role.strip().casefold()
-        role = _SPEAKERS.get(role, role)
-    content = _in_one(content)
+        role = _ROLE_ALIASES.get(role, role)
+    content = _join_text_parts(content)
     return {"role": role, "content": content.strip() if isinstance(content, str) else content}
 
 
-def _in_one(content: object) -> object:
+def _join_text_parts(content: object) -> object:
     """A text that is in parts, as the interfaces of chat services have it; others as they are."""
     if isinstance(content, list) and all(map(_is_text, content)):
         return "\n".join(str(part["text"]) for part in content)
@@ -278,7 +278,7 @@ def _has_turns(value: object) -> bool:
     return isinstance(value, list) and any(isinstance(part, Mapping) for part in value)
 
 
-def _answered(turns: list[Turn]) -> list[Turn]:
+def _trim_turns(turns: list[Turn]) -> list[Turn]:
     """Without a greeting before the first question and a last word after the last answer."""
     system = [turn for turn in turns[:1] if turn["role"] == "system"]
     said = turns[len(system) :]
@@ -291,26 +291,31 @@ def _answered(turns: list[Turn]) -> list[Turn]:
 
 def _turns(what: str, value: Any, role: str) -> list[Turn]:
     """A list of turns, or the one that a text is; what is wrong in a turn, the trainer's code says."""
-    value = _parsed(value) if what == "messages" else value
+    value = _parse_cell(value) if what == "messages" else value
     if _has_turns(value) or (what == "messages" and isinstance(value, list)):
         if not value or not all(isinstance(turn, Mapping) for turn in value):
-            raise NotUsable(what, "no list of turns")
+            raise InvalidRecordError(what, "no list of turns")
         turns = [
-            _turn(*(next((turn[name] for name in names if name in turn), None) for names in (_WHO, _WHAT)))
+            _turn(
+                *(
+                    next((turn[name] for name in names if name in turn), None)
+                    for names in (_ROLE_KEYS, _CONTENT_KEYS)
+                )
+            )
             for turn in value
         ]
         # Many tools write a system message for every record, empty or not.
         if said := [turn for turn in turns if turn["content"] or turn["role"] != "system"]:
             return said
-        raise NotUsable(what, "empty")
+        raise InvalidRecordError(what, "empty")
     if not (text := _text(what, value)):
-        raise NotUsable(what, "empty")
+        raise InvalidRecordError(what, "empty")
     if what == "messages":
-        raise NotUsable(what, "no list of turns; in a table it must be JSON")
+        raise InvalidRecordError(what, "no list of turns; in a table it must be JSON")
     return [_turn(role, text)]
 
 
-def _parsed(value: Any) -> Any:
+def _parse_cell(value: Any) -> Any:
     """What a cell of a table holds, where other formats have lists: JSON, or Python as pandas writes it."""
     if not isinstance(value, str):
         return value
@@ -338,13 +343,13 @@ def _text(what: str, value: Any) -> str:
     if isinstance(value, list):
         # Of an answer that several people gave, one is enough.
         return "\n".join(dict.fromkeys(_text(what, part) for part in value))
-    raise NotUsable(what, "neither text nor a number")
+    raise InvalidRecordError(what, "neither text nor a number")
 
 
 def _json(fields: Mapping[str, Any]) -> bytes:
     try:
         return json.dumps(fields, ensure_ascii=False).encode()
     except UnicodeEncodeError:
-        raise NotUsable("the record", "it has bytes that are no characters") from None
+        raise InvalidRecordError("the record", "it has bytes that are no characters") from None
     except TypeError:
-        raise NotUsable("messages", "neither text nor a number") from None
+        raise InvalidRecordError("messages", "neither text nor a number") from None

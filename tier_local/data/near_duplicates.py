@@ -16,14 +16,14 @@ from itertools import takewhile
 import numpy as np
 from numpy.typing import NDArray
 
-_RUN_BYTES = 8
+_SHINGLE_BYTES = 8
 _H = 64
 _R = 4
-_MIN_ALIKE = 0.7
+_MIN_SIMILARITY = 0.7
 """Of the runs that two texts have together, the part that both have (Jaccard)."""
-_OTHER_BEGINNINGS = 0.1
+_PREFIX_OUTLIER_FRACTION = 0.1
 """Of the texts, so many may lack the beginning that the others share, at either end of their order."""
-_MAX_RUNS = 256
+_MAX_SHINGLES = 256
 """Of a text; more would take longer and tell hardly more."""
 _DATE = re.compile(
     # The look ahead is for speed.
@@ -41,28 +41,28 @@ _OFFSETS_H = _RANDOM.randint(0, 1 << 32, _H, dtype=np.uint32)
 _FACTORS_R = _RANDOM.randint(0, 1 << 63, _R, dtype=np.uint64) | np.uint64(1)
 
 
-def groups_of(texts: Sequence[str]) -> NDArray[np.int64]:
+def group_near_duplicates(texts: Sequence[str]) -> NDArray[np.int64]:
     """The number of each text's group (N). Near copies are in one group, and so are copies of copies.
 
     The groups do not depend on the order of the texts.
     """
     texts = [_DATE.sub("", text) for text in texts]
-    return _groups(texts, _shared_beginning(texts))
+    return _groups(texts, _common_prefix(texts))
 
 
-def groups_with_beginning(texts: Sequence[str]) -> NDArray[np.int64] | None:
+def group_including_prefix(texts: Sequence[str]) -> NDArray[np.int64] | None:
     """The groups (N) if what nearly all begin with is no instruction, and counts; None if there is no such.
 
     One letter with a name behind it looks just like one instruction with a word behind it: only people know.
     """
     texts = [_DATE.sub("", text) for text in texts]
-    return _groups(texts, "") if _shared_beginning(texts) else None
+    return _groups(texts, "") if _common_prefix(texts) else None
 
 
 def _groups(texts: Sequence[str], beginning: str) -> NDArray[np.int64]:
     minima_NH = np.empty((len(texts), _H), dtype=np.uint32)
     for place, text in enumerate(texts):
-        minima_NH[place] = _minima(_runs(text.removeprefix(beginning)))
+        minima_NH[place] = _minhash(_hash_shingles(text.removeprefix(beginning)))
     minima_DH, number_N = np.unique(minima_NH, axis=0, return_inverse=True)
     parent = list(range(len(minima_DH)))
 
@@ -76,39 +76,39 @@ def _groups(texts: Sequence[str], beginning: str) -> NDArray[np.int64]:
         order_D = np.argsort(keys_D, kind="stable")
         is_candidate = keys_D[order_D[:-1]] == keys_D[order_D[1:]]
         one, other = order_D[:-1][is_candidate], order_D[1:][is_candidate]
-        is_alike = (minima_DH[one] == minima_DH[other]).mean(axis=1) >= _MIN_ALIKE
+        is_alike = (minima_DH[one] == minima_DH[other]).mean(axis=1) >= _MIN_SIMILARITY
         for left, right in zip(one[is_alike].tolist(), other[is_alike].tolist(), strict=True):
             parent[root(left)] = root(right)
     roots_D = np.array([root(place) for place in range(len(minima_DH))], dtype=np.int64)
     return roots_D[number_N.ravel()]
 
 
-def _shared_beginning(texts: Sequence[str]) -> str:
+def _common_prefix(texts: Sequence[str]) -> str:
     """What nearly all of the texts begin with; in order, those that begin alike are neighbours."""
     if not texts:
         return ""
     # Each once: of a record that is there many times, nothing would be left to find its near copies by.
     ordered = sorted(set(texts))
-    others = int(_OTHER_BEGINNINGS * len(ordered))
+    others = int(_PREFIX_OUTLIER_FRACTION * len(ordered))
     letters = zip(ordered[others], ordered[-1 - others], strict=False)
     beginning = "".join(letter for letter, _ in takewhile(lambda pair: pair[0] == pair[1], letters))
     # What differs right behind it is in as many runs as elsewhere.
-    return beginning[: 1 - _RUN_BYTES]
+    return beginning[: 1 - _SHINGLE_BYTES]
 
 
-def _runs(text: str) -> NDArray[np.uint32]:
+def _hash_shingles(text: str) -> NDArray[np.uint32]:
     """A hash of each run of eight bytes (S)."""
-    data = text.encode().ljust(_RUN_BYTES)
+    data = text.encode().ljust(_SHINGLE_BYTES)
     # A number begins at every byte, over the seven that follow.
     runs_S: NDArray[np.uint64] = np.ndarray(
-        (len(data) - _RUN_BYTES + 1,), dtype="<u8", buffer=data, strides=(1,)
+        (len(data) - _SHINGLE_BYTES + 1,), dtype="<u8", buffer=data, strides=(1,)
     )
     return ((runs_S * np.uint64(0x9E3779B97F4A7C15)) >> np.uint64(32)).astype(np.uint32)
 
 
-def _minima(runs_S: NDArray[np.uint32]) -> NDArray[np.uint32]:
-    if len(runs_S) > _MAX_RUNS:
+def _minhash(runs_S: NDArray[np.uint32]) -> NDArray[np.uint32]:
+    if len(runs_S) > _MAX_SHINGLES:
         # Two texts that are nearly the same have nearly the same smallest hashes.
-        runs_S = np.partition(runs_S, _MAX_RUNS)[:_MAX_RUNS]
+        runs_S = np.partition(runs_S, _MAX_SHINGLES)[:_MAX_SHINGLES]
     minima_H: NDArray[np.uint32] = (_FACTORS_H[:, None] * runs_S + _OFFSETS_H[:, None]).min(axis=1)
     return minima_H

@@ -9,37 +9,39 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from string import ascii_uppercase
 
-Reading = Callable[[str, Sequence[str]], int | None]
+OptionParser = Callable[[str, Sequence[str]], int | None]
 """The place of the option that an answer names, or None."""
 
 
-def by_letter(answer: str, options: Sequence[str]) -> int | None:
+def match_letter(answer: str, options: Sequence[str]) -> int | None:
     """``B``, ``b)``, or the letter with the option's own words: "E. coli" is no fifth option."""
     letter = re.fullmatch(r"\(?([A-Za-z])[).:]?", answer)
     if letter is not None:
-        return _within(ascii_uppercase.index(letter[1].upper()), options)
-    return _among(answer, [f"{a}. {option}" for a, option in zip(ascii_uppercase, options, strict=False)])
+        return _index_if_valid(ascii_uppercase.index(letter[1].upper()), options)
+    return _find_option(
+        answer, [f"{a}. {option}" for a, option in zip(ascii_uppercase, options, strict=False)]
+    )
 
 
-def by_words(answer: str, options: Sequence[str]) -> int | None:
+def match_text(answer: str, options: Sequence[str]) -> int | None:
     """The option's own words."""
-    return _among(answer, options)
+    return _find_option(answer, options)
 
 
-def from_zero(answer: str, options: Sequence[str]) -> int | None:
+def match_zero_based(answer: str, options: Sequence[str]) -> int | None:
     """A number, where the first option is 0."""
-    return _within(int(answer), options) if answer.isdecimal() else None
+    return _index_if_valid(int(answer), options) if answer.isdecimal() else None
 
 
-def from_one(answer: str, options: Sequence[str]) -> int | None:
+def match_one_based(answer: str, options: Sequence[str]) -> int | None:
     """A number, where the first option is 1."""
-    return _within(int(answer) - 1, options) if answer.isdecimal() else None
+    return _index_if_valid(int(answer) - 1, options) if answer.isdecimal() else None
 
 
-_READINGS: tuple[Reading, ...] = (by_letter, by_words, from_zero, from_one)
+_PARSERS: tuple[OptionParser, ...] = (match_letter, match_text, match_zero_based, match_one_based)
 
 
-def reading_of(answered: Iterable[tuple[str, Sequence[str]]]) -> Reading | None:
+def infer_option_parser(answered: Iterable[tuple[str, Sequence[str]]]) -> OptionParser | None:
     """What makes sense of the most answers, each of which comes with its options.
 
     None: they are numbers, and nothing shows which the first option's is.
@@ -47,22 +49,24 @@ def reading_of(answered: Iterable[tuple[str, Sequence[str]]]) -> Reading | None:
     fitting = Counter(
         reading
         for answer, options in answered
-        for reading in _READINGS
+        for reading in _PARSERS
         if reading(answer, options) is not None
     )
-    best = max(_READINGS, key=lambda reading: fitting[reading])
-    return None if best is from_zero and fitting[from_zero] == fitting[from_one] else best
+    best = max(_PARSERS, key=lambda reading: fitting[reading])
+    return (
+        None if best is match_zero_based and fitting[match_zero_based] == fitting[match_one_based] else best
+    )
 
 
-def lettered(question: str, options: Sequence[str]) -> str:
+def format_question(question: str, options: Sequence[str]) -> str:
     """A question with its options under it, each behind its letter."""
     lines = (f"{letter}. {option}" for letter, option in zip(ascii_uppercase, options, strict=False))
     return "\n".join([f"Question: {question}", "Options:", *lines])
 
 
-def _within(place: int, options: Sequence[str]) -> int | None:
+def _index_if_valid(place: int, options: Sequence[str]) -> int | None:
     return place if 0 <= place < len(options) else None
 
 
-def _among(answer: str, options: Sequence[str]) -> int | None:
+def _find_option(answer: str, options: Sequence[str]) -> int | None:
     return options.index(answer) if answer in options else None

@@ -25,16 +25,16 @@ from typing import IO, TYPE_CHECKING, Any, Literal, cast
 import chardet
 from chardet import EncodingEra
 
-from tier_local.errors import BadInput
-from tier_local.training.records import NotUsable
+from tier_local.errors import InvalidInputError
+from tier_local.training.records import InvalidRecordError
 
 if TYPE_CHECKING:
     import pyarrow
 
-Packing = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
-Form = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow"]
+Compression = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
+FileFormat = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow"]
 
-_PACKINGS: Mapping[bytes, Packing] = {
+_COMPRESSION_MAGIC: Mapping[bytes, Compression] = {
     b"\x1f\x8b": "gzip",
     b"BZh": "bzip2",
     b"\xfd7zXZ\x00": "xz",
@@ -42,7 +42,11 @@ _PACKINGS: Mapping[bytes, Packing] = {
     b"PK\x03\x04": "zip",
 }
 _FEATHER = b"ARROW1"
-_TABLES: Mapping[bytes, Form] = {b"PAR1": "Parquet", b"\xff\xff\xff\xff": "Arrow", _FEATHER: "Arrow"}
+_TABLE_MAGIC: Mapping[bytes, FileFormat] = {
+    b"PAR1": "Parquet",
+    b"\xff\xff\xff\xff": "Arrow",
+    _FEATHER: "Arrow",
+}
 """Arrow's streams are what ``save_to_disk`` of the library datasets writes, and its files are Feather."""
 _OLD_WORKBOOK = b"\xd0\xcf\x11\xe0"
 _IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
@@ -62,7 +66,7 @@ _SAMPLE_BYTES = 1 << 18
 _ERAS = EncodingEra.MODERN_WEB | EncodingEra.LEGACY_MAC
 _LATIN = ("cp1250", "cp1252", "cp1254", "cp1257", "cp1258")
 _LATIN_OF_MACS = ("mac-roman", "mac-latin2", "mac-turkish", "mac-iceland")
-_OTHER_LETTERS = re.compile(b"[\x80-\xff]{3,}")
+_NON_LATIN_RUN = re.compile(b"[\x80-\xff]{3,}")
 """Words in letters that are no Latin ones; among Latin ones an accent stands alone."""
 _MIN_CONFIDENCE = 0.08
 """Of chardet: whole sentences have more, and a word or a sign looks like many things."""
@@ -76,8 +80,8 @@ _SEPARATORS = "\t;,|"
 class Row:
     """A row's fields by name, or why it has none. ``place`` counts the file's units from 1."""
 
-    place: int
-    fields: Mapping[str, Any] | NotUsable
+    number: int
+    fields: Mapping[str, Any] | InvalidRecordError
 
 
 @dataclass(frozen=True)
@@ -85,76 +89,80 @@ class RowFile:
     """A file, and what it was found to be."""
 
     path: Path
-    form: Form
-    packing: Packing | None = None
+    format: FileFormat
+    compression: Compression | None = None
     encoding: str = "utf-8-sig"
     separator: str = ","
 
     @classmethod
-    def examine(cls, path: Path) -> "RowFile":
+    def detect(cls, path: Path) -> "RowFile":
         """Find out what the file is.
 
         Raises:
-            BadInput: it cannot be read, or holds no rows.
+            InvalidInputError: it cannot be read, or holds no rows.
         """
-        with _reading(path):
+        with _translate_errors(path):
             with path.open("rb") as file:
                 start = file.read(8)
-            packing = next((found for magic, found in _PACKINGS.items() if start.startswith(magic)), None)
-            with _unpacked(path, packing) as file:
+            packing = next(
+                (found for magic, found in _COMPRESSION_MAGIC.items() if start.startswith(magic)), None
+            )
+            with _open_decompressed(path, packing) as file:
                 start = file.read(8)
             if start.startswith(_OLD_WORKBOOK):
-                raise _workbook(path)
-            table = next((found for magic, found in _TABLES.items() if start.startswith(magic)), None)
+                raise _workbook_error(path)
+            table = next((found for magic, found in _TABLE_MAGIC.items() if start.startswith(magic)), None)
             if table is not None:
                 if packing is not None:
-                    raise BadInput(f"{path} is {table} inside {packing}; unpack it")
+                    raise InvalidInputError(f"{path} is {table} inside {packing}; unpack it")
                 return cls(path, table)
-            encoding = _encoding(path, packing, start)
-            with _text(path, packing, encoding) as text:
+            encoding = _detect_encoding(path, packing, start)
+            with _open_text(path, packing, encoding) as text:
                 beginning = text.read(_CHUNK_BYTES).lstrip()
         if not beginning:
-            raise BadInput(f"{path} is empty")
+            raise InvalidInputError(f"{path} is empty")
         if len(_CONTROL.findall(beginning)) > _MAX_CONTROL * len(beginning):
-            raise BadInput(f"{path} holds no text; JSON lines, a JSON array, CSV or Parquet is needed")
+            raise InvalidInputError(
+                f"{path} holds no text; JSON lines, a JSON array, CSV or Parquet is needed"
+            )
         if beginning[0] in "{[":
             return cls(path, "JSON lines" if beginning[0] == "{" else "JSON array", packing, encoding)
-        return cls(path, "CSV", packing, encoding, _separator(beginning))
+        return cls(path, "CSV", packing, encoding, _detect_separator(beginning))
 
     @property
     def unit(self) -> str:
         """What a row's place counts."""
-        return {"JSON array": "record", "Parquet": "row", "Arrow": "row"}.get(self.form, "line")
+        return {"JSON array": "record", "Parquet": "row", "Arrow": "row"}.get(self.format, "line")
 
     def __str__(self) -> str:
-        parts: list[str] = [self.form]
-        if self.form == "CSV":
+        parts: list[str] = [self.format]
+        if self.format == "CSV":
             parts.append({"\t": "tabs", ";": "semicolons", ",": "commas"}.get(self.separator, "bars"))
-        if self.form not in _TABLES.values():
+        if self.format not in _TABLE_MAGIC.values():
             parts.append("UTF-8" if self.encoding == "utf-8-sig" else self.encoding)
-        return ", ".join([*parts, *([] if self.packing is None else [self.packing])])
+        return ", ".join([*parts, *([] if self.compression is None else [self.compression])])
 
     def rows(self) -> Iterator[Row]:
         """All rows, in the file's order; empty lines are skipped.
 
         Raises:
-            BadInput: the file is damaged, so that the rows behind cannot be found.
+            InvalidInputError: the file is damaged, so that the rows behind cannot be found.
         """
-        with _reading(self.path):
-            if self.form in _TABLES.values():
-                yield from _table_rows(self.path, self.form)
+        with _translate_errors(self.path):
+            if self.format in _TABLE_MAGIC.values():
+                yield from _table_rows(self.path, self.format)
                 return
-            with _text(self.path, self.packing, self.encoding) as text:
-                if self.form == "JSON lines":
+            with _open_text(self.path, self.compression, self.encoding) as text:
+                if self.format == "JSON lines":
                     yield from _json_lines(text)
-                elif self.form == "JSON array":
+                elif self.format == "JSON array":
                     yield from _json_array(self.path, text)
                 else:
                     yield from _csv_rows(self.path, text, self.separator)
 
 
 @contextmanager
-def _reading(path: Path) -> Iterator[None]:
+def _translate_errors(path: Path) -> Iterator[None]:
     """Errors of the disk and of damaged files become one sentence."""
     try:
         yield
@@ -166,12 +174,12 @@ def _reading(path: Path) -> Iterator[None]:
         gzip.BadGzipFile,
         zipfile.BadZipFile,
     ) as error:
-        raise BadInput(f"{path} is damaged, or not whole") from error
+        raise InvalidInputError(f"{path} is damaged, or not whole") from error
     except OSError as error:
-        raise BadInput(f"cannot read {path}: {error.strerror or 'it is damaged'}") from error
+        raise InvalidInputError(f"cannot read {path}: {error.strerror or 'it is damaged'}") from error
 
 
-def _unpacked(path: Path, packing: Packing | None) -> IO[bytes]:
+def _open_decompressed(path: Path, packing: Compression | None) -> IO[bytes]:
     match packing:
         case None:
             return path.open("rb")
@@ -186,31 +194,31 @@ def _unpacked(path: Path, packing: Packing | None) -> IO[bytes]:
 
             return io.BufferedReader(pyarrow.input_stream(str(path), compression="zstd"))
         case "zip":
-            return _only_file(path)
+            return _open_zip_member(path)
 
 
-def _only_file(path: Path) -> IO[bytes]:
+def _open_zip_member(path: Path) -> IO[bytes]:
     """The file in a zip archive, beside which macOS puts notes of its own."""
     archive = zipfile.ZipFile(path)
     files = [each for each in archive.infolist() if not each.filename.startswith("__MACOSX/")]
     if _IN_WORKBOOKS & {file.filename for file in files}:
-        raise _workbook(path)
+        raise _workbook_error(path)
     if len(files) != 1 or files[0].flag_bits & 1:
-        raise BadInput(f"{path} has several files in it, or a password; unpack it")
+        raise InvalidInputError(f"{path} has several files in it, or a password; unpack it")
     return archive.open(files[0])
 
 
-def _workbook(path: Path) -> BadInput:
-    return BadInput(f"{path} is a workbook of Excel or its kin; save it as CSV")
+def _workbook_error(path: Path) -> InvalidInputError:
+    return InvalidInputError(f"{path} is a workbook of Excel or its kin; save it as CSV")
 
 
-def _text(path: Path, packing: Packing | None, encoding: str) -> IO[str]:
+def _open_text(path: Path, packing: Compression | None, encoding: str) -> IO[str]:
     # Bytes that are no characters come as surrogates, so that they cost their row and not the file.
     errors = "strict" if encoding.startswith(("utf-16", "utf-32")) else "surrogateescape"
-    return io.TextIOWrapper(_unpacked(path, packing), encoding=encoding, errors=errors, newline="")
+    return io.TextIOWrapper(_open_decompressed(path, packing), encoding=encoding, errors=errors, newline="")
 
 
-def _encoding(path: Path, packing: Packing | None, start: bytes) -> str:
+def _detect_encoding(path: Path, packing: Compression | None, start: bytes) -> str:
     """UTF-8, unless more of what is not ASCII is no UTF-8 than is: Excel writes as its country's Windows."""
     wide = json.detect_encoding(start)
     if not wide.startswith("utf-8"):
@@ -218,7 +226,7 @@ def _encoding(path: Path, packing: Packing | None, start: bytes) -> str:
     decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
     broken = whole = 0
     sample = bytearray()
-    with _unpacked(path, packing) as file:
+    with _open_decompressed(path, packing) as file:
         while chunk := file.read(_CHUNK_BYTES):
             text = decoder.decode(chunk)
             if not text.isascii():
@@ -228,7 +236,7 @@ def _encoding(path: Path, packing: Packing | None, start: bytes) -> str:
                     sample += b"\n".join(line for line in chunk.splitlines() if not line.isascii())
     if broken <= whole:
         return "utf-8-sig"
-    other = sum(map(len, _OTHER_LETTERS.findall(sample)))
+    other = sum(map(len, _NON_LATIN_RUN.findall(sample)))
     is_latin = other < sum(byte > 0x7F for byte in sample) / 2
     # Without those of DOS and mainframes: a few words in one of these look like many things.
     found = chardet.detect(
@@ -241,8 +249,12 @@ def _encoding(path: Path, packing: Packing | None, start: bytes) -> str:
     return found["encoding"] if found["encoding"] and found["confidence"] >= _MIN_CONFIDENCE else "cp1252"
 
 
-def _fields(value: object) -> Mapping[str, Any] | NotUsable:
-    return value if isinstance(value, dict) else NotUsable("the record", "not an object with named fields")
+def _fields(value: object) -> Mapping[str, Any] | InvalidRecordError:
+    return (
+        value
+        if isinstance(value, dict)
+        else InvalidRecordError("the record", "not an object with named fields")
+    )
 
 
 def _json_lines(text: IO[str]) -> Iterator[Row]:
@@ -252,12 +264,12 @@ def _json_lines(text: IO[str]) -> Iterator[Row]:
         if len(line) == _MAX_CHARACTERS and not line.endswith(_LINE_ENDS):
             while (rest := text.readline(_MAX_CHARACTERS)) and not rest.endswith(_LINE_ENDS):
                 pass
-            yield Row(number, NotUsable("the record", f"more than {_MAX_CHARACTERS} characters"))
+            yield Row(number, InvalidRecordError("the record", f"more than {_MAX_CHARACTERS} characters"))
         elif line.strip():
             try:
                 yield Row(number, _fields(json.loads(line)))
             except (ValueError, RecursionError):
-                yield Row(number, NotUsable("the record", "not JSON"))
+                yield Row(number, InvalidRecordError("the record", "not JSON"))
 
 
 def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
@@ -267,14 +279,16 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
         place = _BETWEEN.match(buffer, place).end()  # type: ignore[union-attr]  # it matches everywhere
         if buffer[place : place + 1] == "]":
             if buffer[place + 1 :].strip() or text.read(_CHUNK_BYTES).strip():
-                raise BadInput(f"{path} goes on behind its JSON array; write one array, or JSON lines")
+                raise InvalidInputError(
+                    f"{path} goes on behind its JSON array; write one array, or JSON lines"
+                )
             return
         try:
             value, place = decoder.raw_decode(buffer, place)
         except (ValueError, RecursionError):
             more = text.read(_CHUNK_BYTES)
             if not more or len(buffer) - place > _MAX_CHARACTERS:
-                raise BadInput(
+                raise InvalidInputError(
                     f"{path} is no JSON from record {number} on, or not whole; "
                     "as JSON lines, the others could be read"
                 ) from None
@@ -284,7 +298,7 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
         number += 1
 
 
-def _separator(beginning: str) -> str:
+def _detect_separator(beginning: str) -> str:
     """What stands between the names of the columns; names seldom have such signs in them."""
     # Excel can say it in a line of its own.
     if found := re.match(r"sep=(.)\r?\n", beginning):
@@ -312,11 +326,13 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
             return
         except csv.Error:
             if reader.line_num - place > _MAX_LINES:
-                raise BadInput(
+                raise InvalidInputError(
                     f"{path}: a quotation mark in line {place} or behind it is not closed, so that the "
                     "records after it cannot be told apart"
                 ) from None
-            fault = NotUsable("the record", 'its quotation marks do not match; one inside is written ""')
+            fault = InvalidRecordError(
+                "the record", 'its quotation marks do not match; one inside is written ""'
+            )
             # Each of these lines may have been a record.
             yield from (Row(line, fault) for line in range(place, reader.line_num + 1))
             continue
@@ -325,14 +341,16 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
         if names is None:
             names = [cell.strip() for cell in cells]
             if len(set(filter(None, names))) < sum(map(bool, names)):
-                raise BadInput(f"{path}: two columns have the same name; change one")
+                raise InvalidInputError(f"{path}: two columns have the same name; change one")
         elif len(cells) < len(names) or any(cells[len(names) :]):
-            yield Row(place, NotUsable("the record", "not as many fields as the first line has names"))
+            yield Row(
+                place, InvalidRecordError("the record", "not as many fields as the first line has names")
+            )
         else:
             yield Row(place, {n: None if c in _MISSING else c for n, c in zip(names, cells, strict=False)})
 
 
-def _table_rows(path: Path, form: Form) -> Iterator[Row]:
+def _table_rows(path: Path, form: FileFormat) -> Iterator[Row]:
     import pyarrow
 
     number = 0
@@ -340,17 +358,17 @@ def _table_rows(path: Path, form: Form) -> Iterator[Row]:
         for batch in _batches(path, form):
             for fields in batch.to_pylist():
                 number += 1
-                yield Row(number, _as_text(fields))
+                yield Row(number, _decode_bytes(fields))
     except pyarrow.ArrowException as error:
-        raise BadInput(f"{path} is damaged, or not whole") from error
+        raise InvalidInputError(f"{path} is damaged, or not whole") from error
     except (OverflowError, ValueError) as error:
         # Databases write "never" as a time that Python cannot hold.
-        raise BadInput(
+        raise InvalidInputError(
             f"{path} has a time before the year 1 or after 9999, or in nanoseconds; leave its column out"
         ) from error
 
 
-def _batches(path: Path, form: Form) -> "Iterator[pyarrow.RecordBatch]":
+def _batches(path: Path, form: FileFormat) -> "Iterator[pyarrow.RecordBatch]":
     import pyarrow
     import pyarrow.parquet
 
@@ -377,13 +395,13 @@ def _arrow_batches(file: "pyarrow.NativeFile") -> "Iterator[pyarrow.RecordBatch]
     yield from map(batches.get_batch, range(batches.num_record_batches))
 
 
-def _as_text(value: Any) -> Any:
+def _decode_bytes(value: Any) -> Any:
     """Text is bytes where its column does not say that it is text."""
     match value:
         case bytes():
             return value.decode(errors="surrogateescape")
         case list():
-            return [_as_text(part) for part in value]
+            return [_decode_bytes(part) for part in value]
         case dict():
-            return {name: _as_text(part) for name, part in value.items()}
+            return {name: _decode_bytes(part) for name, part in value.items()}
     return value

@@ -8,12 +8,12 @@ from safetensors import safe_open
 
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
-from tier_local.errors import BadInput
-from tier_local.training.model_files import files_of
+from tier_local.errors import InvalidInputError
+from tier_local.training.model_files import list_model_files
 
 
 @dataclass(frozen=True)
-class Habit:
+class SizePreset:
     """What suits models of at most so many parameters."""
 
     parameters: float
@@ -22,14 +22,14 @@ class Habit:
     checkpointing: bool
 
 
-_HABITS = (
+_PRESETS = (
     # The demo's model of 135 million learns with this rate; 1e-4 to 2e-4 is usual from 7 billion on.
-    Habit(5e8, 2e-3, "float32", checkpointing=False),
-    Habit(4e9, 5e-4, "bfloat16", checkpointing=True),
-    Habit(3e10, 2e-4, "bfloat16", checkpointing=True),
-    Habit(float("inf"), 1e-4, "bfloat16", checkpointing=True),
+    SizePreset(5e8, 2e-3, "float32", checkpointing=False),
+    SizePreset(4e9, 5e-4, "bfloat16", checkpointing=True),
+    SizePreset(3e10, 2e-4, "bfloat16", checkpointing=True),
+    SizePreset(float("inf"), 1e-4, "bfloat16", checkpointing=True),
 )
-_TOKENS_AT_ONCE = 1024
+_MICRO_BATCH_TOKENS = 1024
 """More are not faster, and take more memory."""
 _BLOCK_WIDTHS = 40
 """So many numbers a block takes for each token, by the hidden size; measured with SmolLM2-135M. Half of them
@@ -38,23 +38,23 @@ _CORE_OPERATIONS_PER_S = 1e11
 """SmolLM2-135M takes 7 to 8 s for 1,024 tokens."""
 
 
-def habit_of(parameters: int) -> Habit:
+def select_preset(parameters: int) -> SizePreset:
     """What suits a model with so many parameters."""
-    return next(habit for habit in _HABITS if parameters <= habit.parameters)
+    return next(habit for habit in _PRESETS if parameters <= habit.parameters)
 
 
-def records_at_once(max_tokens: int) -> int:
+def suggest_micro_batch_size(max_tokens: int) -> int:
     """How many records of a batch to compute at a time."""
-    return max(1, min(4, _TOKENS_AT_ONCE // max_tokens))
+    return max(1, min(4, _MICRO_BATCH_TOKENS // max_tokens))
 
 
-def needs_of_step(spec: TaskSpec, folder: Path) -> tuple[int, float]:
+def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
     """About the most that a step takes: bytes of memory beside the model, and seconds of a processor core."""
     from transformers import AutoConfig
 
     config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     text = config.get_text_config()
-    blocks, training, parameters = text.num_hidden_layers, spec.training, parameters_of(folder)
+    blocks, training, parameters = text.num_hidden_layers, spec.training, count_parameters(folder)
     widths = blocks * (_BLOCK_WIDTHS // 2 if training.checkpointing else _BLOCK_WIDTHS)
     number_bytes = 4 if spec.base_model.precision == "float32" else 2
     records = min(training.micro_batch_size or training.batch_size, training.batch_size)
@@ -67,10 +67,10 @@ def needs_of_step(spec: TaskSpec, folder: Path) -> tuple[int, float]:
     return memory_bytes, operations / _CORE_OPERATIONS_PER_S
 
 
-def parameters_of(folder: Path) -> int:
+def count_parameters(folder: Path) -> int:
     """How many numbers the weights in a model's folder are."""
     count = 0
-    for name in files_of(folder):
+    for name in list_model_files(folder):
         if name.endswith(".safetensors"):
             with safe_open(folder / name, framework="numpy") as weights:
                 shapes = [weights.get_slice(tensor).get_shape() for tensor in weights.keys()]  # noqa: SIM118
@@ -79,7 +79,7 @@ def parameters_of(folder: Path) -> int:
     return count
 
 
-def positions_of(folder: Path) -> int | None:
+def get_context_length(folder: Path) -> int | None:
     """How many tokens the model was made for; None where its configuration does not say."""
     # Families have several names for it, which transformers knows.
     from transformers import AutoConfig
@@ -89,15 +89,15 @@ def positions_of(folder: Path) -> int | None:
     return found if isinstance(found, int) else None
 
 
-def require_room(spec: TaskSpec, folder: Path) -> None:
+def require_fits_context(spec: TaskSpec, folder: Path) -> None:
     """Families that learnt each place of a text cannot read behind the last one, and others do it badly.
 
     Raises:
-        BadInput: the task's records may be longer than the model in ``folder`` reads.
+        InvalidInputError: the task's records may be longer than the model in ``folder`` reads.
     """
-    positions = positions_of(folder)
+    positions = get_context_length(folder)
     longest = spec.data.max_tokens + getattr(spec.adapter, "virtual_tokens", 0)
     if positions is not None and longest > positions:
-        raise BadInput(
+        raise InvalidInputError(
             f"data/max_tokens: records may have {longest} tokens, and the base model reads {positions}"
         )

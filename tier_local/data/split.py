@@ -14,9 +14,9 @@ from hashlib import sha256
 import numpy as np
 from numpy.typing import NDArray
 
-from tier_local.data.near_duplicates import groups_of, groups_with_beginning
+from tier_local.data.near_duplicates import group_including_prefix, group_near_duplicates
 
-_HELD_OUT = 0.1
+_HELD_OUT_FRACTION = 0.1
 
 
 @dataclass(frozen=True, eq=False)
@@ -24,21 +24,21 @@ class Split:
     """Whether each record is held out (N), and how many are not only because near copies of them are not."""
 
     is_held_out: NDArray[np.bool_]
-    kept_by_copies: int
-    alike_by_beginning: int
+    kept_in_training: int
+    possible_leaks: int
     """Held-out records with near copies in training, unless what nearly all begin with is an instruction."""
 
 
-def split(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
+def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
     """Part records by what they say and their strata (N)."""
     # Capitals and spaces are no difference.
     texts = [" ".join(text.casefold().split()) for text in texts]
-    own_N = np.array([_part_of_one(text) for text in texts])
-    groups, group_N = np.unique(groups_of(texts), return_inverse=True)
+    own_N = np.array([_hash_to_unit_interval(text) for text in texts])
+    groups, group_N = np.unique(group_near_duplicates(texts), return_inverse=True)
     highest = np.zeros(len(groups))
     np.maximum.at(highest, group_N, own_N)
-    is_held_out = highest < _HELD_OUT
-    is_kept_N = (own_N < _HELD_OUT) & ~is_held_out[group_N]
+    is_held_out = highest < _HELD_OUT_FRACTION
+    is_kept_N = (own_N < _HELD_OUT_FRACTION) & ~is_held_out[group_N]
     for stratum in np.unique(strata_N):
         members = np.unique(group_N[strata_N == stratum])
         if len(members) > 1 and not is_held_out[members].any():
@@ -46,12 +46,12 @@ def split(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
         elif len(members) > 1 and is_held_out[members].all():
             is_held_out[members[highest[members].argmax()]] = False
     is_held_out_N = is_held_out[group_N]
-    whole_N = groups_with_beginning(texts)
+    whole_N = group_including_prefix(texts)
     alike = 0 if whole_N is None else int(np.isin(whole_N[is_held_out_N], whole_N[~is_held_out_N]).sum())
     return Split(
-        is_held_out_N, kept_by_copies=int((is_kept_N & ~is_held_out_N).sum()), alike_by_beginning=alike
+        is_held_out_N, kept_in_training=int((is_kept_N & ~is_held_out_N).sum()), possible_leaks=alike
     )
 
 
-def _part_of_one(text: str) -> float:
+def _hash_to_unit_interval(text: str) -> float:
     return int.from_bytes(sha256(text.encode()).digest()[:8]) / 2**64

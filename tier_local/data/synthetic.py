@@ -5,7 +5,7 @@ from string import ascii_uppercase
 
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.layouts import Conversation, Turn
-from tier_local.data.options import lettered
+from tier_local.data.options import format_question
 
 _TEXTS = {
     "system": "You help the doctors of a hospital.",
@@ -15,9 +15,9 @@ _TEXTS = {
 _OPTIONS = ("one tablet", "two tablets", "three tablets", "four tablets")
 
 
-def made_up(line: bytes, data: ChatData | ChoicesData, has_options: bool) -> Conversation:
+def synthetic_conversation(line: bytes, data: ChatData | ChoicesData, has_options: bool) -> Conversation:
     """A made-up record for the task, with as many turns as the record in ``line`` has."""
-    question = lettered(_TEXTS["user"], _OPTIONS) if has_options else _TEXTS["user"]
+    question = format_question(_TEXTS["user"], _OPTIONS) if has_options else _TEXTS["user"]
     if isinstance(data, ChoicesData):
         return Conversation((_turn("user", question), _turn("assistant", data.labels[0])))
     turns = [_turn(turn["role"], _TEXTS[turn["role"]]) for turn in json.loads(line)["messages"]]

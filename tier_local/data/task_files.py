@@ -12,8 +12,8 @@ from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import ProtocolError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from tier_local.errors import BadInput
-from tier_local.files import read_edited
+from tier_local.errors import InvalidInputError
+from tier_local.files import read_user_text
 from tier_local.training import model_cache as models
 
 
@@ -21,14 +21,14 @@ def read_draft(path: Path) -> TaskSpec:
     """The draft with stand-ins for what genesis finds out, so that the one schema checks all the rest.
 
     Raises:
-        BadInput: it is no draft; the message names the field.
+        InvalidInputError: it is no draft; the message names the field.
     """
-    draft = _document(path)
+    draft = _parse_file(path)
     if not isinstance(draft, dict) or not isinstance(draft.get("base_model"), dict):
-        raise BadInput(f"draft {path}: base_model: an object with a source is needed")
+        raise InvalidInputError(f"draft {path}: base_model: an object with a source is needed")
     for where, key in ((draft, "manifest"), (draft, "genesis_digest"), (draft["base_model"], "digest")):
         if key in where:
-            raise BadInput(f"draft {path}: {key}: genesis finds this out; leave it away")
+            raise InvalidInputError(f"draft {path}: {key}: genesis finds this out; leave it away")
     # Two, because a rule may need both factors of each update.
     names = ("stand-in.lora_A.weight", "stand-in.lora_B.weight")
     stand_in = Manifest(tensors=tuple(TensorSpec(name=name, dtype="F32", shape=(1, 1)) for name in names))
@@ -40,32 +40,34 @@ def read_draft(path: Path) -> TaskSpec:
     try:
         return TaskSpec.parse(json.dumps(complete).encode())
     except ProtocolError as error:
-        raise BadInput(f"draft {path}: {error}") from error
+        raise InvalidInputError(f"draft {path}: {error}") from error
     except TypeError as error:
-        raise BadInput(f"draft {path}: a date or time without quotation marks is in it") from error
+        raise InvalidInputError(f"draft {path}: a date or time without quotation marks is in it") from error
 
 
 def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:
     """A task, whole or a draft, and the folder of its base model.
 
     Raises:
-        BadInput: it is none, or the cache does not have the base model.
+        InvalidInputError: it is none, or the cache does not have the base model.
     """
-    document = _document(path)
+    document = _parse_file(path)
     if not isinstance(document, dict) or "manifest" not in document:
         spec = read_draft(path)
-        return spec, models.folder_of(models.digest_from(spec.base_model.source, model_cache), model_cache)
+        return spec, models.model_path(
+            models.resolve_digest(spec.base_model.source, model_cache), model_cache
+        )
     try:
-        spec = TaskSpec.parse(read_edited(path, "the task", MAX_SPEC_BYTES).encode())
+        spec = TaskSpec.parse(read_user_text(path, "the task", MAX_SPEC_BYTES).encode())
     except ProtocolError as error:
-        raise BadInput(f"task {path}: {error}") from error
+        raise InvalidInputError(f"task {path}: {error}") from error
     return spec, models.find(spec.base_model, model_cache)
 
 
-def _document(path: Path) -> Any:
-    data = read_edited(path, "the task", MAX_SPEC_BYTES)
+def _parse_file(path: Path) -> Any:
+    data = read_user_text(path, "the task", MAX_SPEC_BYTES)
     try:
         return tomllib.loads(data) if path.suffix == ".toml" else json.loads(data)
     except ValueError as error:
         kind = "TOML" if path.suffix == ".toml" else "JSON"
-        raise BadInput(f"{path}: not {kind}: {error}") from error
+        raise InvalidInputError(f"{path}: not {kind}: {error}") from error

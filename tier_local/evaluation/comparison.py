@@ -17,15 +17,20 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.evaluation.intervals import Interval, mean, share, share_difference
+from tier_local.evaluation.intervals import (
+    Interval,
+    bootstrap_mean,
+    paired_difference_interval,
+    wilson_interval,
+)
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
-from tier_local.training.generation import ends_of, greedy, write_answers
-from tier_local.training.learner import Learner, OfRecords
+from tier_local.training.generation import generate_completions, get_stop_token_ids, greedy_config
+from tier_local.training.learner import Learner, PerExampleMetrics
 
 BASE = "base"
 """The base model's name beside those of the adapters."""
 
-Say = Callable[[str, int, int], None]
+ProgressCallback = Callable[[str, int, int], None]
 """Told (what, done, total) as the work goes on."""
 
 
@@ -35,27 +40,27 @@ class Metric(StrEnum):
     ``accuracy`` is by log-probability: the right answer is the likeliest of those allowed. ``loss_nats`` is
     the votes' own figure: nats per answer token for conversations, over the labels for choices; strata weigh
     the same. ``exact_match`` and ``chrf`` (chrF, Popović 2015, 0 to 100) are of answers that the model wrote.
-    ``board_accuracy`` is the FlowerTune board's way.
+    ``leaderboard_accuracy`` is the FlowerTune board's way.
     """
 
     ACCURACY = "accuracy"
-    BOARD_ACCURACY = "board_accuracy"
+    LEADERBOARD_ACCURACY = "leaderboard_accuracy"
     LOSS_NATS = "loss_nats"
     EXACT_MATCH = "exact_match"
     CHRF = "chrf"
 
 
-_SHARES = {Metric.ACCURACY, Metric.BOARD_ACCURACY, Metric.EXACT_MATCH}
+_PROPORTIONS = {Metric.ACCURACY, Metric.LEADERBOARD_ACCURACY, Metric.EXACT_MATCH}
 
 
-class Figure(Interval):
+class MetricResult(Interval):
     """What one model reached, and what it has more than the base model on the very same records."""
 
-    minus_base: Interval | None = None
+    delta_vs_base: Interval | None = None
 
 
 @dataclass(frozen=True, eq=False)
-class Column:
+class MetricValues:
     """One metric's values (B) for each model, on the same records; those of a share are 0 and 1.
 
     With ``strata`` (B) every stratum weighs the same.
@@ -66,23 +71,23 @@ class Column:
     strata: NDArray[np.int64] | None = None
 
 
-def figures_of(columns: Sequence[Column]) -> dict[str, dict[Metric, Figure]]:
+def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric, MetricResult]]:
     """Each model's means with their 95 % intervals."""
-    figures: dict[str, dict[Metric, Figure]] = {}
+    figures: dict[str, dict[Metric, MetricResult]] = {}
     for column in columns:
         for name, values_B in column.values.items():
             more_B = values_B - column.values[BASE]
-            if column.metric in _SHARES:
-                found, more = share(values_B > 0), share_difference(more_B)
+            if column.metric in _PROPORTIONS:
+                found, more = wilson_interval(values_B > 0), paired_difference_interval(more_B)
             else:
-                found, more = mean(values_B, column.strata), mean(more_B, column.strata)
-            figures.setdefault(name, {})[column.metric] = Figure(
-                **found.model_dump(), minus_base=None if name == BASE else more
+                found, more = bootstrap_mean(values_B, column.strata), bootstrap_mean(more_B, column.strata)
+            figures.setdefault(name, {})[column.metric] = MetricResult(
+                **found.model_dump(), delta_vs_base=None if name == BASE else more
             )
     return figures
 
 
-class Models:
+class ModelComparison:
     """The base model and adapters on it, loaded once and asked one after the other."""
 
     def __init__(
@@ -92,7 +97,7 @@ class Models:
         folder: Path,
         adapters: Mapping[str, Tensors],
         threads: int,
-        say: Say = lambda *_: None,
+        say: ProgressCallback = lambda *_: None,
     ) -> None:
         """``data`` says how they are asked; ``folder`` has the base model."""
         self.tokenizer = load_tokenizer(folder)
@@ -100,18 +105,20 @@ class Models:
         self._learner = Learner(folder, spec.model_copy(update={"data": data}), self.encoder, threads)
         self._adapters: dict[str, Tensors | None] = {BASE: None, **adapters}
         self._say = say
-        self.ends = ends_of(self.tokenizer, self.encoder, self.model(BASE).generation_config)
+        self.stop_token_ids = get_stop_token_ids(
+            self.tokenizer, self.encoder, self.activate(BASE).generation_config
+        )
         """The tokens after which an answer is over."""
 
-    def measure(self, examples: Sequence[Example]) -> dict[str, OfRecords]:
+    def evaluate(self, examples: Sequence[Example]) -> dict[str, PerExampleMetrics]:
         """Each model's losses and right answers."""
 
         def progress(done: int, total: int) -> None:
             self._say("reading", done, total)
 
-        return self._learner.measure_each(self._adapters, examples, progress)
+        return self._learner.evaluate_per_example(self._adapters, examples, progress)
 
-    def write(self, questions: Sequence[NDArray[np.int32]], max_tokens: int) -> dict[str, list[list[int]]]:
+    def generate(self, questions: Sequence[NDArray[np.int32]], max_tokens: int) -> dict[str, list[list[int]]]:
         """Each model's own answers, as tokens."""
         done, total = 0, len(questions) * len(self._adapters)
 
@@ -121,15 +128,17 @@ class Models:
             self._say("writing", done, total)
 
         return {
-            name: write_answers(self.model(name), questions, greedy(max_tokens, self.ends), progress)
+            name: generate_completions(
+                self.activate(name), questions, greedy_config(max_tokens, self.stop_token_ids), progress
+            )
             for name in self._adapters
         }
 
-    def model(self, name: str) -> Any:
+    def activate(self, name: str) -> Any:
         """The model with that adapter in it, until another one is asked for."""
         return self._learner.with_adapter(self._adapters[name])
 
-    def text(self, tokens: Sequence[int]) -> str:
+    def decode(self, tokens: Sequence[int]) -> str:
         """What tokens say, without control tokens."""
         text: str = self.tokenizer.decode(tokens, skip_special_tokens=True)
         return text.strip()

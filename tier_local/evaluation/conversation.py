@@ -6,45 +6,47 @@ import torch
 from transformers import TextStreamer
 
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.errors import BadInput
-from tier_local.evaluation.comparison import Models
-from tier_local.training.generation import greedy
+from tier_local.errors import InvalidInputError
+from tier_local.evaluation.comparison import ModelComparison
+from tier_local.training.generation import greedy_config
 from tier_local.training.records import Message
 
 
-class Conversation:
+class ChatSession:
     """What was said to one model. Of a task of choices every question stands alone."""
 
-    def __init__(self, models: Models, name: str, data: ChatData | ChoicesData) -> None:
+    def __init__(self, models: ModelComparison, name: str, data: ChatData | ChoicesData) -> None:
         self._models, self._name, self._data = models, name, data
         self._messages: list[Message] = []
 
-    def ask(self, text: str, write: Callable[[str], None]) -> None:
+    def send(self, text: str, write: Callable[[str], None]) -> None:
         """Ask, and ``write`` the answer piece by piece.
 
         Raises:
-            BadInput: all that was said is longer than the task's records may be.
+            InvalidInputError: all that was said is longer than the task's records may be.
         """
         messages = [*self._messages, Message(role="user", content=text)]
-        question = torch.from_numpy(self._models.encoder.asked(messages)).long().unsqueeze(0)
+        question = torch.from_numpy(self._models.encoder.encode_prompt(messages)).long().unsqueeze(0)
         room = self._data.max_tokens - question.shape[1]
         if room < 1:
-            raise BadInput(f"this is longer than the task's {self._data.max_tokens} tokens; begin again")
-        room = max(map(len, self._models.encoder.answers), default=room)
-        model = self._models.model(self._name)
+            raise InvalidInputError(
+                f"this is longer than the task's {self._data.max_tokens} tokens; begin again"
+            )
+        room = max(map(len, self._models.encoder.label_token_ids), default=room)
+        model = self._models.activate(self._name)
         question = question.to(model.device)
         written = model.generate(
             input_ids=question,
             attention_mask=torch.ones_like(question),
-            generation_config=greedy(room, self._models.ends),
-            streamer=_Pieces(self._models.tokenizer, write),
+            generation_config=greedy_config(room, self._models.stop_token_ids),
+            streamer=_CallbackStreamer(self._models.tokenizer, write),
         )
         if isinstance(self._data, ChatData):
-            answer = self._models.text(written[0, question.shape[1] :].tolist())
+            answer = self._models.decode(written[0, question.shape[1] :].tolist())
             self._messages = [*messages, Message(role="assistant", content=answer)]
 
 
-class _Pieces(TextStreamer):  # type: ignore[misc]
+class _CallbackStreamer(TextStreamer):  # type: ignore[misc]
     def __init__(self, tokenizer: object, write: Callable[[str], None]) -> None:
         super().__init__(tokenizer, skip_prompt=True, skip_special_tokens=True)
         self._write = write

@@ -27,13 +27,13 @@ class Interval(BaseModel):
     high: float | None
 
 
-def share(right_B: NDArray[np.bool_]) -> Interval:
+def wilson_interval(right_B: NDArray[np.bool_]) -> Interval:
     """How many are right, with Wilson's interval."""
     low, high = wilson(int(right_B.sum()), len(right_B))
     return Interval(value=float(right_B.mean()), low=low, high=high)
 
 
-def share_difference(more_B: NDArray[np.float64]) -> Interval:
+def paired_difference_interval(more_B: NDArray[np.float64]) -> Interval:
     """One share less another of the same records, each 1, 0 or -1, with Bonett and Price's interval (2012).
 
     It counts one record more on either side, so that it has a width also where all records agree.
@@ -45,7 +45,7 @@ def share_difference(more_B: NDArray[np.float64]) -> Interval:
     return Interval(value=float(more_B.mean()), low=low, high=high)
 
 
-def mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = None) -> Interval:
+def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = None) -> Interval:
     """The mean, or the mean of the strata's means, with the bootstrap's interval (Efron 1979).
 
     Records are drawn again within their stratum. The draws are always the same, so that a figure is too.
@@ -57,11 +57,13 @@ def mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = Non
         return Interval(value=value, low=None, high=None)
     # RandomState and not Generator: numpy promises that its stream never changes.
     random = np.random.RandomState(_SEED)
-    low, high = np.quantile(np.mean([_drawn(part, random) for part in parts], axis=0), [0.025, 0.975])
+    low, high = np.quantile(
+        np.mean([_resample_means(part, random) for part in parts], axis=0), [0.025, 0.975]
+    )
     return Interval(value=value, low=float(low), high=float(high))
 
 
-def _drawn(values: NDArray[np.float64], random: np.random.RandomState) -> NDArray[np.float64]:
+def _resample_means(values: NDArray[np.float64], random: np.random.RandomState) -> NDArray[np.float64]:
     """The means of all resamples, some of them at a time."""
     at_a_time = max(1, _MAX_DRAWN // len(values))
     means = [

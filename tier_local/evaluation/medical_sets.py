@@ -16,13 +16,13 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 
-BOARD_BATCH_RECORDS = 16
+LEADERBOARD_BATCH_SIZE = 16
 """In each batch of so many, an answer has as many tokens as the right answer of the first."""
 
 _LETTERS = "ABCDE"
-_VERDICTS = ("yes", "no", "maybe")
+_PUBMEDQA_LABELS = ("yes", "no", "maybe")
 _EXAM = (
     "You are a medical doctor answering realworld medical entrance exam questions. Based on your "
     "understanding of basic and clinical science, medical knowledge, and mechanisms underlying health, "
@@ -62,48 +62,52 @@ _INSTRUCTIONS = {
 class Question:
     """What the model is asked, the set's instruction included, and the right one of the set's answers."""
 
-    text: str
-    answer: str
+    prompt: str
+    label: str
 
 
 @dataclass(frozen=True)
-class Questions:
+class Benchmark:
     """A set's questions, and the answers that it allows: letters, or yes, no and maybe."""
 
     questions: tuple[Question, ...]
-    answers: tuple[str, ...]
+    labels: tuple[str, ...]
 
 
-def read_questions(path: Path, which: MedicalSet) -> Questions:
+def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
     """The set in the file at ``path``.
 
     Raises:
-        BadInput: the file is missing or empty, or a row has none of the set's forms.
+        InvalidInputError: the file is missing or empty, or a row has none of the set's forms.
     """
     questions: list[Question] = []
     max_options = 0
     for place, row in _rows(path):
         try:
-            body, options, answer = _verdict(row) if which is MedicalSet.PUBMEDQA else _choice(row)
+            body, options, answer = (
+                _parse_pubmedqa(row) if which is MedicalSet.PUBMEDQA else _parse_multiple_choice(row)
+            )
         except (ValueError, KeyError, TypeError):
-            raise BadInput(f"{path} {place}: none of the forms in which {which} is published") from None
+            raise InvalidInputError(
+                f"{path} {place}: none of the forms in which {which} is published"
+            ) from None
         max_options = max(max_options, options)
         questions.append(Question(f"{_INSTRUCTIONS[which]}\n{body}\nThe answer is:\n", answer))
     if not questions:
-        raise BadInput(f"{path} holds no question")
-    answers = _VERDICTS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:max_options])
-    return Questions(tuple(questions), answers)
+        raise InvalidInputError(f"{path} holds no question")
+    answers = _PUBMEDQA_LABELS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:max_options])
+    return Benchmark(tuple(questions), answers)
 
 
-def framed(question: Question) -> str:
+def format_leaderboard_prompt(question: Question) -> str:
     """The text with which the board asks any model, whatever its template."""
-    return f"<|im_start|>question\n{question.text}<|im_end|>\n<|im_start|>answer\n"
+    return f"<|im_start|>question\n{question.prompt}<|im_end|>\n<|im_start|>answer\n"
 
 
-def board_reads(said: str, answers: Sequence[str]) -> str | None:
+def parse_leaderboard_completion(said: str, answers: Sequence[str]) -> str | None:
     """The answer that the board sees in what a model said: a letter, or for PubMedQA the whole word."""
     words = re.sub(r"[^a-z0-9]+", " ", said.lower()).strip()
-    seen = words if answers == _VERDICTS else words[:1]
+    seen = words if answers == _PUBMEDQA_LABELS else words[:1]
     return next((answer for answer in answers if answer.lower() == seen), None)
 
 
@@ -111,21 +115,21 @@ def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """Each row with its place."""
     # Late: every `collegium local` command loads this file for the sets' names.
     from tier_local.data.row_files import RowFile
-    from tier_local.training.records import NotUsable
+    from tier_local.training.records import InvalidRecordError
 
-    file = RowFile.examine(path)
-    if file.form == "JSON lines" and file.packing is None and path.suffix == ".json":
+    file = RowFile.detect(path)
+    if file.format == "JSON lines" and file.compression is None and path.suffix == ".json":
         # PubMedQA's own file is one object, which has the questions by their number in PubMed.
         with suppress(ValueError):
             yield from ((f"question {name}", row) for name, row in json.loads(path.read_bytes()).items())
             return
     for row in file.rows():
-        if isinstance(row.fields, NotUsable):
-            raise BadInput(f"{path} {file.unit} {row.place}: {row.fields}")
-        yield f"{file.unit} {row.place}", row.fields
+        if isinstance(row.fields, InvalidRecordError):
+            raise InvalidInputError(f"{path} {file.unit} {row.number}: {row.fields}")
+        yield f"{file.unit} {row.number}", row.fields
 
 
-def _verdict(row: Mapping[str, Any]) -> tuple[str, int, str]:
+def _parse_pubmedqa(row: Mapping[str, Any]) -> tuple[str, int, str]:
     """Of a row of PubMedQA: the contexts with the question, how many answers there are, the right one."""
     match row:
         case {"QUESTION": str(question), "CONTEXTS": [*contexts], "final_decision": answer}:
@@ -136,12 +140,12 @@ def _verdict(row: Mapping[str, Any]) -> tuple[str, int, str]:
             pass
         case _:
             raise ValueError
-    if answer not in _VERDICTS:
+    if answer not in _PUBMEDQA_LABELS:
         raise ValueError
-    return "\n".join([*contexts, question]), len(_VERDICTS), answer
+    return "\n".join([*contexts, question]), len(_PUBMEDQA_LABELS), answer
 
 
-def _choice(row: Mapping[str, Any]) -> tuple[str, int, str]:
+def _parse_multiple_choice(row: Mapping[str, Any]) -> tuple[str, int, str]:
     """Of a row of the other sets: question and options, how many these are, the right one's letter."""
     match row:
         case {"opa": a, "opb": b, "opc": c, "opd": d, "cop": int(right)}:  # MedMCQA, counted from 0

@@ -28,8 +28,15 @@ from contracts.errors import ProtocolError
 from contracts.sanitize import shown
 from contracts.task import TaskSpec
 from contracts.task.parent import adapter_of
-from tier_local.errors import KILLED, BadInput, ExitCode, InnerRoundError, JobFailed, RefusedBySite
-from tier_local.files import mapped
+from tier_local.errors import (
+    PROCESS_KILLED_MESSAGE,
+    ExitCode,
+    InnerRoundError,
+    InvalidInputError,
+    JobFailedError,
+    SiteRefusalError,
+)
+from tier_local.files import mmap_chunks
 from tier_local.job.exchange import (
     JOB_FILE,
     OUTCOME_FILE,
@@ -50,7 +57,7 @@ from tier_local.job.exchange import (
 from tier_local.job.job_folder import CONFIG_FOLDER, MEASURE_TASK, TRAIN_TASK
 from tier_local.job.site_replies import SiteResponse, fetch, write_mean
 from tier_local.job.transfers import CellWire, Wire, offer_adapter
-from tier_local.report import LeftOut, finite
+from tier_local.report import ExclusionReason, finite_or_none
 from tier_local.training.scoring import StratumSums
 
 WORK_FOLDER = "work"
@@ -80,16 +87,16 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         results = Path(workspace.get_run_dir(job_id))
         try:
             outcome = self._ask_and_fold(JobFile.read(inputs / JOB_FILE), inputs, results)
-        except RefusedBySite as error:
+        except SiteRefusalError as error:
             outcome = Outcome(
                 failure=str(error), exit_code=error.exit_code, refused_by=error.site, rule=error.rule.value
             )
         except (InnerRoundError, ProtocolError) as error:
-            code = error.exit_code if isinstance(error, InnerRoundError) else JobFailed.exit_code
+            code = error.exit_code if isinstance(error, InnerRoundError) else JobFailedError.exit_code
             outcome = Outcome(failure=str(error), exit_code=code)
         except OSError as error:
             failure = f"the network's server: {error.strerror or type(error).__name__}"
-            outcome = Outcome(failure=failure, exit_code=JobFailed.exit_code)
+            outcome = Outcome(failure=failure, exit_code=JobFailedError.exit_code)
         beside = results / f"{OUTCOME_FILE}.part"
         outcome.model_copy(update={"news": tuple(self._news.values())}).write(beside)
         beside.replace(results / OUTCOME_FILE)
@@ -130,7 +137,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 self.cancel_all_tasks(fl_ctx=self.fl_ctx)
                 for site in job.sites:
                     if site not in said:
-                        yield Objection(site=site, kind=kind, message=f"no answer: {KILLED}")
+                        yield Objection(site=site, kind=kind, message=f"no answer: {PROCESS_KILLED_MESSAGE}")
                     elif (failure := failure_in(said[site])) is not None:
                         rule = refused_rule_in(said[site])
                         yield Objection(site=site, kind=kind, message=shown(failure[1]), rule=rule)
@@ -223,7 +230,7 @@ def _offered(job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: Wire)
 
 def _adapter_in(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
     """One of the job's adapters, whose artifact came in these pieces; mapped, not read."""
-    return adapter_of(spec, mapped(((inputs / file).read_bytes() for file in files), work))
+    return adapter_of(spec, mmap_chunks(((inputs / file).read_bytes() for file in files), work))
 
 
 def _site_of(answer: FLModel) -> str:
@@ -253,7 +260,7 @@ class _Usable:
     """The answers that count, by site, and why the other sites have none."""
 
     answers: Mapping[str, SiteResponse]
-    left_out: Mapping[str, LeftOut]
+    left_out: Mapping[str, ExclusionReason]
 
 
 def _usable(job: JobFile, by_site: Mapping[str, SiteResponse]) -> _Usable:
@@ -261,11 +268,11 @@ def _usable(job: JobFile, by_site: Mapping[str, SiteResponse]) -> _Usable:
 
     Raises:
         InnerRoundError: fewer sites than are needed answered; the first site that failed says why.
-            RefusedBySite, where its policy refuses.
+            SiteRefusalError, where its policy refuses.
     """
     failures = {site: failure_in(answer.meta) for site, answer in by_site.items()}
     answers = {site: answer for site, answer in by_site.items() if failures[site] is None}
-    left_out: dict[str, LeftOut] = {
+    left_out: dict[str, ExclusionReason] = {
         site: "failed" if site in by_site else "no answer" for site in sorted(set(job.sites) - answers.keys())
     }
     if len(answers) < job.min_sites:
@@ -273,13 +280,15 @@ def _usable(job: JobFile, by_site: Mapping[str, SiteResponse]) -> _Usable:
             if (failure := failures.get(site)) is not None:
                 exit_code, message = failure
                 if (rule := refused_rule_in(by_site[site].meta)) is not None:
-                    raise RefusedBySite(site, rule)
-                error = BadInput if exit_code is ExitCode.BAD_INPUT else JobFailed
+                    raise SiteRefusalError(site, rule)
+                error = InvalidInputError if exit_code is ExitCode.BAD_INPUT else JobFailedError
                 raise error(f"site {site}: {message}")
         is_time_up = job.answer_by_unix_s is not None and time.time() >= job.answer_by_unix_s
-        why = "" if is_time_up else f": {KILLED}"
+        why = "" if is_time_up else f": {PROCESS_KILLED_MESSAGE}"
         silent = ", ".join(left_out)
-        raise JobFailed(f"{len(answers)} sites answered, {job.min_sites} must; no answer from {silent}{why}")
+        raise JobFailedError(
+            f"{len(answers)} sites answered, {job.min_sites} must; no answer from {silent}{why}"
+        )
     return _Usable(answers, left_out)
 
 
@@ -312,7 +321,7 @@ def _fold_training(
     return Outcome(
         records=sum(reply.records for reply in replies),
         records_too_long=sum(reply.records_too_long for reply in replies),
-        learnt_tokens=sum(reply.learnt_tokens for reply in replies),
+        trained_tokens=sum(reply.trained_tokens for reply in replies),
         sites_on_gpu=sum(reply.on_gpu for reply in replies),
         losses_nats={
             "first": _mean_loss_nats([reply.first_loss_nats for reply in replies]),
@@ -324,7 +333,7 @@ def _fold_training(
 def _mean_loss_nats(of_sites: Sequence[float | None]) -> float | None:
     """None where a site withheld its loss, or has none that is finite."""
     losses = [loss for loss in of_sites if loss is not None]
-    return finite(float(np.mean(losses))) if len(losses) == len(of_sites) else None
+    return finite_or_none(float(np.mean(losses))) if len(losses) == len(of_sites) else None
 
 
 def _fold_losses(spec: TaskSpec, answers: Sequence[SiteResponse]) -> Outcome:
@@ -333,6 +342,6 @@ def _fold_losses(spec: TaskSpec, answers: Sequence[SiteResponse]) -> Outcome:
     least = spec.data.min_stratum_records
     return Outcome(
         records=totals[PARENT].records,
-        strata=totals[PARENT].strata_with(least),
-        losses_nats={name: finite(total.loss_nats(least)) for name, total in totals.items()},
+        strata=totals[PARENT].count_strata(least),
+        losses_nats={name: finite_or_none(total.loss_nats(least)) for name, total in totals.items()},
     )

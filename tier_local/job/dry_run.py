@@ -15,7 +15,7 @@ import numpy as np
 from collegium.system.checks import Check, failed, note, ok
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.errors import InnerRoundError, ModelMissing, Refused
+from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import WORK_OF, Assignment, JobKind, SiteFile
 from tier_local.job.trainer import check_records, errand_of
 from tier_local.policy.enforcer import PolicyGuard
@@ -42,12 +42,12 @@ def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         guard = PolicyGuard(errand_of(site, assignment), site.policy_file, site.state_folder, any_hour=True)
         try:
             encoded = check_records(site, assignment, guard)
-        except ModelMissing:
+        except ModelNotFoundError:
             at = " --at FOLDER" if spec.base_model.source.kind == "folder" else ""
             words = f"{spec.base_model.source} is not in {site.model_cache}"
             yield failed("base model", f"{words}: run `collegium hospital fetch-model{at}`")
             return
-        except Refused as error:
+        except PolicyRefusalError as error:
             yield failed(work, f"{error.detail} (rule {error.rule.value} of {site.policy_file})")
         except InnerRoundError as error:
             yield failed(work, str(error))
@@ -89,7 +89,7 @@ def _compute(
     learner = Learner(folder, spec.model_copy(update={"training": one_step}), encoder, site.threads)
     # The hospital does not have the task's first adapter; its numbers change neither time nor memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
-    learner.measure({"parent": parent}, to_measure[:at_once], lambda _done, _total: None)
+    learner.evaluate({"parent": parent}, to_measure[:at_once], lambda _done, _total: None)
     if training.trainer != BUILTIN_TRAINER:
         return f"the base model measures; the trainer {training.trainer} is installed, and was not tried"
     learner.train(parent, to_learn[:at_once], "doctor", 1, lambda _done, _total: None)

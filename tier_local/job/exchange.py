@@ -19,9 +19,16 @@ from contracts.api.status import Ailment, SiteNews
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import first_fault
-from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, ModelMissing, Refused
+from tier_local.errors import (
+    ExitCode,
+    InnerRoundError,
+    InvalidInputError,
+    JobFailedError,
+    ModelNotFoundError,
+    PolicyRefusalError,
+)
 from tier_local.network import SiteName
-from tier_local.report import LeftOut
+from tier_local.report import ExclusionReason
 from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
 
@@ -123,10 +130,10 @@ class Sums(_Part):
         """The same numbers.
 
         Raises:
-            JobFailed: they are of another number of strata.
+            JobFailedError: they are of another number of strata.
         """
         if {len(self.loss_sums_nats), len(self.records)} != {strata}:
-            raise JobFailed(f"a hospital's answer does not have sums of {strata} strata")
+            raise JobFailedError(f"a hospital's answer does not have sums of {strata} strata")
         return StratumSums(
             loss_sums=np.array(self.loss_sums_nats, dtype=np.float64),
             record_counts=np.array(self.records, dtype=np.int64),
@@ -142,7 +149,7 @@ class Reply(_Part):
     """In a train job."""
     records: Count = 0
     records_too_long: Count = 0
-    learnt_tokens: Count = 0
+    trained_tokens: Count = 0
     on_gpu: bool = False
     first_loss_nats: float | None = None
     last_loss_nats: float | None = None
@@ -176,15 +183,15 @@ class SiteFile(_File):
         """The site's file in ``folder``.
 
         Raises:
-            BadInput: it is missing or not a site file.
+            InvalidInputError: it is missing or not a site file.
         """
         path = folder / f"{site}.json"
         try:
             return cls.read(path)
         except OSError as error:
-            raise BadInput(f"cannot read the site file {path}: {error.strerror}") from error
+            raise InvalidInputError(f"cannot read the site file {path}: {error.strerror}") from error
         except ValidationError as error:
-            raise BadInput(f"site file {path}: {first_fault(error, 'the file')}") from error
+            raise InvalidInputError(f"site file {path}: {first_fault(error, 'the file')}") from error
 
 
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
@@ -215,14 +222,14 @@ class Outcome(_File):
     """The rule by which it does."""
     records: int = 0
     records_too_long: int = 0
-    learnt_tokens: int = 0
+    trained_tokens: int = 0
     sites_on_gpu: int = 0
     strata: int = 0
     losses_nats: dict[str, float | None] = {}
     """Per adapter in an evaluate job; ``first`` and ``last`` in a train job."""
     sites: tuple[SiteName, ...] = ()
     """Those whose answers are in it."""
-    sites_left_out: dict[SiteName, LeftOut] = {}
+    sites_left_out: dict[SiteName, ExclusionReason] = {}
     objections: tuple[Objection, ...] = ()
     """In a rehearsal."""
     news: tuple[SiteNews, ...] = ()
@@ -233,11 +240,11 @@ def site_file_of(site: str) -> SiteFile:
     """The file of the hospital that this process works for.
 
     Raises:
-        BadInput: whoever started this process did not say where it lies, or it is not a site file.
+        InvalidInputError: whoever started this process did not say where it lies, or it is not a site file.
     """
     folder = os.environ.get(SITE_FILES_VARIABLE)
     if folder is None:
-        raise BadInput(f"the site was started without {SITE_FILES_VARIABLE}")
+        raise InvalidInputError(f"the site was started without {SITE_FILES_VARIABLE}")
     return SiteFile.at(Path(folder), site)
 
 
@@ -250,12 +257,12 @@ def assignment_in(meta: Mapping[str, Any]) -> Assignment:
     """The assignment in a message's metadata.
 
     Raises:
-        BadInput: there is none, or it is not one.
+        InvalidInputError: there is none, or it is not one.
     """
     try:
         return Assignment.model_validate(meta.get(_ASSIGNMENT))
     except ValidationError as error:
-        raise BadInput("the server's task is not an assignment of this version") from error
+        raise InvalidInputError("the server's task is not an assignment of this version") from error
 
 
 def reply_meta(reply: Reply) -> Meta:
@@ -267,20 +274,20 @@ def reply_in(meta: Mapping[str, Any]) -> Reply:
     """The reply in a message's metadata.
 
     Raises:
-        JobFailed: there is none, or it is not one.
+        JobFailedError: there is none, or it is not one.
     """
     try:
         return Reply.model_validate(meta.get(_REPLY))
     except ValidationError as error:
-        raise JobFailed("the answer is not a reply of this version") from error
+        raise JobFailedError("the answer is not a reply of this version") from error
 
 
 def failure_meta(error: InnerRoundError) -> Meta:
     """The error as a message's metadata."""
     failure: Meta = {"exit_code": int(error.exit_code), "message": str(error)}
-    if isinstance(error, Refused):
+    if isinstance(error, PolicyRefusalError):
         failure["rule"] = error.rule.value
-    elif isinstance(error, ModelMissing):
+    elif isinstance(error, ModelNotFoundError):
         failure["is_model_missing"] = True
     return {_FAILURE: failure}
 
@@ -294,26 +301,26 @@ def failure_in(meta: Mapping[str, Any]) -> tuple[ExitCode, str] | None:
     """The error in a message's metadata, if there is one.
 
     Raises:
-        JobFailed: it is not one of this version.
+        JobFailedError: it is not one of this version.
     """
     failure = meta.get(_FAILURE)
     try:
         return None if failure is None else (ExitCode(failure["exit_code"]), str(failure["message"]))
     except (TypeError, KeyError, ValueError) as error:
-        raise JobFailed("the failure is none of this version") from error
+        raise JobFailedError("the failure is none of this version") from error
 
 
 def refused_rule_in(meta: Mapping[str, Any]) -> Rule | None:
     """The rule in a message's metadata by which a hospital's policy refuses, if one does.
 
     Raises:
-        JobFailed: this version knows no such rule.
+        JobFailedError: this version knows no such rule.
     """
     name = meta.get(_FAILURE, {}).get("rule")
     try:
         return None if name is None else Rule(name)
     except ValueError as error:
-        raise JobFailed("the rule of a refusal is none of this version") from error
+        raise JobFailedError("the rule of a refusal is none of this version") from error
 
 
 def news_meta(news: SiteNews) -> Meta:

@@ -11,7 +11,7 @@ from nvflare.apis.executor import Executor
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.job import trainer
 from tier_local.job.exchange import Meta, failure_meta, site_file_of
 from tier_local.job.transfers import CellWire
@@ -41,7 +41,7 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         """The hospital's answer; what goes wrong at the hospital is an answer too."""
         try:
             site = site_file_of(fl_ctx.get_identity_name())
-        except BadInput as error:
+        except InvalidInputError as error:
             # The words name the hospital's folders, and without its file nothing permits them to leave.
             self.log_error(fl_ctx, str(error))
             return _message(failure_meta(without_words(error)))

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from contracts.adapter.manifest import Buffer
-from tier_local.errors import DeadlinePassed
+from tier_local.errors import DeadlineExceededError
 from tier_local.job.exchange import JobFile, JobKind
 from tier_local.job.job_folder import piece_names, write_job_folder
 from tier_local.network import Network
@@ -43,16 +43,16 @@ class JobRequest:
     """As in the ``JobFile``; there are no adapters then."""
 
     def check_deadline(self) -> None:
-        """Raise DeadlinePassed when there is no time left."""
+        """Raise DeadlineExceededError when there is no time left."""
         if time.time() >= self.deadline_unix_s:
-            raise DeadlinePassed("the deadline passed before the job was done")
+            raise DeadlineExceededError("the deadline passed before the job was done")
 
     @property
     def answer_by_unix_s(self) -> float | None:
         """Sites that have not answered by then are left out; None: nothing but the deadline counts."""
-        if self.network.answer_seconds is None:
+        if self.network.reply_timeout_seconds is None:
             return None
-        return min(self.asked_unix_s + self.network.answer_seconds, self.deadline_unix_s)
+        return min(self.asked_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)
 
     def write_folder(self, parent: Path) -> Path:
         """Write the job's folder below ``parent``."""
@@ -67,7 +67,7 @@ class JobRequest:
             parent_digest=self.parent_digest,
             round_number=self.round_number,
             sites=tuple(sorted(site.name for site in network.sites)),
-            min_sites=network.sites_that_must_answer,
+            min_sites=network.required_sites,
             # A job whose asker died before he could abort it is nobody's, and others wait behind it.
             answer_by_unix_s=self.answer_by_unix_s or self.deadline_unix_s + _ABANDONED_SECONDS,
             adapters=files,

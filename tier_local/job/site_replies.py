@@ -18,7 +18,7 @@ from contracts.aggregation.refit import refit
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import strata_of
-from tier_local.errors import JobFailed
+from tier_local.errors import JobFailedError
 from tier_local.job.exchange import JobFile, Reply, failure_in, failure_meta, refused_rule_in, reply_in
 from tier_local.job.transfers import Wire
 from tier_local.training.scoring import StratumSums
@@ -86,17 +86,17 @@ def fetch(announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path
         if job.kind == "evaluate":
             return SiteResponse(announced, reply, sums=_sums_in(reply, job, spec))
         if reply.adapter is None:
-            raise JobFailed("there is no adapter in the answer")
+            raise JobFailedError("there is no adapter in the answer")
         file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # the adapter's
         wire.fetch(reply.adapter, file, spec.manifest.file_bytes)
         return SiteResponse(announced, reply, adapter=StoredAdapter(file, spec.manifest))
-    except (JobFailed, ProtocolError) as error:
-        return SiteResponse(failure_meta(JobFailed(str(error))))
+    except (JobFailedError, ProtocolError) as error:
+        return SiteResponse(failure_meta(JobFailedError(str(error))))
 
 
 def _sums_in(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
     if reply.sums.keys() != job.adapters.keys():
-        raise JobFailed("the answer does not have the sums of the job's adapters")
+        raise JobFailedError("the answer does not have the sums of the job's adapters")
     return {name: sums.as_arrays(len(strata_of(spec.data))) for name, sums in reply.sums.items()}
 
 

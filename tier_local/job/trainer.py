@@ -21,7 +21,7 @@ from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import strata_of
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused
+from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.job.exchange import (
     PARENT,
     Assignment,
@@ -44,10 +44,10 @@ from tier_local.rules import Rule
 from tier_local.training import model_cache
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, count_lines, read_records
 from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
-from tier_local.training.trainers import TrainingContext, failure_of, require_installed, train_with
+from tier_local.training.trainers import TrainingContext, redact_error, require_installed, run_trainer
 
 if TYPE_CHECKING:
-    from tier_local.training.encoding import Encoded, Encoder
+    from tier_local.training.encoding import EncodedDataset, Encoder
     from tier_local.training.learner import Learner, TrainedAdapter
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
@@ -113,7 +113,7 @@ class _Hospital:
         self._guard.note_use(records, self._assignment.round_number)
         return self._reply(self._guard.let_out(parent, answer))
 
-    def _encode_records(self) -> "Encoded":
+    def _encode_records(self) -> "EncodedDataset":
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
         strict = self._site.policy_file is None
         return _encode(self._site, self._assignment, self._spec, self._encoder, self._guard, strict=strict)
@@ -131,20 +131,20 @@ class _Hospital:
             answer = self._train(parent, encoded)
             assert answer.adapter is not None
             self._spec.manifest.check(answer.adapter)
-        except Refused as error:
+        except PolicyRefusalError as error:
             if error.rule not in _RECORD_DEPENDENT_RULES:
                 raise
             cause = error.detail
         except (InnerRoundError, ProtocolError) as error:
             cause = str(error)
         except Exception as error:  # Libraries raise what they like, and their words may quote a record.
-            cause = str(refusal_of(error) or failure_of("the work", error))
+            cause = str(refusal_of(error) or redact_error("the work", error))
         else:
             return answer, encoded.records
         self._guard.note(f"nothing was learnt, and the update is noise alone: {cause}")
         return Answer(adapter=parent), []
 
-    def _train(self, parent: Mapping[str, FloatArray], encoded: "Encoded") -> Answer:
+    def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset") -> Answer:
         from tier_local.training.learner import batch_seed
 
         trainer = self._spec.training.trainer
@@ -169,7 +169,7 @@ class _Hospital:
         self,
         trainer: str,
         parent: Tensors,
-        encoded: "Encoded",
+        encoded: "EncodedDataset",
         seed: str,
         progress: Callable[[int, int], None],
     ) -> Tensors:
@@ -187,11 +187,11 @@ class _Hospital:
         )
         self._trainers_folder.mkdir(mode=0o700)
         try:
-            return train_with(trainer, context)
+            return run_trainer(trainer, context)
         except (InnerRoundError, ProtocolError):
             raise
         except Exception as error:  # Others' code raises what it likes.
-            raise refusal_of(error) or failure_of(f"the trainer {trainer}", error) from None
+            raise refusal_of(error) or redact_error(f"the trainer {trainer}", error) from None
         finally:
             shutil.rmtree(self._trainers_folder, ignore_errors=True)
 
@@ -205,15 +205,15 @@ class _Hospital:
         limit_to_free_memory()
         return learner
 
-    def _measure(self, encoded: "Encoded", selected: Mapping[int, bool]) -> Answer:
+    def _measure(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> Answer:
         assert self._learner is not None
         if not selected:
             # No refusal, so that the network can still vote with its other hospitals.
-            empty = StratumSums.none(len(strata_of(self._spec.data)))
+            empty = StratumSums.zeros(len(strata_of(self._spec.data)))
             return Answer(sums=dict.fromkeys(self._adapters, empty))
-        progress = _ProgressFile(self._site.progress_file, Stage.MEASURING, "records", self._guard)
+        progress = _ProgressFile(self._site.progress_file, Stage.EVALUATING, "records", self._guard)
         examples = [encoded.examples[index] for index in selected]
-        sums = self._learner.measure(self._adapters, examples, progress, list(selected.values()))
+        sums = self._learner.evaluate(self._adapters, examples, progress, list(selected.values()))
         return Answer(sums={name: each.rounded() for name, each in sums.items()})
 
     def _reply(self, answer: Answer) -> Reply:
@@ -224,7 +224,7 @@ class _Hospital:
             adapter=offer_adapter(self._wire, self._spec.manifest, answer.adapter, self._work_folder),
             records=int(answer.figures.get("records", 0)),
             records_too_long=int(answer.figures.get("records_too_long", 0)),
-            learnt_tokens=int(answer.figures.get("learnt_tokens", 0)),
+            trained_tokens=int(answer.figures.get("trained_tokens", 0)),
             on_gpu=bool(answer.figures.get("on_gpu", False)),
             first_loss_nats=answer.figures.get("first"),
             last_loss_nats=answer.figures.get("last"),
@@ -250,7 +250,7 @@ def _digest_of_parent(assignment: Assignment, spec: TaskSpec) -> str | None:
 
 
 def _training_metrics(
-    encoded: "Encoded", trained: "TrainedAdapter | None", batch_size: int, min_records: int
+    encoded: "EncodedDataset", trained: "TrainedAdapter | None", batch_size: int, min_records: int
 ) -> dict[str, float]:
     """Build the metrics of a training run, none of which describes fewer than ``min_records`` records."""
     counts = {"records": len(encoded.examples), "records_too_long": encoded.too_long}
@@ -258,10 +258,10 @@ def _training_metrics(
     if trained is not None and trained.records_per_loss >= min_records:
         # Where a batch holds all records, the tokens would give away their exact number.
         exact, rounded = min(batch_size, counts["records"]), min(batch_size, int(metrics["records"]))
-        tokens = trained.learnt_tokens * rounded // exact
+        tokens = trained.trained_tokens * rounded // exact
         metrics |= {
             # Two significant digits: the exact total changes with the length of a single answer.
-            "learnt_tokens": round(tokens, 2 - len(str(tokens))),
+            "trained_tokens": round(tokens, 2 - len(str(tokens))),
             "first": round(trained.first_loss_nats, LOSS_DECIMALS),
             "last": round(trained.last_loss_nats, LOSS_DECIMALS),
         }
@@ -284,7 +284,7 @@ def _load_encoder(spec: TaskSpec, model_folder: Path) -> "Encoder":
 
 def _encode(
     site: SiteFile, assignment: Assignment, spec: TaskSpec, encoder: "Encoder", guard: Guard, *, strict: bool
-) -> "Encoded":
+) -> "EncodedDataset":
     """Read and tokenize the records that the policy permits; unusable ones raise only if ``strict``.
 
     Otherwise a task that leaves out one label would ask whether any patient has it.
@@ -294,17 +294,17 @@ def _encode(
     records = guard.consented(read_records(_records_file(site, assignment), spec.data, on_unusable))
     if strict and not records:
         # The encoder would report that as "too long".
-        raise Refused(Rule.MIN_RECORDS, "there are 0 records to use: all were withdrawn")
+        raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 records to use: all were withdrawn")
     encoded = encoder.encode(records, guard.keep_going, on_unusable)
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
         guard.note(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
     if assignment.kind == "train":
-        encoded = encoded.only(guard.learnable(encoded.answer_tokens))
+        encoded = encoded.filter(guard.learnable(encoded.completion_lengths))
     return encoded
 
 
-def check_records(site: SiteFile, assignment: Assignment, guard: Guard) -> "Encoded":
+def check_records(site: SiteFile, assignment: Assignment, guard: Guard) -> "EncodedDataset":
     """Encode the records for the hospital's own doctor. The outcome must not be sent to anyone.
 
     Raises:
@@ -333,7 +333,7 @@ def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
     """
     try:
         assignment = assignment_in(task)
-    except BadInput as error:
+    except InvalidInputError as error:
         # Nothing of the hospital's was touched, and this says nothing but that.
         return failure_meta(error)
     guard = guard_of(
@@ -344,7 +344,7 @@ def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
     # The summary does not count dry runs, so a mere yes brings no new one.
     if is_failure(said) or not (assignment.only_asks or assignment.rehearses):
         # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
-        with suppress(Refused, ValueError):
+        with suppress(PolicyRefusalError, ValueError):
             news = news.model_copy(update={"summary": guard.summary(), "keeps_summary": False})
     return said | news_meta(news)
 
@@ -360,17 +360,17 @@ def _answer(site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) ->
         Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
         return reply_meta(_Hospital(site, assignment, guard, wire).answer())
     except ProtocolError as error:
-        return failure_meta(guard.words_for(BadInput(str(error))))
+        return failure_meta(guard.words_for(InvalidInputError(str(error))))
     except InnerRoundError as error:
         return failure_meta(guard.words_for(error))
     except OSError as error:
         # Without the file's name, which is the hospital's.
         reason = error.strerror or type(error).__name__
-        return failure_meta(guard.words_for(JobFailed(f"a file cannot be read or written: {reason}")))
+        return failure_meta(guard.words_for(JobFailedError(f"a file cannot be read or written: {reason}")))
     except Exception as error:  # Libraries raise what they like, and their words may quote a record.
         places = "".join(traceback.format_tb(error.__traceback__))
         _log.error("the work failed with %s:\n%s", type(error).__name__, places)
-        return failure_meta(guard.words_for(refusal_of(error) or failure_of("the work", error)))
+        return failure_meta(guard.words_for(refusal_of(error) or redact_error("the work", error)))
 
 
 def errand_of(site: SiteFile, assignment: Assignment) -> Errand:

@@ -17,7 +17,7 @@ from nvflare.fuel.f3.streaming.download_service import Consumer, Downloadable, P
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
-from tier_local.errors import JobFailed
+from tier_local.errors import JobFailedError
 from tier_local.job.exchange import OfferedFile
 
 PIECE_BYTES = 512 << 10
@@ -39,7 +39,7 @@ class Wire(Protocol):
         """Write the file that another process offers.
 
         Raises:
-            JobFailed: it is of another size, it is not offered, or the other stopped sending.
+            JobFailedError: it is of another size, it is not offered, or the other stopped sending.
         """
 
 
@@ -62,7 +62,7 @@ def fetch_adapter(
     """The adapter that another process offers: views of a file in the folder, which takes no memory.
 
     Raises:
-        JobFailed: as ``Wire.fetch``.
+        JobFailedError: as ``Wire.fetch``.
         DigestMismatch, InvalidAdapter, NotSafetensors, NotCanonical: as ``Manifest.decode``.
         OSError: there is no room for it.
     """
@@ -102,11 +102,11 @@ class CellWire:
                 abort_signal=self._stop,
             )
         except (TypeError, ValueError, AssertionError) as error:
-            raise JobFailed("a file did not come: its holder's answer makes no sense") from error
+            raise JobFailedError("a file did not come: its holder's answer makes no sense") from error
         if taken.error is None and taken.left_bytes:
             taken.error = f"{taken.left_bytes} bytes are missing"
         if taken.error is not None:
-            raise JobFailed(f"a file did not come: {taken.error}")
+            raise JobFailedError(f"a file did not come: {taken.error}")
         into.flush()
 
     def close(self) -> None:

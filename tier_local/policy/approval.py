@@ -14,8 +14,8 @@ from collegium.system.files import atomic_write, written_whole
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpec
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from tier_local.errors import BadInput
-from tier_local.files import keep_newest, locked_folder, newest_first, read_edited, sync_folder
+from tier_local.errors import InvalidInputError
+from tier_local.files import keep_newest, list_newest_first, locked_folder, read_user_text, sync_folder
 from tier_local.policy.schema import MAX_POLICY_BYTES, Policy, read_policy
 
 OFFERS_FOLDER = "offered-tasks"
@@ -48,14 +48,14 @@ def list_offers(state_folder: Path) -> list[TaskSpec]:
     Callers identify a spec by its own `digest`, never by the name of its file.
 
     Raises:
-        BadInput: A stored spec is damaged.
+        InvalidInputError: A stored spec is damaged.
         OSError: The state folder cannot be read.
     """
     folder = state_folder / OFFERS_FOLDER
     if not folder.exists():
         return []
     with locked_folder(folder):
-        return [_read_offer(file) for file in newest_first(folder)]
+        return [_read_offer(file) for file in list_newest_first(folder)]
 
 
 def approve_task(policy_file: Path, digest: str) -> None:
@@ -63,10 +63,10 @@ def approve_task(policy_file: Path, digest: str) -> None:
 
     Raises:
         Refused: The policy is missing, unsafe or invalid.
-        BadInput: The digest is malformed, or the policy cannot be written or is full.
+        InvalidInputError: The digest is malformed, or the policy cannot be written or is full.
     """
     if not is_digest(digest):
-        raise BadInput(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
+        raise InvalidInputError(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)
         if not policy.approves(digest):
@@ -78,41 +78,45 @@ def revoke_task(policy_file: Path, digest: str) -> None:
 
     Raises:
         Refused: The policy is missing, unsafe or invalid.
-        BadInput: The task is not listed, or the policy cannot be written.
+        InvalidInputError: The task is not listed, or the policy cannot be written.
     """
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)
         if policy.tasks == "any":
-            raise BadInput(
+            raise InvalidInputError(
                 f'{policy_file} says "tasks": "any", so no single task can be revoked; '
                 'write "tasks": [] there, then approve the tasks that you want'
             )
         if digest not in policy.tasks:
-            raise BadInput(f"{digest} is not approved; `collegium hospital tasks` lists the approved tasks")
+            raise InvalidInputError(
+                f"{digest} is not approved; `collegium hospital tasks` lists the approved tasks"
+            )
         _write_tasks(policy_file, policy, [each for each in policy.tasks if each != digest])
 
 
 def _read_offer(file: Path) -> TaskSpec:
     try:
-        return TaskSpec.parse(read_edited(file, "the offered task", MAX_SPEC_BYTES).encode())
+        return TaskSpec.parse(read_user_text(file, "the offered task", MAX_SPEC_BYTES).encode())
     except InvalidTaskSpec as error:
-        raise BadInput(f"the offered task {file} is damaged ({error}); delete that file") from error
+        raise InvalidInputError(f"the offered task {file} is damaged ({error}); delete that file") from error
 
 
 def _write_tasks(policy_file: Path, policy: Policy, tasks: Sequence[str]) -> None:
     fields = policy.model_dump(mode="json", by_alias=True) | {"tasks": list(tasks)}
     data = (json.dumps(fields, indent=2, ensure_ascii=False) + "\n").encode()
     if len(data) > MAX_POLICY_BYTES:
-        raise BadInput(f"{policy_file} is full; revoke finished tasks with `collegium hospital revoke`")
+        raise InvalidInputError(
+            f"{policy_file} is full; revoke finished tasks with `collegium hospital revoke`"
+        )
     remedy = "edit its list `tasks` as the user who owns it"
     status = policy_file.stat()
     # Replacing the file would hand a policy that root protects over to the site's user.
     if status.st_uid != os.geteuid():
-        raise BadInput(f"{policy_file} belongs to another user; {remedy}")
+        raise InvalidInputError(f"{policy_file} belongs to another user; {remedy}")
     try:
         with written_whole(policy_file, is_private=True) as file:
             os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
             file.write(data)
         sync_folder(policy_file.parent)
     except OSError as error:
-        raise BadInput(f"cannot write {policy_file}: {error.strerror}; {remedy}") from error
+        raise InvalidInputError(f"cannot write {policy_file}: {error.strerror}; {remedy}") from error

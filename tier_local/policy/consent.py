@@ -19,7 +19,7 @@ from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
 from collegium.system.files import atomic_write
-from tier_local.errors import Refused
+from tier_local.errors import PolicyRefusalError
 from tier_local.policy.schema import Use
 from tier_local.rules import Rule
 from tier_local.training.records import Message, Record
@@ -81,7 +81,7 @@ class Book:
         """Write that these records went into a round. Raises Refused where one was withdrawn."""
         hashes = self.hashes(record.messages for record in records)
         if hashes & self.withdrawn():
-            raise Refused(Rule.CONSENT, "records were withdrawn while they were worked with")
+            raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while they were worked with")
         joined = b"".join(sorted(hashes))
         digest = hashlib.sha256(joined).digest()
         self._database.execute("INSERT OR IGNORE INTO sets VALUES (?, ?)", (digest, joined))
@@ -155,7 +155,7 @@ def opened(folder: Path) -> Iterator[Book]:
             yield Book(database, _key(database, folder / KEY_FILE))
             database.execute("COMMIT")
     except (OSError, sqlite3.Error) as error:
-        raise Refused(Rule.CONSENT, f"{file}: {error}") from error
+        raise PolicyRefusalError(Rule.CONSENT, f"{file}: {error}") from error
 
 
 def _pieces(joined: bytes) -> Iterator[bytes]:
@@ -171,5 +171,7 @@ def _key(database: sqlite3.Connection, file: Path) -> bytes:
     if known is None:
         database.execute("INSERT INTO key VALUES (?)", (fingerprint,))
     elif known != (fingerprint,):
-        raise Refused(Rule.CONSENT, f"{file} is not the key of {BOOK_FILE}: take both from one backup")
+        raise PolicyRefusalError(
+            Rule.CONSENT, f"{file} is not the key of {BOOK_FILE}: take both from one backup"
+        )
     return key

@@ -33,7 +33,7 @@ from contracts.audit.hash_chain import (
 )
 from contracts.digests import Digest
 from contracts.sanitize import first_fault
-from tier_local.errors import Refused
+from tier_local.errors import PolicyRefusalError
 from tier_local.files import sync_folder
 from tier_local.rules import Rule
 
@@ -144,7 +144,7 @@ class EgressLog:
             head = _Head(number=row.number, hash=row.hash)
             atomic_write(self._folder / HEAD_FILE, head.model_dump_json().encode())
         except OSError as error:
-            raise Refused(Rule.EGRESS_LOG, f"{self._folder}: {error.strerror}") from error
+            raise PolicyRefusalError(Rule.EGRESS_LOG, f"{self._folder}: {error.strerror}") from error
         self._rows.append(row)
         return row
 
@@ -160,7 +160,7 @@ def locked(folder: Path) -> Iterator[EgressLog]:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         lock = os.open(folder / _LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     except OSError as error:
-        raise Refused(Rule.EGRESS_LOG, f"{folder}: {error.strerror}") from error
+        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error.strerror}") from error
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
         with _opened(folder) as log:
@@ -200,7 +200,7 @@ def _opened(folder: Path) -> Iterator[EgressLog]:
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(folder / LOG_FILE, flags, 0o600)
     except OSError as error:
-        raise Refused(Rule.EGRESS_LOG, f"{folder / LOG_FILE}: {error.strerror}") from error
+        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder / LOG_FILE}: {error.strerror}") from error
     try:
         rows = _checked_rows(folder, descriptor)
         yield EgressLog(folder, descriptor, rows)
@@ -216,9 +216,9 @@ def _checked_rows(folder: Path, descriptor: int) -> list[EgressRow]:
         if not tampering:
             _forget_torn_line(folder, descriptor, data)
     except (OSError, ValueError) as error:
-        raise Refused(Rule.EGRESS_LOG, f"{folder}: {error}") from error
+        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}") from error
     if tampering:
-        raise Refused(Rule.EGRESS_LOG, f"{folder}: {tampering[0].sentence}")
+        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {tampering[0].sentence}")
     return rows
 
 

@@ -21,7 +21,13 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST, digest_text, sha256_digest
 from contracts.task import TaskSpec
-from tier_local.errors import BadInput, InnerRoundError, JobFailed, ModelMissing, Refused
+from tier_local.errors import (
+    InnerRoundError,
+    InvalidInputError,
+    JobFailedError,
+    ModelNotFoundError,
+    PolicyRefusalError,
+)
 from tier_local.network import SiteName
 from tier_local.policy import budgets, consent, privacy, resources, stored_updates, vote_groups
 from tier_local.policy.egress import Departure, EgressLog, Part, Release, Work, locked
@@ -94,7 +100,7 @@ class Guard(Protocol):
     def withholds_figures(self) -> bool:
         """Return whether the policy lets nothing about the records leave without noise."""
 
-    def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
+    def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         """Which records may be trained on, by how many tokens the model would learn to say of each."""
 
     def begin(self, records: int) -> None:
@@ -146,8 +152,8 @@ class OpenGuard:
     def withholds_figures(self) -> bool:
         return False
 
-    def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
-        return [True] * len(answer_tokens)
+    def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
+        return [True] * len(completion_lengths)
 
     def begin(self, records: int) -> None:
         pass
@@ -178,13 +184,13 @@ class ClosedGuard(OpenGuard):
     """Permits nothing: a deployed site without a policy."""
 
     def admit(self, spec: TaskSpec) -> None:
-        raise Refused(Rule.POLICY_FILE, "this site was given no policy")
+        raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
 
     def let_out(self, parent: Tensors, answer: Answer) -> Answer:
-        raise Refused(Rule.POLICY_FILE, "this site was given no policy")
+        raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
 
     def words_for(self, error: InnerRoundError) -> InnerRoundError:
-        return error if isinstance(error, Refused) else without_words(error)
+        return error if isinstance(error, PolicyRefusalError) else without_words(error)
 
 
 class PolicyGuard:
@@ -251,9 +257,9 @@ class PolicyGuard:
     def withholds_figures(self) -> bool:
         return self._permitting_policy(self._admitted()).withholds_figures
 
-    def learnable(self, answer_tokens: Sequence[int]) -> Sequence[bool]:
+    def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         most = self._permitting_policy(self._admitted()).max_answer_tokens
-        return [most is None or tokens <= most for tokens in answer_tokens]
+        return [most is None or tokens <= most for tokens in completion_lengths]
 
     def begin(self, records: int) -> None:
         spec = self._admitted()
@@ -296,7 +302,7 @@ class PolicyGuard:
             return None
         self._require_in_force(policy)
         if not policy.approves(ZERO_DIGEST if self._spec is None else self._spec.digest):
-            raise Refused(Rule.TASKS, "a summary goes only with a reply about an approved task")
+            raise PolicyRefusalError(Rule.TASKS, "a summary goes only with a reply about an approved task")
         with locked(self._state_folder) as log:
             now_unix_s = self._time_after(log)
             summary = summary_of(log.rows, policy.privacy, now_unix_s)
@@ -309,7 +315,7 @@ class PolicyGuard:
         policy = self._permitting_policy(spec)
         _require_records(policy, spec, self._errand.use == "train", self._records)
         if any(sums.has_group_below(policy.min_group_records) for sums in answer.sums.values()):
-            raise Refused(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
+            raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
         if policy.withholds_figures:
             answer = replace(answer, figures={})
         with locked(self._state_folder) as log:
@@ -323,19 +329,19 @@ class PolicyGuard:
         return answer
 
     def words_for(self, error: InnerRoundError) -> InnerRoundError:
-        _note(self._state_folder, error.detail if isinstance(error, Refused) else str(error))
+        _note(self._state_folder, error.detail if isinstance(error, PolicyRefusalError) else str(error))
         try:
             policy = read_policy(self._policy_file)
-        except Refused:
+        except PolicyRefusalError:
             policy = None
-        if isinstance(error, Refused):
+        if isinstance(error, PolicyRefusalError):
             said: InnerRoundError = error
         elif self._has_read_records:
             # One error for all causes: its class or its place in the code could depend on a record.
-            said = JobFailed(_WORK_FAILED)
+            said = JobFailedError(_WORK_FAILED)
         else:
             said = error if policy is not None and policy.logs_may_leave else without_words(error)
-        if isinstance(error, Refused) and error.rule is Rule.EGRESS_LOG:
+        if isinstance(error, PolicyRefusalError) and error.rule is Rule.EGRESS_LOG:
             # There is no log that could take a row; the sentence says just that.
             return said
         try:
@@ -343,13 +349,13 @@ class PolicyGuard:
                 time_unix_s = max(int(self._now_unix_s()), log.newest_unix_s)
                 if self._has_read_records and policy is not None and _is_over_quota(policy, log, time_unix_s):
                     # Jobs that ran at the same time used it up, so this job's outcome must not leave.
-                    said = Refused(Rule.REPLIES_PER_DAY, "the limit was reached during the work")
+                    said = PolicyRefusalError(Rule.REPLIES_PER_DAY, "the limit was reached during the work")
                     self._has_read_records = False
                 body = {"exit_code": int(said.exit_code), "message": str(said)}
-                part = _json_part("refusal" if isinstance(said, Refused) else "failure", body)
+                part = _json_part("refusal" if isinstance(said, PolicyRefusalError) else "failure", body)
                 policy_digest = ZERO_DIGEST if policy is None else policy.digest
                 log.append(self._departure(policy_digest, time_unix_s, (part,), None))
-        except Refused as refused:
+        except PolicyRefusalError as refused:
             _note(self._state_folder, refused.detail)
             return refused
         return said
@@ -359,7 +365,7 @@ class PolicyGuard:
 
     def _admitted(self) -> TaskSpec:
         if self._spec is None:
-            raise Refused(Rule.TASKS, "no task was admitted")
+            raise PolicyRefusalError(Rule.TASKS, "no task was admitted")
         return self._spec
 
     def _permitting_policy(self, spec: TaskSpec) -> Policy:
@@ -368,22 +374,26 @@ class PolicyGuard:
         self._require_in_force(policy)
         approved = self._errand.approved_policy_digest
         if approved is not None and approved != policy.digest:
-            raise Refused(Rule.APPROVED, f"the policy is {policy.digest}, the network approved {approved}")
+            raise PolicyRefusalError(
+                Rule.APPROVED, f"the policy is {policy.digest}, the network approved {approved}"
+            )
         wish = Wish.of(spec, self._errand.use, self._errand.data_folder)
         for refusal in refusals(policy, wish, self._now_unix_s()):
             if not (self._any_hour and refusal.rule is Rule.HOURS):
-                raise Refused(refusal.rule, refusal.detail)
+                raise PolicyRefusalError(refusal.rule, refusal.detail)
         return policy
 
     def _require_in_force(self, policy: Policy) -> None:
         require_not_stopped(self._policy_file, policy)
         if policy.site != self._errand.site:
-            raise Refused(Rule.SITE, f"the policy is for {policy.site}, this is {self._errand.site}")
+            raise PolicyRefusalError(
+                Rule.SITE, f"the policy is for {policy.site}, this is {self._errand.site}"
+            )
 
     def _time_after(self, log: EgressLog) -> int:
         now_unix_s = int(self._now_unix_s())
         if now_unix_s < log.newest_unix_s - CLOCK_TOLERANCE_S:
-            raise Refused(
+            raise PolicyRefusalError(
                 Rule.CLOCK, f"it is {now_unix_s}, and the egress log has a row of {log.newest_unix_s}"
             )
         return max(now_unix_s, log.newest_unix_s)
@@ -421,7 +431,7 @@ class PolicyGuard:
         total = budgets.mu_squared_of_year(log.rows, now_unix_s) + cost
         epsilon = privacy.epsilon_of(total, floor.delta)
         if epsilon > floor.max_epsilon_per_year and not is_paid:
-            raise Refused(
+            raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
                 f"the year's ε would be {epsilon:.3f}, the policy permits {floor.max_epsilon_per_year}",
             )
@@ -464,13 +474,15 @@ def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: in
     # One threshold and one rule for "none" and "a few": a task chooses which records are usable.
     min_records = max(policy.min_records, policy.min_group_records)
     if records < min_records:
-        raise Refused(Rule.MIN_RECORDS, f"there are {records} records to use, the policy wants {min_records}")
+        raise PolicyRefusalError(
+            Rule.MIN_RECORDS, f"there are {records} records to use, the policy wants {min_records}"
+        )
     # Rounded like the count that is reported, so that probing the limit does not give the exact one.
     records -= records % policy.min_group_records
     max_epochs = policy.work.max_epochs_per_round
     epochs = spec.training.steps * min(spec.training.batch_size, records) / records
     if training and max_epochs is not None and epochs > max_epochs:
-        raise Refused(
+        raise PolicyRefusalError(
             Rule.EPOCHS_PER_ROUND, f"the task means {epochs:.2f} epochs, the policy permits {max_epochs}"
         )
 
@@ -482,7 +494,7 @@ def _is_over_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> bool:
 
 def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> None:
     if _is_over_quota(policy, log, now_unix_s):
-        raise Refused(
+        raise PolicyRefusalError(
             Rule.REPLIES_PER_DAY,
             f"{policy.max_replies_per_day} replies were sent in 24 hours; wait, or raise max_replies_per_day",
         )
@@ -492,13 +504,13 @@ def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: i
     steps, work = spec.training.steps, policy.work
     of_day = budgets.steps_of_day(log.rows, now_unix_s) + steps
     if work.max_steps_per_day is not None and of_day > work.max_steps_per_day:
-        raise Refused(
+        raise PolicyRefusalError(
             Rule.STEPS_PER_DAY,
             f"24 hours would see {of_day} steps, the policy permits {work.max_steps_per_day}",
         )
     of_task = budgets.steps_of_task(log.rows, spec.digest) + steps
     if work.max_steps_per_task is not None and of_task > work.max_steps_per_task:
-        raise Refused(
+        raise PolicyRefusalError(
             Rule.STEPS_PER_TASK,
             f"the task would have {of_task} steps, the policy permits {work.max_steps_per_task}",
         )
@@ -536,11 +548,13 @@ def _json_part(what: Any, body: dict[str, Any]) -> Part:
 
 def without_words(error: InnerRoundError) -> InnerRoundError:
     """What of an error may be said where nothing permits its words."""
-    if isinstance(error, ModelMissing):
-        return ModelMissing("the base model is missing; at the hospital run `collegium hospital fetch-model`")
-    if isinstance(error, BadInput):
-        return BadInput("the hospital's input is wrong; its own log says how")
-    return JobFailed(_WORK_FAILED)
+    if isinstance(error, ModelNotFoundError):
+        return ModelNotFoundError(
+            "the base model is missing; at the hospital run `collegium hospital fetch-model`"
+        )
+    if isinstance(error, InvalidInputError):
+        return InvalidInputError("the hospital's input is wrong; its own log says how")
+    return JobFailedError(_WORK_FAILED)
 
 
 def _note(state_folder: Path, words: str) -> None:

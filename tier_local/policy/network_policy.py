@@ -2,7 +2,7 @@
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
-from tier_local.errors import Refused
+from tier_local.errors import PolicyRefusalError
 from tier_local.network import Network, Site
 from tier_local.policy.schema import read_policy
 from tier_local.rules import Rule
@@ -29,7 +29,9 @@ def approved(network: Network, digest: str | None) -> Network:
         return network
     policy = policy_of(network)
     if policy.digest != digest:
-        raise Refused(Rule.APPROVED, f"the network's policy is {policy.digest}, it approved {digest}")
+        raise PolicyRefusalError(
+            Rule.APPROVED, f"the network's policy is {policy.digest}, it approved {digest}"
+        )
     return network.model_copy(update={"sites": tuple(_expecting(site, policy) for site in network.sites)})
 
 

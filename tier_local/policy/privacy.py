@@ -24,7 +24,7 @@ import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.aggregation.blocks import Wide, blocks
-from tier_local.files import mapped
+from tier_local.files import mmap_chunks
 from tier_local.policy.schema import PrivacyFloor
 
 _SENSITIVITY_IN_CLIP_NORMS = 2.0
@@ -97,7 +97,7 @@ def clipped_and_noised(parent: Tensors, trained: Tensors, floor: PrivacyFloor) -
         _as_type_of(old, old + (clipped(update) + deviation * _normals(len(old)))).tobytes()
         for old, update in _updates(parent, trained)
     )
-    return manifest.decode(mapped(chain([manifest.head()], noised)))
+    return manifest.decode(mmap_chunks(chain([manifest.head()], noised)))
 
 
 def _as_type_of(like: FloatArray, values: Wide) -> FloatArray:

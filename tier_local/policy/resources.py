@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psutil
 
-from tier_local.errors import Refused, is_out_of_memory
+from tier_local.errors import PolicyRefusalError, is_out_of_memory
 from tier_local.policy.schema import Resources
 from tier_local.rules import Rule
 
@@ -43,7 +43,7 @@ def limit_memory(limits: Resources) -> None:
     try:
         resource.setrlimit(resource.RLIMIT_DATA, (most, most))
     except (ValueError, OSError) as error:
-        raise Refused(Rule.MEMORY, f"the limit of {most} bytes cannot be set: {error}") from error
+        raise PolicyRefusalError(Rule.MEMORY, f"the limit of {most} bytes cannot be set: {error}") from error
 
 
 def gpus() -> int:
@@ -98,10 +98,10 @@ def uses_gpu() -> bool:
     return bool(torch.cuda.is_initialized())  # type: ignore[no-untyped-call]
 
 
-def refusal_of(error: Exception) -> Refused | None:
+def refusal_of(error: Exception) -> PolicyRefusalError | None:
     """The refusal that an error means which came of one of these bounds; None for any other error."""
     if not is_out_of_memory(error):
         return None
     if type(error).__name__ == "OutOfMemoryError":
-        return Refused(Rule.GPU, "the process reached its share of the GPU's memory")
-    return Refused(Rule.MEMORY, "the process reached its memory limit")
+        return PolicyRefusalError(Rule.GPU, "the process reached its share of the GPU's memory")
+    return PolicyRefusalError(Rule.MEMORY, "the process reached its memory limit")

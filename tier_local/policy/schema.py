@@ -34,7 +34,7 @@ from contracts.sanitize import first_fault
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
 from contracts.task.training import TrainerName
-from tier_local.errors import Refused
+from tier_local.errors import PolicyRefusalError
 from tier_local.network import SiteName
 from tier_local.rules import Rule
 
@@ -279,9 +279,9 @@ def read_policy(path: Path) -> Policy:
         data = _read_safely(path)
         return _parse(text_of(data))
     except OSError as error:
-        raise Refused(Rule.POLICY_FILE, f"{path}: {error.strerror or error}") from error
+        raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error.strerror or error}") from error
     except ValueError as error:
-        raise Refused(Rule.POLICY_FILE, f"{path}: {error}") from error
+        raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error}") from error
 
 
 def require_not_stopped(policy_file: Path, policy: Policy) -> None:
@@ -292,8 +292,8 @@ def require_not_stopped(policy_file: Path, policy: Policy) -> None:
     except FileNotFoundError:
         return
     except OSError as error:
-        raise Refused(Rule.KILL_SWITCH, f"{switch}: {error.strerror}") from error
-    raise Refused(Rule.KILL_SWITCH, f"{switch} is there")
+        raise PolicyRefusalError(Rule.KILL_SWITCH, f"{switch}: {error.strerror}") from error
+    raise PolicyRefusalError(Rule.KILL_SWITCH, f"{switch} is there")
 
 
 def _covers(window: Window, moment: time, today: Day, yesterday: Day) -> bool:

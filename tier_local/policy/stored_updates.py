@@ -14,8 +14,8 @@ from collegium.system.files import written_whole
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
-from tier_local.errors import JobFailed
-from tier_local.files import keep_newest, mapped_copy, sync_folder
+from tier_local.errors import JobFailedError
+from tier_local.files import keep_newest, mmap_copy, sync_folder
 from tier_local.policy.schema import PrivacyFloor
 
 UPDATES_FOLDER = "noised-updates"
@@ -56,15 +56,15 @@ def load_update(path: Path, manifest: Manifest) -> dict[str, FloatArray] | None:
     """Return the stored update, memory-mapped, or None if there is none.
 
     Raises:
-        JobFailed: The file is damaged.
+        JobFailedError: The file is damaged.
         OSError: The file cannot be read.
     """
     if not path.exists():
         return None
     try:
-        return manifest.decode(mapped_copy(path))
+        return manifest.decode(mmap_copy(path))
     except ProtocolError as error:
-        raise JobFailed(f"the stored update {path} is damaged ({error}); delete that file") from error
+        raise JobFailedError(f"the stored update {path} is damaged ({error}); delete that file") from error
 
 
 def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:

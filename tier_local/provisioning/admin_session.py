@@ -5,7 +5,7 @@ import io
 from collections.abc import Iterator
 from typing import Any
 
-from tier_local.errors import BadInput, JobFailed
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.provisioning.kit import Kit, Role
 
 CONNECT_SECONDS = 10.0
@@ -13,7 +13,7 @@ _COMMAND_SECONDS = 30.0
 """How long a busy server may take to answer a command; by default NVFlare gives it up after five seconds."""
 
 
-class ServerAway(JobFailed):
+class ServerAway(JobFailedError):
     """The federation's server does not answer now; it may in a moment."""
 
 
@@ -22,9 +22,9 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
     """NVFlare's session with the server that the kit names.
 
     Raises:
-        BadInput: it is not an admin's kit.
+        InvalidInputError: it is not an admin's kit.
         ServerAway: the server does not answer.
-        JobFailed: the server refuses; all calls of the session raise these too.
+        JobFailedError: the server refuses; all calls of the session raise these too.
     """
     # Late: the import takes a second, and bad input is reported without it.
     from nvflare.apis.fl_exception import FLCommunicationError
@@ -32,7 +32,7 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
     from nvflare.fuel.flare_api.flare_api import new_secure_session
 
     if kit.role is not Role.ADMIN:
-        raise BadInput(f"{kit.folder} is the kit of a {kit.role}, not of an admin")
+        raise InvalidInputError(f"{kit.folder} is the kit of a {kit.role}, not of an admin")
     host, port = kit.server_address()
     try:
         session = new_secure_session(
@@ -50,7 +50,7 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
         api_spec.SubmitTokenJobDeleted,
         api_spec.JobNotFound,
     ) as error:
-        raise JobFailed(f"the federation's server at {host}:{port} refuses: {error}") from error
+        raise JobFailedError(f"the federation's server at {host}:{port} refuses: {error}") from error
     except (
         api_spec.NoConnection,
         api_spec.SessionClosed,

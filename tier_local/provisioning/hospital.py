@@ -12,7 +12,7 @@ from collegium.system.files import atomic_write
 from collegium.system.settings_file import InvalidSettings, commented, read_settings
 from contracts.sanitize import first_fault
 from contracts.task.base_model import BaseModelSpec
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.job.exchange import SiteFile
 from tier_local.network import SiteName
@@ -55,11 +55,11 @@ class Hospital(BaseModel):
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """The settings in a file, with absolute paths. Raises BadInput."""
+        """The settings in a file, with absolute paths. Raises InvalidInputError."""
         try:
             return read_settings(cls, path)
         except InvalidSettings as error:
-            raise BadInput(str(error)) from error
+            raise InvalidInputError(str(error)) from error
 
     @property
     def request_file(self) -> Path:
@@ -128,17 +128,17 @@ def write_policy(file: Path, policy: dict[str, object]) -> None:
 
 
 def settings_text(values: Mapping[str, object]) -> str:
-    """A ``hospital.toml`` with these values; None is left out. Raises BadInput where one is wrong."""
+    """A ``hospital.toml`` with these values; None is left out. Raises InvalidInputError where one is wrong."""
     provision.check_site_name(str(values["name"]))
     try:
         Hospital.model_validate({name: value for name, value in values.items() if value is not None})
     except ValidationError as error:
-        raise BadInput(first_fault(error)) from None
+        raise InvalidInputError(first_fault(error)) from None
     return _HEAD + commented(Hospital, values)
 
 
 def make_hospital(settings_file: Path, text: str | None) -> Hospital:
-    """Make what is missing of settings, folders, policy, key and request. Raises BadInput, OSError."""
+    """Make what is missing of settings, folders, policy, key and request. Raises InvalidInputError, OSError."""
     if text is not None:
         atomic_write(settings_file, text.encode(), is_private=True)
     hospital = Hospital.read(settings_file)
@@ -153,7 +153,7 @@ def make_hospital(settings_file: Path, text: str | None) -> Hospital:
 
 
 def new_request(hospital: Hospital) -> None:
-    """A new key and its request; a kit keeps its old key until it is answered. Raises BadInput."""
+    """A new key and its request; a kit keeps its old key until it is answered. Raises InvalidInputError."""
     provision.request(hospital.request_file.parent, hospital.network, hospital.name, Role.SITE)
 
 
@@ -161,27 +161,29 @@ def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
     """The kit, made or renewed by an answer that has come, and as the settings are now.
 
     Raises:
-        BadInput: there is neither kit nor answer, the answer is not this hospital's, or a folder is missing.
+        InvalidInputError: there is neither kit nor answer, the answer is not this hospital's, or a folder is missing.
     """
     answer = hospital.answer_file(settings_file)
     if answer.exists():
         try:
             provision.install(hospital.request_file.parent, answer, hospital.authority, hospital.kit)
-        except BadInput as error:
-            raise BadInput(
+        except InvalidInputError as error:
+            raise InvalidInputError(
                 f"{answer} is not the answer of the authority in {settings_file} to {hospital.request_file}; "
                 f"remove it, and ask the network for another ({error})"
             ) from error
         answer.unlink()
     if not hospital.has_kit:
-        raise BadInput(without_answer(hospital, settings_file))
+        raise InvalidInputError(without_answer(hospital, settings_file))
     kit = Kit.at(hospital.kit)
     if kit.name != hospital.name:
-        raise BadInput(f"{settings_file} names {hospital.name}, and {kit.folder} is the kit of {kit.name}")
+        raise InvalidInputError(
+            f"{settings_file} names {hospital.name}, and {kit.folder} is the kit of {kit.name}"
+        )
     for folder in (hospital.data_folder, hospital.model_cache):
         # The site can never read a folder that is not there when it starts.
         if not os.access(folder, os.R_OK | os.X_OK):
-            raise BadInput(
+            raise InvalidInputError(
                 f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
                 "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
             )
@@ -191,15 +193,15 @@ def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
 
 
 def fetch_base_model(hospital: Hospital, wanted: BaseModelSpec, at: Path | None) -> Path:
-    """Take a task's base model into the cache, unless it is there; its folder. Raises BadInput."""
-    if not model_cache.folder_of(wanted.digest, hospital.model_cache).is_dir():
+    """Take a task's base model into the cache, unless it is there; its folder. Raises InvalidInputError."""
+    if not model_cache.model_path(wanted.digest, hospital.model_cache).is_dir():
         if (wanted.source.kind == "folder") != (at is not None):
             how = "get that folder from the task's author, and name it with" if at is None else "leave out"
-            raise BadInput(f"the task's base model is {wanted.source}: {how} --at")
+            raise InvalidInputError(f"the task's base model is {wanted.source}: {how} --at")
         if (found := model_cache.add(wanted.source, hospital.model_cache, at)) != wanted.digest:
-            raise BadInput(
+            raise InvalidInputError(
                 f"that is another model ({found}) than the task's ({wanted.digest}): remove "
-                f"{model_cache.folder_of(found, hospital.model_cache)}, and ask the task's author"
+                f"{model_cache.model_path(found, hospital.model_cache)}, and ask the task's author"
             )
     return model_cache.find(wanted, hospital.model_cache)
 

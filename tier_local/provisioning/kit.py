@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.x509.oid import NameOID
 
 from collegium.system.files import atomic_write
-from tier_local.errors import BadInput
-from tier_local.files import make_output_folder, read_edited, read_input
+from tier_local.errors import InvalidInputError
+from tier_local.files import make_output_folder, read_input, read_user_text
 from tier_local.job.exchange import SiteFile
 from tier_local.job.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 
@@ -94,12 +94,12 @@ class Certificate:
         """The certificate in the file at ``path``.
 
         Raises:
-            BadInput: it cannot be read or is none.
+            InvalidInputError: it cannot be read or is none.
         """
         try:
             found = x509.load_pem_x509_certificate(read_input(path, "the certificate"))
         except ValueError as error:
-            raise BadInput(f"{path} is no certificate") from error
+            raise InvalidInputError(f"{path} is no certificate") from error
 
         def subject(part: x509.ObjectIdentifier) -> str:
             values = found.subject.get_attributes_for_oid(part)
@@ -117,12 +117,12 @@ class Certificate:
         """Whether this is the certificate of the key in ``key_file``.
 
         Raises:
-            BadInput: the key cannot be read or is none.
+            InvalidInputError: the key cannot be read or is none.
         """
         try:
             key = serialization.load_pem_private_key(read_input(key_file, "the key"), password=None)
         except ValueError as error:
-            raise BadInput(f"{key_file} is no private key") from error
+            raise InvalidInputError(f"{key_file} is no private key") from error
         return _encoded(key.public_key()) == self.public_key
 
 
@@ -139,13 +139,13 @@ class Kit:
         """The kit in ``folder``; its holder's name is the one in the certificate.
 
         Raises:
-            BadInput: there is none, or its certificate is not readable.
+            InvalidInputError: there is none, or its certificate is not readable.
         """
         role = next(
             (role for role, file in _STARTUP_FILE.items() if (folder / "startup" / file).is_file()), None
         )
         if role is None:
-            raise BadInput(f"{folder} is no startup kit; `collegium node init` makes a network's")
+            raise InvalidInputError(f"{folder} is no startup kit; `collegium node init` makes a network's")
         kit = cls(folder.resolve(), role, "")
         return replace(kit, name=kit.certificate().holder)
 
@@ -153,7 +153,7 @@ class Kit:
         """The holder's certificate.
 
         Raises:
-            BadInput: it is missing or no certificate.
+            InvalidInputError: it is missing or no certificate.
         """
         return Certificate.read(self.certificate_file)
 
@@ -191,7 +191,7 @@ class Kit:
         """Host and port of the federation's server.
 
         Raises:
-            BadInput: the kit's startup file is not NVFlare's.
+            InvalidInputError: the kit's startup file is not NVFlare's.
         """
 
         def address(startup: Any) -> tuple[str, int]:
@@ -207,7 +207,7 @@ class Kit:
         """The name in the certificate of the federation's server.
 
         Raises:
-            BadInput: the kit's startup file is not NVFlare's.
+            InvalidInputError: the kit's startup file is not NVFlare's.
         """
         if self.role is Role.SERVER:
             return self.name
@@ -217,7 +217,9 @@ class Kit:
         try:
             return find(json.loads((self.folder / "startup" / self.startup_file_name).read_bytes()))
         except (OSError, ValueError, KeyError, IndexError, TypeError) as error:
-            raise BadInput(f"kit {self.folder}: {self.startup_file_name} does not name the server") from error
+            raise InvalidInputError(
+                f"kit {self.folder}: {self.startup_file_name} does not name the server"
+            ) from error
 
     def set_up(self) -> None:
         """Write what this kit's holder allows: no code of others, only the classes of this package."""
@@ -232,7 +234,7 @@ class Kit:
         """Have a server that was carried to another folder keep its jobs there; NVFlare wants whole paths."""
         if self.role is Role.SERVER:
             file = self.folder / "local" / "resources.json"
-            _write_json(file, self._stored_here(json.loads(read_edited(file, "the server's settings"))))
+            _write_json(file, self._stored_here(json.loads(read_user_text(file, "the server's settings"))))
 
     def set_up_site(self, site: SiteFile) -> None:
         """Say where the hospital's things are."""

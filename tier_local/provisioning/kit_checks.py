@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from collegium.system.checks import Check, failed, note, ok, validity_check
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.provisioning.kit import RENEWAL, Certificate, Kit, Role
 
 _CONNECT_SECONDS = 10.0
@@ -19,7 +19,7 @@ def certificate_check(kit: Kit, now: datetime) -> Check:
         own, authority = kit.certificate(), Certificate.read(kit.root_certificate_file)
         if not own.matches(kit.key_file):
             return failed(name, f"it is not that of the key {kit.key_file}: {renewal}")
-    except BadInput as error:
+    except InvalidInputError as error:
         return failed(name, str(error))
     of_authority = validity_check(
         "certificate of the network's authority",

@@ -21,7 +21,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 from tier_local.provisioning import nvflare_commands
@@ -71,10 +71,10 @@ def create_authority(folder: Path, network: str, server_host: str, server_port: 
     """Make the authority of a network whose server will listen at this address.
 
     Raises:
-        BadInput: there is one already, or NVFlare does not take a name or the address.
+        InvalidInputError: there is one already, or NVFlare does not take a name or the address.
     """
     if folder.exists():
-        raise BadInput(f"{folder} holds an authority already")
+        raise InvalidInputError(f"{folder} holds an authority already")
     profile = {
         "name": _plain(network),
         "scheme": "tcp",
@@ -93,7 +93,7 @@ def create_authority(folder: Path, network: str, server_host: str, server_port: 
 
 
 def server_of(authority: Path) -> tuple[str, int]:
-    """Host and port of the server of this authority's network. Raises BadInput where there is none."""
+    """Host and port of the server of this authority's network. Raises InvalidInputError where there is none."""
     try:
         server = json.loads((authority / _PROFILE_FILE).read_bytes())["server"]
         return server["host"], server["fed_learn_port"]
@@ -105,7 +105,7 @@ def authority_fingerprint(authority: Path) -> str:
     """The fingerprint of the authority in this folder.
 
     Raises:
-        BadInput: there is none.
+        InvalidInputError: there is none.
     """
     try:
         return str(json.loads((authority / _AUTHORITY_FILE).read_bytes())["rootCA_fingerprint"])
@@ -120,7 +120,7 @@ def request(folder: Path, network: str, name: str, role: Role, server_port: int 
     is made anew, with a new key: this is how a certificate is renewed.
 
     Raises:
-        BadInput: one of the names is not taken.
+        InvalidInputError: one of the names is not taken.
     """
     if role is Role.SITE:
         check_site_name(name)
@@ -145,13 +145,13 @@ def read_request(request_file: Path) -> Request:
     """What a request says.
 
     Raises:
-        BadInput: it is none.
+        InvalidInputError: it is none.
     """
     try:
         with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
             return Request.model_validate_json(file.read(_MAX_REQUEST_BYTES))
     except (OSError, KeyError, zipfile.BadZipFile, ValidationError) as error:
-        raise BadInput(f"{request_file} is no file that `collegium hospital init` made") from error
+        raise InvalidInputError(f"{request_file} is no file that `collegium hospital init` made") from error
 
 
 def approve(
@@ -167,16 +167,16 @@ def approve(
     Returns the answer's file.
 
     Raises:
-        BadInput: the request is for another name, or to be what only another may be; the key is another one;
+        InvalidInputError: the request is for another name, or to be what only another may be; the key is another one;
             or NVFlare refuses the request.
     """
     if not answer_file.name.endswith(ANSWER_SUFFIX):
-        raise BadInput(f"{answer_file}: NVFlare wants the answer's name to end with {ANSWER_SUFFIX}")
+        raise InvalidInputError(f"{answer_file}: NVFlare wants the answer's name to end with {ANSWER_SUFFIX}")
     asked = read_request(request_file)
     if asked.name != name or asked.role is not _role_of(name, authority):
-        raise BadInput(f"{request_file} asks to be the {asked.role} {asked.name}, not {name}")
+        raise InvalidInputError(f"{request_file} asks to be the {asked.role} {asked.name}, not {name}")
     if _normal(key_fingerprint) != _normal(asked.public_key_sha256):
-        raise BadInput(
+        raise InvalidInputError(
             f"the key in {request_file} has the fingerprint {asked.public_key_sha256}, "
             f"not {key_fingerprint}; ask the requester again"
         )
@@ -192,7 +192,7 @@ def _role_of(name: str, authority: Path) -> Role:
     """What a participant with this name is: the server is called like its host, a node like an address.
 
     Raises:
-        BadInput: nobody may have this name, or there is no authority in the folder.
+        InvalidInputError: nobody may have this name, or there is no authority in the folder.
     """
     if name == server_of(authority)[0]:
         return Role.SERVER
@@ -203,9 +203,9 @@ def _role_of(name: str, authority: Path) -> Role:
 
 
 def check_site_name(name: str) -> None:
-    """Raise BadInput where no hospital may have this name."""
+    """Raise InvalidInputError where no hospital may have this name."""
     if re.fullmatch(SITE_NAME_PATTERN, name) is None or name in RESERVED_SITE_NAMES:
-        raise BadInput(f"a site cannot be named {name!r}: small letters, digits and '-', at most 40")
+        raise InvalidInputError(f"a site cannot be named {name!r}: small letters, digits and '-', at most 40")
 
 
 def install(request_folder: Path, answer_file: Path, authority_fingerprint: str, kit_folder: Path) -> Kit:
@@ -214,7 +214,7 @@ def install(request_folder: Path, answer_file: Path, authority_fingerprint: str,
     A kit that is there keeps all but its certificate and key.
 
     Raises:
-        BadInput: the answer is by another authority, or not to this request.
+        InvalidInputError: the answer is by another authority, or not to this request.
     """
     with _beside(kit_folder / "startup") as scratch:
         made = _nvflare(
@@ -238,7 +238,7 @@ def install(request_folder: Path, answer_file: Path, authority_fingerprint: str,
 
 
 def issue(authority: Path, network: str, name: str, kit_folder: Path) -> Kit:
-    """Make or renew the kit of a participant on the authority's own machine. Raises BadInput."""
+    """Make or renew the kit of a participant on the authority's own machine. Raises InvalidInputError."""
     requested = kit_folder / REQUEST_FOLDER
     asked = request(requested, network, name, _role_of(name, authority), server_of(authority)[1])
     answer = approve(authority, asked, name, read_request(asked).public_key_sha256, requested / ANSWER_FILE)
@@ -257,7 +257,7 @@ def make_all(folder: Path, network: str, host: str, port: int, sites: Sequence[s
     """Make the kits of a server, of sites and of a node, each as its holder would.
 
     Raises:
-        BadInput: there is an authority already, or NVFlare does not take a name or the address.
+        InvalidInputError: there is an authority already, or NVFlare does not take a name or the address.
     """
     authority = create_authority(folder / "authority", network, host, port)
     places = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
@@ -289,8 +289,10 @@ def _plain(network: str) -> str:
     return re.sub(r"[^a-z0-9]+", "_", network.lower()).strip("_")[:40]
 
 
-def _no_authority(folder: Path) -> BadInput:
-    return BadInput(f"the network's authority is not in {folder}: bring it back, or set authority_folder")
+def _no_authority(folder: Path) -> InvalidInputError:
+    return InvalidInputError(
+        f"the network's authority is not in {folder}: bring it back, or set authority_folder"
+    )
 
 
 def _spelt(fingerprint: str) -> str:
@@ -300,7 +302,7 @@ def _spelt(fingerprint: str) -> str:
 def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
     new, old = Kit.at(packaged), Kit.at(kit_folder)
     if new.role is not old.role:
-        raise BadInput(f"{kit_folder} is the kit of a {old.role}, the answer is for a {new.role}")
+        raise InvalidInputError(f"{kit_folder} is the kit of a {old.role}, the answer is for a {new.role}")
     # The key first: a process that starts in between finds a pair that does not match, and says so.
     for source, target in ((new.key_file, old.key_file), (new.certificate_file, old.certificate_file)):
         beside = target.with_name(f".{target.name}.new")
@@ -314,9 +316,9 @@ def _nvflare(home: Path, *arguments: str) -> dict[str, Any]:
     try:
         said = json.loads(done.output.strip().splitlines()[-1])
     except (ValueError, IndexError) as error:
-        raise BadInput(f"nvflare {arguments[0]} failed: {done.errors.strip()[-300:]}") from error
+        raise InvalidInputError(f"nvflare {arguments[0]} failed: {done.errors.strip()[-300:]}") from error
     if done.exit_code != 0 or said.get("status") != "ok":
-        raise BadInput(f"nvflare {arguments[0]}: {said.get('message', 'refused')}")
+        raise InvalidInputError(f"nvflare {arguments[0]}: {said.get('message', 'refused')}")
     data: dict[str, Any] = said["data"]
     return data
 

@@ -16,8 +16,8 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import adapter_of
 from tier_local.data.task_files import read_draft
-from tier_local.errors import BadInput, ExitCode, JobFailed, RefusedBySite
-from tier_local.files import make_output_folder, mapped, mapped_copy, read_edited
+from tier_local.errors import ExitCode, InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
 from tier_local.job.exchange import PARENT, JobKind, Outcome
 from tier_local.job.request import LOG_FILE, JobRequest
 from tier_local.job.tracking import track
@@ -68,27 +68,27 @@ def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
     """Complete a draft: base model's digest, manifest, first adapter; writes both into ``out_folder``.
 
     Raises:
-        BadInput: the draft is not a task spec without these three, or does not fit the base model.
+        InvalidInputError: the draft is not a task spec without these three, or does not fit the base model.
     """
     draft = read_draft(draft_file)
     make_output_folder(out_folder)
-    digest = models.digest_from(draft.base_model.source, model_cache)
+    digest = models.resolve_digest(draft.base_model.source, model_cache)
     # Late: torch is needed to ask PEFT for the adapter's tensors, and bad drafts are refused before.
     import torch
 
-    from tier_local.data.sizes import require_room
+    from tier_local.data.sizes import require_fits_context
     from tier_local.training import adapters
     from tier_local.training.encoding import Encoder, load_tokenizer
-    from tier_local.training.language_model import load
+    from tier_local.training.language_model import load_model
 
     limit_to_free_memory()
-    folder = models.folder_of(digest, model_cache)
-    require_room(draft, folder)
+    folder = models.model_path(digest, model_cache)
+    require_fits_context(draft, folder)
     Encoder(load_tokenizer(folder), draft.data)
-    base = load(folder, draft.base_model.precision, torch.device("cpu"))
+    base = load_model(folder, draft.base_model.precision, torch.device("cpu"))
     tensors = adapters.genesis(draft.adapter, base, draft.training.seed)
     manifest = Manifest.of(tensors)
-    adapter = mapped(manifest.pieces(tensors), out_folder)
+    adapter = mmap_chunks(manifest.pieces(tensors), out_folder)
     completed = draft.model_copy(
         update={
             "base_model": draft.base_model.model_copy(update={"digest": digest}),
@@ -100,7 +100,7 @@ def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
         # Read as everybody will: only now it is known how many tensors there are, and how large.
         spec = TaskSpec.parse(completed.canonical_bytes())
     except ProtocolError as error:
-        raise BadInput(f"draft {draft_file}: {error}") from error
+        raise InvalidInputError(f"draft {draft_file}: {error}") from error
     atomic_write(out_folder / ADAPTER_FILE, adapter)
     atomic_write(out_folder / SPEC_FILE, spec.canonical_bytes())
     return spec
@@ -115,7 +115,7 @@ def train(options: JobOptions) -> TrainReport:
     spec, network, parent = _read_job(options)
     result = _run(options, "train", spec, network, {PARENT: parent})
     if result.adapter is None:
-        raise JobFailed("the job ended without an adapter")
+        raise JobFailedError("the job ended without an adapter")
     training = spec.training
     report = TrainReport(
         task_digest=spec.digest,
@@ -136,7 +136,7 @@ def train(options: JobOptions) -> TrainReport:
         checkpointing=training.checkpointing,
         learning_rate=training.learning_rate,
         schedule=training.schedule,
-        learnt_tokens=result.outcome.learnt_tokens,
+        trained_tokens=result.outcome.trained_tokens,
         first_loss_nats=result.outcome.losses_nats["first"],
         last_loss_nats=result.outcome.losses_nats["last"],
         seconds=round(result.seconds, 3),
@@ -173,7 +173,7 @@ def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> Evalua
     return report
 
 
-def network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
+def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
     """Write what the network approves in its hospitals' names.
 
     Raises:
@@ -220,15 +220,15 @@ def run_job(request: JobRequest) -> JobResult:
     """Run the job to its end: simulated here, by POC here, or in the deployed federation.
 
     Raises:
-        BadInput: a hospital found its input wrong; the message names site and reason. Or the hospitals are
+        InvalidInputError: a hospital found its input wrong; the message names site and reason. Or the hospitals are
             to work here, and torch is missing.
-        DeadlinePassed: the deadline came first.
-        JobFailed: the federation ended without an outcome.
-        RefusedBySite: a hospital's policy forbids it; the message names site and rule.
+        DeadlineExceededError: the deadline came first.
+        JobFailedError: the federation ended without an outcome.
+        SiteRefusalError: a hospital's policy forbids it; the message names site and rule.
     """
     # On the disk: this process itself may have said that it does without torch.
     if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
-        raise BadInput(
+        raise InvalidInputError(
             f"in the environment {request.network.environment} the hospitals work on this machine: "
             "install collegium[hospital] here"
         )
@@ -244,11 +244,11 @@ def run_job(request: JobRequest) -> JobResult:
         with suppress(OSError):
             atomic_write(request.out_folder / NEWS_FILE, NEWS.dump_json(news))
     if outcome.exit_code is ExitCode.BAD_INPUT:
-        raise BadInput(str(outcome.failure))
+        raise InvalidInputError(str(outcome.failure))
     if outcome.refused_by is not None and outcome.rule is not None:
-        raise RefusedBySite(outcome.refused_by, Rule(outcome.rule))
+        raise SiteRefusalError(outcome.refused_by, Rule(outcome.rule))
     if outcome.failure is not None:
-        raise JobFailed(outcome.failure)
+        raise JobFailedError(outcome.failure)
     return JobResult(outcome=outcome, adapter=adapter, seconds=time.monotonic() - started)
 
 
@@ -256,34 +256,34 @@ def read_spec(path: Path) -> TaskSpec:
     """The task spec in a file.
 
     Raises:
-        BadInput.
+        InvalidInputError.
     """
     try:
-        return TaskSpec.parse(read_edited(path, "the task spec", MAX_SPEC_BYTES).encode())
+        return TaskSpec.parse(read_user_text(path, "the task spec", MAX_SPEC_BYTES).encode())
     except ProtocolError as error:
-        raise BadInput(f"task spec {path}: {error}") from error
+        raise InvalidInputError(f"task spec {path}: {error}") from error
 
 
 def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
     """An artifact with an adapter in it; a parent's may hold an outer optimiser's momentum beside.
 
     Raises:
-        BadInput.
+        InvalidInputError.
     """
     try:
-        data = mapped_copy(path)
+        data = mmap_copy(path)
         adapter_of(spec, data)
     except OSError as error:
-        raise BadInput(f"cannot read the adapter {name} {path}: {error.strerror}") from error
+        raise InvalidInputError(f"cannot read the adapter {name} {path}: {error.strerror}") from error
     except ProtocolError as error:
-        raise BadInput(f"adapter {name} ({path}): {error}") from error
+        raise InvalidInputError(f"adapter {name} ({path}): {error}") from error
     return data
 
 
-def tensors_in(spec: TaskSpec, path: Path, name: str) -> Tensors:
+def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
     """The adapter's tensors in an artifact; without an outer optimiser's momentum.
 
     Raises:
-        BadInput.
+        InvalidInputError.
     """
     return adapter_of(spec, read_adapter(spec, path, name))

@@ -6,7 +6,7 @@ from pathlib import Path
 import tier_local
 from tier_local.job.exchange import SITE_FILES_VARIABLE
 
-_FOR_ALL = {
+_COMMON_ENVIRONMENT = {
     # No library may look for a model hub or another accelerator of tokenising than the site's threads.
     "HF_HUB_OFFLINE": "1",
     "TOKENIZERS_PARALLELISM": "false",
@@ -23,7 +23,7 @@ _FOR_ALL = {
     # for a while; a server has a hundred of them.
     "NVFLARE_STREAMING_CHUNK_SIZE": str(128 << 10),
 }
-OF_A_SERVER = {
+SERVER_ENVIRONMENT = {
     # A server's process moves pieces of adapters between many threads. The C library would keep a heap for
     # each of them, and what is freed in it; so what a piece took goes back to the system at once.
     "MALLOC_ARENA_MAX": "1",
@@ -31,7 +31,7 @@ OF_A_SERVER = {
     "MALLOC_TRIM_THRESHOLD_": "131072",
 }
 """For the processes of a deployed server. glibc's (mallopt(3)); other C libraries do not look at it."""
-OF_A_SITE = {
+SITE_ENVIRONMENT = {
     # A step frees all its tensors, and the next one needs as many. To get their pages from the kernel again,
     # 4 kB at a time, takes a tenth of the step. So they are kept, in one heap of large pages.
     "GLIBC_TUNABLES": "glibc.malloc.arena_max=1:glibc.malloc.hugetlb=1"
@@ -47,7 +47,7 @@ def federation_environment(threads: int, site_files: Path) -> dict[str, str]:
     environment = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
     own_packages = str(Path(tier_local.__file__).parent.parent)
     return environment | {
-        **_FOR_ALL,
+        **_COMMON_ENVIRONMENT,
         "PYTHONPATH": os.pathsep.join(filter(None, [own_packages, environment.get("PYTHONPATH", "")])),
         "OMP_NUM_THREADS": str(threads),
         SITE_FILES_VARIABLE: str(site_files),

@@ -18,8 +18,8 @@ from typing import Any
 
 from collegium.http.retry import patiently
 from contracts.digests import sha256_digest
-from tier_local.errors import BadInput, DeadlinePassed, JobFailed
-from tier_local.files import mapped_copy
+from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError
+from tier_local.files import mmap_copy
 from tier_local.job.exchange import OUTCOME_FILE, RESULT_FILE, Outcome
 from tier_local.job.request import LOG_FILE, JobRequest
 from tier_local.provisioning.admin_session import CONNECT_SECONDS, ServerAway, admin_session
@@ -32,11 +32,11 @@ _COMPLETED = "FINISHED:COMPLETED"
 _FINISHED_PREFIX = "FINISHED"
 _SUBMITTED = "SUBMITTED"
 _RUNNING = "RUNNING"
-_OUTCOME_PATIENCE_S = 15.0
+_OUTCOME_TIMEOUT_S = 15.0
 """So long the server may fail to give out what came of a finished job, before that counts as lost."""
 
 
-class _OutcomeLost(JobFailed):
+class _OutcomeLostError(JobFailedError):
     """The server has finished the job, and cannot give out what came of it."""
 
 
@@ -46,33 +46,33 @@ def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     When this process is killed, the job goes on. While the server is away, it is waited for.
 
     Raises:
-        BadInput: the network file names no startup kit of an admin.
-        DeadlinePassed: the deadline came first; the job is aborted.
-        JobFailed: the server is away, refuses the job, or ended it without an outcome.
+        InvalidInputError: the network file names no startup kit of an admin.
+        DeadlineExceededError: the deadline came first; the job is aborted.
+        JobFailedError: the server is away, refuses the job, or ended it without an outcome.
     """
 
     def run() -> tuple[Outcome, memoryview | None]:
-        with session_of(request) as session:
-            return run_in(session, request)
+        with open_session(request) as session:
+            return run_in_session(session, request)
 
     return patiently(run, ServerAway, request.deadline_unix_s - time.time())
 
 
-def run_in(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | None]:
+def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | None]:
     """As ``run_deployed``, in a session that is there."""
     for attempt in count(1):
-        token = f"{_token(request)}.{attempt}"
-        job_id = _job_of(session, token)
+        token = f"{_submit_token(request)}.{attempt}"
+        job_id = _find_job(session, token)
         is_new = job_id is None
         if job_id is None:
             job_id = _submit(session, request, token)
-        status = _follow(session, request, job_id)
+        status = _wait_for_job(session, request, job_id)
         if status == _COMPLETED:
             try:
                 outcome, adapter = patiently(
-                    partial(_download, session, job_id), _OutcomeLost, _OUTCOME_PATIENCE_S
+                    partial(_download, session, job_id), _OutcomeLostError, _OUTCOME_TIMEOUT_S
                 )
-            except _OutcomeLost:
+            except _OutcomeLostError:
                 # Its disk was full, say. The same job would be found again at every question.
                 if is_new:
                     raise
@@ -81,7 +81,9 @@ def run_in(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | Non
                 return outcome, adapter
         elif is_new:
             break
-    raise JobFailed(f"NVFlare's server ended the job: {status}; the log is {request.out_folder / LOG_FILE}")
+    raise JobFailedError(
+        f"NVFlare's server ended the job: {status}; the log is {request.out_folder / LOG_FILE}"
+    )
 
 
 def _is_too_late(request: JobRequest) -> bool:
@@ -89,7 +91,7 @@ def _is_too_late(request: JobRequest) -> bool:
     return request.answer_by_unix_s is not None and time.time() >= request.answer_by_unix_s
 
 
-def _token(request: JobRequest) -> str:
+def _submit_token(request: JobRequest) -> str:
     """What was asked for by whom, and a digest of all that goes into it: other bytes are another job."""
     content = {
         "kind": request.kind,
@@ -104,23 +106,23 @@ def _token(request: JobRequest) -> str:
 
 
 @contextlib.contextmanager
-def session_of(request: JobRequest) -> Iterator[Any]:
+def open_session(request: JobRequest) -> Iterator[Any]:
     """NVFlare's session as the network's admin; what NVFlare prints meanwhile goes to the job's log.
 
     Raises:
-        BadInput: the network file names no startup kit of an admin.
+        InvalidInputError: the network file names no startup kit of an admin.
         ServerAway: the server does not answer.
-        JobFailed: the server refuses; all calls of the session raise these too.
+        JobFailedError: the server refuses; all calls of the session raise these too.
     """
     if request.network.admin_kit is None:
-        raise BadInput("the network file names no admin_kit")
+        raise InvalidInputError("the network file names no admin_kit")
     left_s = request.deadline_unix_s - time.time()
     kit = Kit.at(request.network.admin_kit)
-    with _output_to(request), admin_session(kit, max(1.0, min(CONNECT_SECONDS, left_s))) as session:
+    with _redirect_output(request), admin_session(kit, max(1.0, min(CONNECT_SECONDS, left_s))) as session:
         yield session
 
 
-def _job_of(session: Any, token: str) -> str | None:
+def _find_job(session: Any, token: str) -> str | None:
     """The id of the token's job, if there is one.
 
     Looked for before a job is submitted: the same job written again holds another time to answer by, and
@@ -140,11 +142,11 @@ def _submit(session: Any, request: JobRequest, token: str) -> str:
         return str(session.submit_job(str(request.write_folder(Path(scratch))), submit_token=token))
 
 
-def _follow(session: Any, request: JobRequest, job_id: str) -> str:
+def _wait_for_job(session: Any, request: JobRequest, job_id: str) -> str:
     """Wait for the job's end; its last status.
 
     Raises:
-        DeadlinePassed, JobFailed: the deadline came, or the time for answers before the job could begin; the
+        DeadlineExceededError, JobFailedError: the deadline came, or the time for answers before the job could begin; the
             job is aborted.
     """
     from nvflare.fuel.flare_api.api_spec import JobNotFound, JobNotRunning
@@ -157,16 +159,14 @@ def _follow(session: Any, request: JobRequest, job_id: str) -> str:
         if status.startswith(_FINISHED_PREFIX):
             return status
         if status == _RUNNING:
-            at_work = Stage.TRAINING if request.kind == "train" else Stage.MEASURING
+            at_work = Stage.TRAINING if request.kind == "train" else Stage.EVALUATING
             progress = progress.model_copy(update={"stage": at_work})
         progress.write(request.out_folder / PROGRESS_FILE)
         try:
             request.check_deadline()
             if status == _SUBMITTED and _is_too_late(request):
-                raise JobFailed(
-                    f"fewer than {request.network.sites_that_must_answer} sites are there to answer"
-                )
-        except (DeadlinePassed, JobFailed):
+                raise JobFailedError(f"fewer than {request.network.required_sites} sites are there to answer")
+        except (DeadlineExceededError, JobFailedError):
             with contextlib.suppress(JobNotFound, JobNotRunning):
                 session.abort_job(job_id)
             raise
@@ -182,16 +182,16 @@ def _download(session: Any, job_id: str) -> tuple[Outcome, memoryview | None]:
             result = Path(session.download_job_result(job_id, destination=str(Path(scratch) / "result")))
         except InternalError as error:
             # The server answers, so that it is not away.
-            raise _OutcomeLost(f"the outcome of the job {job_id} is not to be had: {error}") from error
+            raise _OutcomeLostError(f"the outcome of the job {job_id} is not to be had: {error}") from error
         outcomes = sorted(result.rglob(OUTCOME_FILE))
         if not outcomes:
-            raise _OutcomeLost(f"the job {job_id} ended without an outcome")
+            raise _OutcomeLostError(f"the job {job_id} ended without an outcome")
         adapter = outcomes[0].with_name(RESULT_FILE)
-        return Outcome.read(outcomes[0]), mapped_copy(adapter) if adapter.exists() else None
+        return Outcome.read(outcomes[0]), mmap_copy(adapter) if adapter.exists() else None
 
 
 @contextlib.contextmanager
-def _output_to(request: JobRequest) -> Iterator[None]:
+def _redirect_output(request: JobRequest) -> Iterator[None]:
     """What NVFlare prints in this process goes to the job's log."""
     log = os.open(request.out_folder / LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     kept = os.dup(1), os.dup(2)

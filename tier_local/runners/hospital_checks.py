@@ -10,7 +10,7 @@ from pathlib import Path
 
 from collegium.system.checks import Check, all_pass, confinement_check, disk_check, failed, note, ok
 from contracts.task import TaskSpec
-from tier_local.errors import KILLED, InnerRoundError, Refused
+from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
 from tier_local.policy import consent
 from tier_local.policy.description import ANY_TASK_WARNING
 from tier_local.policy.egress import locked
@@ -19,9 +19,9 @@ from tier_local.policy.schema import read_policy, require_not_stopped
 from tier_local.provisioning.hospital import Hospital, without_answer
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import certificate_check, server_checks
-from tier_local.runners.environment import OF_A_SITE, federation_environment
-from tier_local.runners.participant import running_process
-from tier_local.runners.sandbox_profiles import has_own_folder, reach_of_site
+from tier_local.runners.environment import SITE_ENVIRONMENT, federation_environment
+from tier_local.runners.participant import get_running_pid
+from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
 
 
@@ -30,34 +30,39 @@ def hospital_checks(
 ) -> list[Check]:
     """Of the machine, of its way to the network, and with ``spec`` of that task."""
     now = now or datetime.now(UTC)
-    policy = _guarded("policy", lambda: _policy(hospital))
+    policy = _run_check("policy", lambda: _check_policy(hospital))
     own = [
         confinement_check(),
         policy,
-        _guarded("egress log", lambda: _egress_log(hospital, now)),
-        _guarded("withdrawals", lambda: _withdrawals(hospital)),
-        _guarded("records for training", lambda: _records(hospital, TRAINING_FILE)),
-        _guarded("records for voting", lambda: _records(hospital, HELDOUT_FILE)),
+        _run_check("egress log", lambda: _check_egress_log(hospital, now)),
+        _run_check("withdrawals", lambda: _check_withdrawals(hospital)),
+        _run_check("records for training", lambda: _check_records(hospital, TRAINING_FILE)),
+        _run_check("records for voting", lambda: _check_records(hospital, HELDOUT_FILE)),
     ]
-    approvals = [_approvals(hospital)] if all_pass([policy]) else []
-    found = [*own, *approvals, disk_check(settings_file.parent), *_link(hospital, settings_file, now)]
+    approvals = [_check_approvals(hospital)] if all_pass([policy]) else []
+    found = [
+        *own,
+        *approvals,
+        disk_check(settings_file.parent),
+        *_check_connection(hospital, settings_file, now),
+    ]
     if spec is None:
         found.append(note("task", "the network has asked about none yet; --task FILE checks one"))
     elif all_pass(own):
-        found += _small_round(hospital, spec)
+        found += _check_dry_run(hospital, spec)
     return found
 
 
-def _guarded(name: str, look: Callable[[], str]) -> Check:
+def _run_check(name: str, look: Callable[[], str]) -> Check:
     try:
         return ok(name, look())
-    except Refused as error:
+    except PolicyRefusalError as error:
         return failed(name, error.detail)
     except (InnerRoundError, OSError) as error:
         return failed(name, str(error))
 
 
-def _policy(hospital: Hospital) -> str:
+def _check_policy(hospital: Hospital) -> str:
     file = hospital.policy_file
     policy = read_policy(file)
     require_not_stopped(file, policy)
@@ -68,12 +73,12 @@ def _policy(hospital: Hospital) -> str:
     if uses != {"train", "evaluate"}:
         raise InnerRoundError(f"in {file}, `data_sets` must permit `train` and `evaluate` on {folder}")
     found = f"{file} has the digest {policy.digest}"
-    if not has_own_folder(hospital.site_file(), file):
+    if not has_dedicated_folder(hospital.site_file(), file):
         found += "; it lies among other files: start the site again when another file takes its place"
     return found
 
 
-def _approvals(hospital: Hospital) -> Check:
+def _check_approvals(hospital: Hospital) -> Check:
     tasks = read_policy(hospital.policy_file).tasks
     if tasks == "any":
         return note("approved tasks", f'{ANY_TASK_WARNING}. Write "tasks": [] to approve each one yourself')
@@ -82,19 +87,19 @@ def _approvals(hospital: Hospital) -> Check:
     return ok("approved tasks", f"{len(tasks)}; `collegium hospital tasks` lists them")
 
 
-def _egress_log(hospital: Hospital, now: datetime) -> str:
+def _check_egress_log(hospital: Hospital, now: datetime) -> str:
     with locked(hospital.state_folder) as log:
         if (behind_s := log.newest_unix_s - now.timestamp()) > CLOCK_TOLERANCE_S:
             raise InnerRoundError(f"this machine's clock is {behind_s:.0f} s behind its newest row: set it")
         return f"{len(log.rows)} rows, as they were written"
 
 
-def _withdrawals(hospital: Hospital) -> str:
+def _check_withdrawals(hospital: Hospital) -> str:
     with consent.opened(hospital.state_folder) as book:
         return f"{len(book.withdrawn())} records are left out"
 
 
-def _records(hospital: Hospital, name: str) -> str:
+def _check_records(hospital: Hospital, name: str) -> str:
     try:
         return f"{count_records(hospital.data_folder / name)} in {hospital.data_folder / name}"
     except InnerRoundError as error:
@@ -104,7 +109,7 @@ def _records(hospital: Hospital, name: str) -> str:
         ) from error
 
 
-def _link(hospital: Hospital, settings_file: Path, now: datetime) -> Iterator[Check]:
+def _check_connection(hospital: Hospital, settings_file: Path, now: datetime) -> Iterator[Check]:
     if not hospital.has_kit:
         yield note("certificate", without_answer(hospital, settings_file))
         return
@@ -115,25 +120,27 @@ def _link(hospital: Hospital, settings_file: Path, now: datetime) -> Iterator[Ch
     except InnerRoundError as error:
         yield failed("certificate", str(error))
         return
-    if (process := running_process(kit)) is None:
+    if (process := get_running_pid(kit)) is None:
         yield note("site", "it does not run: start it with `collegium hospital start`, or its unit")
     else:
         yield ok("site", f"it runs as process {process}")
 
 
-def _small_round(hospital: Hospital, spec: TaskSpec) -> list[Check]:
+def _check_dry_run(hospital: Hospital, spec: TaskSpec) -> list[Check]:
     """In a process that is confined as the site is: what it cannot read, the site cannot."""
     site = hospital.site_file()
     with tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name:
         scratch = Path(name)
         site.write(scratch / "site.json")
         (scratch / "task.json").write_bytes(spec.canonical_bytes())
-        reach = reach_of_site(site)
+        reach = build_site_profile(site)
         done = subprocess.run(
             replace(reach, write=(*reach.write, scratch)).command(
                 [sys.executable, "-P", "-m", "tier_local.job.dry_run", name]
             ),
-            env=federation_environment(site.threads, scratch) | OF_A_SITE | {"TMPDIR": name, "HOME": name},
+            env=federation_environment(site.threads, scratch)
+            | SITE_ENVIRONMENT
+            | {"TMPDIR": name, "HOME": name},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             check=False,
@@ -142,5 +149,5 @@ def _small_round(hospital: Hospital, spec: TaskSpec) -> list[Check]:
         found = list(map(Check.model_validate_json, said.read_bytes().splitlines() if said.exists() else ()))
     if done.returncode != 0:
         last_words = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        found.append(failed("small round", KILLED if done.returncode < 0 else last_words))
+        found.append(failed("small round", PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_words))
     return [ok("task", f"{spec.name}, {spec.digest}"), *found]

@@ -18,9 +18,9 @@ from tier_local.provisioning.kit_checks import certificate_check, server_checks
 from tier_local.rules import Rule
 from tier_local.runners.commands import run_job
 
-REHEARSAL_SECONDS = 900.0
+DRY_RUN_TIMEOUT_S = 900.0
 """A hospital reads all its records, and hashes a base model that is new."""
-_OF_THE_MOMENT = (Rule.HOURS, Rule.STEPS_PER_DAY)
+_TRANSIENT_RULES = (Rule.HOURS, Rule.STEPS_PER_DAY)
 
 
 def network_checks(
@@ -37,19 +37,19 @@ def network_checks(
             if not all_pass(found) or server[0].state != "ok":
                 return found
             there = sorted(set(connected_sites(kit)).intersection(names))
-            found.append(_connected(network, there, is_needed=spec is not None))
+            found.append(_check_connected(network, there, is_needed=spec is not None))
         if spec is not None and all_pass(found):
-            found += _rehearsal(network, there, spec, out_folder, exit_with_parent)
+            found += _check_dry_run(network, there, spec, out_folder, exit_with_parent)
     except InnerRoundError as error:
         found.append(failed("hospitals", str(error)))
     return found
 
 
-def _connected(network: Network, there: Sequence[str], *, is_needed: bool) -> Check:
+def _check_connected(network: Network, there: Sequence[str], *, is_needed: bool) -> Check:
     away = [site.name for site in network.sites if site.name not in there]
     if not away:
         return ok("hospitals", f"all are connected: {', '.join(there)}")
-    least = network.sites_that_must_answer
+    least = network.required_sites
     return (failed if is_needed and len(there) < least else note)(
         "hospitals",
         f"{len(there)} are connected, and a round needs {least}; "
@@ -57,7 +57,7 @@ def _connected(network: Network, there: Sequence[str], *, is_needed: bool) -> Ch
     )
 
 
-def _rehearsal(
+def _check_dry_run(
     network: Network, there: Sequence[str], spec: TaskSpec, out_folder: Path, exit_with_parent: int | None
 ) -> Iterator[Check]:
     asked = tuple(site for site in network.sites if site.name in there)
@@ -69,26 +69,28 @@ def _rehearsal(
             parent_digest=spec.genesis_digest,
             round_number=1,
             adapters={},
-            network=network.model_copy(update={"sites": asked, "min_sites": None, "answer_seconds": None}),
+            network=network.model_copy(
+                update={"sites": asked, "min_sites": None, "reply_timeout_seconds": None}
+            ),
             out_folder=out_folder,
             asked_unix_s=now_unix_s,
-            deadline_unix_s=now_unix_s + REHEARSAL_SECONDS,
+            deadline_unix_s=now_unix_s + DRY_RUN_TIMEOUT_S,
             exit_with_parent=exit_with_parent,
             purpose=f"rehearsal-{secrets.token_hex(8)}",
             rehearses=True,
         )
     ).outcome.objections
-    unable = {each.site for each in objections if each.rule not in _OF_THE_MOMENT}
-    are_enough = len(there) - len(unable) >= network.sites_that_must_answer
+    unable = {each.site for each in objections if each.rule not in _TRANSIENT_RULES}
+    are_enough = len(there) - len(unable) >= network.required_sites
     for site in there:
         own = [each for each in objections if each.site == site]
         if not own:
             yield ok(site, "it would train and vote: policy, base model and number of records fit the task")
         else:
-            yield (failed if site in unable and not are_enough else note)(site, _words(own))
+            yield (failed if site in unable and not are_enough else note)(site, _format_objections(own))
 
 
-def _words(objections: Sequence[Objection]) -> str:
+def _format_objections(objections: Sequence[Objection]) -> str:
     works: dict[str, list[str]] = {}
     for each in objections:
         works.setdefault(each.message, []).append(WORK_OF[each.kind])

@@ -3,18 +3,18 @@
 from contextlib import suppress
 
 from contracts.api.status import Ailment, NetworkStatus, SiteStatus
-from tier_local.errors import JobFailed
+from tier_local.errors import JobFailedError
 from tier_local.network import Network
 from tier_local.provisioning.admin_session import connected_sites
 from tier_local.provisioning.kit import Certificate, Kit
 from tier_local.provisioning.kit_checks import server_validity
 
 
-def status_of(network: Network) -> NetworkStatus:
+def get_network_status(network: Network) -> NetworkStatus:
     """The network as it is now; sites on this machine are always there.
 
     Raises:
-        BadInput: the admin's kit is none.
+        InvalidInputError: the admin's kit is none.
     """
     names = [site.name for site in network.sites]
     if network.environment != "production" or network.admin_kit is None:
@@ -22,7 +22,7 @@ def status_of(network: Network) -> NetworkStatus:
     kit = Kit.at(network.admin_kit)
     ends = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
     ailments: dict[str, Ailment | None] = dict.fromkeys(names, "server_away")
-    with suppress(OSError, JobFailed):
+    with suppress(OSError, JobFailedError):
         # A server that was not started again after a renewal still shows its old certificate.
         ends.append(server_validity(kit)[1])
         there = connected_sites(kit)

@@ -2,7 +2,7 @@
 
 ``serve`` runs NVFlare in a process tree of its own until it is asked to stop, anew if it ends. Meanwhile it
 holds a lock in the kit's folder: the operating system lets go of it however the process dies, so
-``running_process`` never lies. NVFlare's processes are confined (``reach``), this one is not.
+``get_running_pid`` never lies. NVFlare's processes are confined (``reach``), this one is not.
 """
 
 import contextlib
@@ -20,12 +20,12 @@ from typing import BinaryIO
 
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import ConfinementError, require_possible
-from tier_local.errors import BadInput, JobFailed
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import certificate_check
-from tier_local.runners.environment import OF_A_SERVER, OF_A_SITE, federation_environment
-from tier_local.runners.sandbox_profiles import make_workspace, reach_of, scratch_folder
+from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, federation_environment
+from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
 
 LOG_FILE = "collegium.log"
 MAX_LOG_BYTES = 64 << 20
@@ -33,14 +33,14 @@ MAX_LOG_BYTES = 64 << 20
 _LOCK_FILE = "running"
 _MODULE = "tier_local.nvflare_patches.filtered_process"
 _GRACE_SECONDS = 5.0
-_LOOK_SECONDS = 0.5
-_SETTLED_SECONDS = 20.0
+_POLL_SECONDS = 0.5
+_STARTUP_SECONDS = 20.0
 """NVFlare that ends sooner after its first start has a fault that stays, such as a port that is taken."""
 _RESTART_SECONDS = 5.0
 _DAY_SECONDS = 86_400.0
 
 
-class AlreadyRunning(BadInput):
+class AlreadyRunningError(InvalidInputError):
     """Another process runs the same kit."""
 
 
@@ -50,9 +50,9 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
     NVFlare is started again when it ended: a site's ends when a busy server does not answer its registration.
 
     Raises:
-        BadInput: it is an admin's kit, the site's own file is missing, the kit runs already, its certificate
+        InvalidInputError: it is an admin's kit, the site's own file is missing, the kit runs already, its certificate
             is not valid, or its processes cannot be confined.
-        JobFailed: NVFlare ended by itself as soon as it was started, so that somebody has to look.
+        JobFailedError: NVFlare ended by itself as soon as it was started, so that somebody has to look.
     """
     _require_servable(kit)
     # Not an Event: its lock may be held by the very wait that a handler interrupts.
@@ -60,7 +60,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
     for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signal_number, lambda number, _frame: asked_to_stop.put(number))
     with (kit.folder / _LOCK_FILE).open("a+b") as lock:
-        _take(lock, kit)
+        _acquire_lock(lock, kit)
         kit.settle()
         watch = _CertificateWatch(kit)
         has_settled = False
@@ -71,11 +71,11 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
             if exit_code is None:
                 return
             words = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
-            has_settled |= exit_code < 0 or time.monotonic() - started_s > _SETTLED_SECONDS
+            has_settled |= exit_code < 0 or time.monotonic() - started_s > _STARTUP_SECONDS
             if not has_settled:
-                raise JobFailed(words)
+                raise JobFailedError(words)
             sys.stderr.write(f"{words}; it is started again\n")
-            if _has_come(asked_to_stop, _RESTART_SECONDS):
+            if _wait_for_signal(asked_to_stop, _RESTART_SECONDS):
                 return
 
 
@@ -86,20 +86,20 @@ def _run(
     asked_to_stop: "SimpleQueue[int]",
 ) -> int | None:
     """NVFlare's exit code when it ended by itself, None when this process was asked to stop."""
-    command, environment = confined_command(kit)
+    command, environment = sandboxed_command(kit)
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    while not _has_come(asked_to_stop, _LOOK_SECONDS):
+    while not _wait_for_signal(asked_to_stop, _POLL_SECONDS):
         watch.look(time.monotonic(), datetime.now(UTC))
-        begin_log_anew(kit)
+        rotate_log(kit)
         if (exit_code := process.poll()) is not None:
             return exit_code
         if not tree.guarded:
-            raise JobFailed("the guardian of the kit's processes was killed")
+            raise JobFailedError("the guardian of the kit's processes was killed")
     return None
 
 
-def begin_log_anew(kit: Kit) -> None:
+def rotate_log(kit: Kit) -> None:
     """Keep the kit's log beside, in place of the last one, and empty it, once it is long.
 
     Other hospitals can make NVFlare write lines without end. Who writes goes on in the same file.
@@ -130,7 +130,7 @@ class _CertificateWatch:
             sys.stderr.write(f"{self._kit.name}, {found.name}: {found.detail}\n")
 
 
-def running_process(kit: Kit) -> int | None:
+def get_running_pid(kit: Kit) -> int | None:
     """The id of the process that serves the kit, None when nobody does."""
     try:
         with (kit.folder / _LOCK_FILE).open("rb") as lock:
@@ -143,7 +143,7 @@ def running_process(kit: Kit) -> int | None:
     return None
 
 
-def _has_come(signals: "SimpleQueue[int]", timeout_seconds: float) -> bool:
+def _wait_for_signal(signals: "SimpleQueue[int]", timeout_seconds: float) -> bool:
     """Whether a signal comes within that time."""
     try:
         signals.get(timeout=timeout_seconds)
@@ -152,12 +152,12 @@ def _has_come(signals: "SimpleQueue[int]", timeout_seconds: float) -> bool:
     return True
 
 
-def _take(lock: BinaryIO, kit: Kit) -> None:
+def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise AlreadyRunning(
-            f"the kit {kit.folder} runs already, as process {running_process(kit)}"
+        raise AlreadyRunningError(
+            f"the kit {kit.folder} runs already, as process {get_running_pid(kit)}"
         ) from None
     lock.truncate(0)
     lock.write(str(os.getpid()).encode())
@@ -165,37 +165,39 @@ def _take(lock: BinaryIO, kit: Kit) -> None:
 
 
 def _require_servable(kit: Kit) -> None:
-    command_of(kit)
-    reach_of(kit)
+    build_command(kit)
+    build_kit_profile(kit)
     if (found := certificate_check(kit, datetime.now(UTC))).state == "failed":
-        raise BadInput(f"{kit.name}, {found.name}: {found.detail}")
+        raise InvalidInputError(f"{kit.name}, {found.name}: {found.detail}")
     try:
         require_possible()
     except ConfinementError as error:
-        raise BadInput(str(error)) from error
+        raise InvalidInputError(str(error)) from error
 
 
-def confined_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
+def sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     """The command that serves the kit confined, and its environment; makes what it writes in.
 
     Raises:
-        BadInput: as ``command_of`` and ``environment_of``.
+        InvalidInputError: as ``build_command`` and ``build_environment``.
     """
-    reach = reach_of(kit)
+    reach = build_kit_profile(kit)
     make_workspace(kit, reach)
     scratch = str(scratch_folder(kit))
-    environment = environment_of(kit) | {"TMPDIR": scratch, "HOME": scratch}
-    return reach.command(command_of(replace(kit, folder=kit.workspace))), environment
+    environment = build_environment(kit) | {"TMPDIR": scratch, "HOME": scratch}
+    return reach.command(build_command(replace(kit, folder=kit.workspace))), environment
 
 
-def command_of(kit: Kit) -> list[str]:
+def build_command(kit: Kit) -> list[str]:
     """NVFlare's command that serves the kit.
 
     Raises:
-        BadInput: it is an admin's kit.
+        InvalidInputError: it is an admin's kit.
     """
     if kit.role is Role.ADMIN:
-        raise BadInput(f"{kit.folder} is the kit of a {kit.role}; only a server and a site are started")
+        raise InvalidInputError(
+            f"{kit.folder} is the kit of a {kit.role}; only a server and a site are started"
+        )
     own = [f"uid={kit.name}"] if kit.role is Role.SITE else []
     return [
         *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.folder), "-s", kit.startup_file_name),
@@ -203,13 +205,13 @@ def command_of(kit: Kit) -> list[str]:
     ]
 
 
-def environment_of(kit: Kit) -> dict[str, str]:
+def build_environment(kit: Kit) -> dict[str, str]:
     """The environment in which the kit is served.
 
     Raises:
-        BadInput: a site's own file is missing.
+        InvalidInputError: a site's own file is missing.
     """
     is_site = kit.role is Role.SITE
     threads = SiteFile.at(kit.site_files_folder, kit.name).threads if is_site else 1
     environment = federation_environment(threads, kit.site_files_folder)
-    return environment | (OF_A_SITE if is_site else OF_A_SERVER)
+    return environment | (SITE_ENVIRONMENT if is_site else SERVER_ENVIRONMENT)

@@ -22,17 +22,17 @@ from typing import Any
 
 from collegium.http.retry import patiently
 from collegium.system.processes import ProcessTree
-from tier_local.errors import BadInput, JobFailed
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import Outcome, SiteFile
 from tier_local.job.request import LOG_FILE, JobRequest
 from tier_local.provisioning.admin_session import ServerAway
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.provision import admin_name, make_all
 from tier_local.report import PROGRESS_FILE, Progress, Stage
-from tier_local.runners.federation import run_in, session_of
-from tier_local.runners.participant import confined_command
+from tier_local.runners.federation import open_session, run_in_session
+from tier_local.runners.participant import sandboxed_command
 
-_PATIENCE_SECONDS = 60.0
+_SERVER_TIMEOUT_S = 60.0
 """How long a server that has just been started may be too busy to answer."""
 _HOST = "localhost"
 _PROJECT = "poc"
@@ -43,9 +43,9 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     """The job's outcome and adapter; no process of it lives when this returns or raises.
 
     Raises:
-        BadInput: the network file lacks a folder.
-        DeadlinePassed: the deadline came first.
-        JobFailed: the federation did not start, or ended without an outcome.
+        InvalidInputError: the network file lacks a folder.
+        DeadlineExceededError: the deadline came first.
+        JobFailedError: the federation did not start, or ended without an outcome.
     """
     unit = "steps" if request.kind == "train" else "records"
     Progress(stage=Stage.STARTING, done=0, total=1, unit=unit).write(request.out_folder / PROGRESS_FILE)
@@ -61,12 +61,12 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
             deployed = replace(request, network=network)
 
             def run() -> tuple[Outcome, memoryview | None]:
-                with session_of(deployed) as session:
+                with open_session(deployed) as session:
                     _wait_for_sites(request, session, processes)
-                    return run_in(session, deployed)
+                    return run_in_session(session, deployed)
 
             with _temporary_files_in(scratch):
-                return patiently(run, ServerAway, _PATIENCE_SECONDS)
+                return patiently(run, ServerAway, _SERVER_TIMEOUT_S)
 
 
 @contextlib.contextmanager
@@ -88,7 +88,7 @@ def _make_kits(request: JobRequest, scratch: Path) -> dict[str, Kit]:
     kits = make_all(scratch, _PROJECT, _HOST, port, sorted(site.name for site in network.sites)).kits
     for site in network.sites:
         if site.data_folder is None or network.model_cache is None:
-            raise BadInput("the network file says nothing of the sites' folders")
+            raise InvalidInputError("the network file says nothing of the sites' folders")
         kit = kits[site.name]
         kit.set_up_site(
             SiteFile(
@@ -115,7 +115,7 @@ def _start(
         started = {}
         for name, kit in kits.items():
             if kit.role is not Role.ADMIN:
-                command, environment = confined_command(kit)
+                command, environment = sandboxed_command(kit)
                 started[name] = tree.start(
                     command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
                 )
@@ -130,7 +130,7 @@ def _wait_for_server(
     while True:
         with contextlib.suppress(OSError), socket.create_connection(server.server_address(), timeout=1.0):
             return
-        _wait_a_moment(request, processes)
+        _check_and_sleep(request, processes)
 
 
 def _wait_for_sites(
@@ -139,14 +139,14 @@ def _wait_for_sites(
     """Until all are in: a job would begin without those that come late."""
     sites = {site.name for site in request.network.sites}
     while sites - {client.name for client in session.get_connected_client_list()}:
-        _wait_a_moment(request, processes)
+        _check_and_sleep(request, processes)
 
 
-def _wait_a_moment(request: JobRequest, processes: Mapping[str, "subprocess.Popen[bytes]"]) -> None:
+def _check_and_sleep(request: JobRequest, processes: Mapping[str, "subprocess.Popen[bytes]"]) -> None:
     request.check_deadline()
     for name, process in processes.items():
         if process.poll() is not None:
-            raise JobFailed(
+            raise JobFailedError(
                 f"the process of {name} ended with exit code {process.returncode} before the job; "
                 f"the log is {request.out_folder / LOG_FILE}"
             )

@@ -15,28 +15,30 @@ from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
-_SHOWN_IN_KIT = ("progress.json", "process", "log.txt", "error_log.txt")
+_LINKED_INTO_KIT = ("progress.json", "process", "log.txt", "error_log.txt")
 """What is written in the workspace and looked for in the kit."""
 
 
-def reach_of(kit: Kit) -> Confinement:
-    """The kit, with a workspace to write in; and of a site what ``reach_of_site`` says.
+def build_kit_profile(kit: Kit) -> Confinement:
+    """The kit, with a workspace to write in; and of a site what ``build_site_profile`` says.
 
     Raises:
-        BadInput: a site's own file is missing.
+        InvalidInputError: a site's own file is missing.
     """
     own = (
-        reach_of_site(SiteFile.at(kit.site_files_folder, kit.name))
+        build_site_profile(SiteFile.at(kit.site_files_folder, kit.name))
         if kit.role is Role.SITE
         else Confinement()
     )
     return replace(own, read=(kit.folder, *own.read), write=(kit.workspace, scratch_folder(kit), *own.write))
 
 
-def reach_of_site(site: SiteFile) -> Confinement:
+def build_site_profile(site: SiteFile) -> Confinement:
     """A site's records, base models, policy and state folder."""
     writes = () if site.state_folder is None else (site.state_folder,)
-    return Confinement(read=tuple(path for path in _read(site) if path.exists()), write=writes, gpus=True)
+    return Confinement(
+        read=tuple(path for path in _readable_paths(site) if path.exists()), write=writes, gpus=True
+    )
 
 
 def scratch_folder(kit: Kit) -> Path:
@@ -53,7 +55,7 @@ def make_workspace(kit: Kit, reach: Confinement) -> None:
     for name in _READ_BY_NVFLARE:
         if (kit.folder / name).is_dir():
             _link_files(kit.workspace / name, kit.folder / name)
-    for name in _SHOWN_IN_KIT:
+    for name in _LINKED_INTO_KIT:
         _clear(kit.folder / name)
         (kit.folder / name).symlink_to(kit.workspace / name)
 
@@ -74,16 +76,16 @@ def _clear(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def _read(site: SiteFile) -> Iterator[Path]:
+def _readable_paths(site: SiteFile) -> Iterator[Path]:
     yield site.model_cache
     yield site.data_folder
     # They may be links to another disk.
     yield from (site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE))
     if site.policy_file is not None and site.policy_file.exists():
-        yield site.policy_file.parent if has_own_folder(site, site.policy_file) else site.policy_file
+        yield site.policy_file.parent if has_dedicated_folder(site, site.policy_file) else site.policy_file
 
 
-def has_own_folder(site: SiteFile, policy_file: Path) -> bool:
+def has_dedicated_folder(site: SiteFile, policy_file: Path) -> bool:
     """Whether nothing but the site's own things lies where its policy does.
 
     Then the site can read the folder, and a policy that somebody puts in the old one's place. Else it can

@@ -17,17 +17,17 @@ from pathlib import Path
 from typing import Literal
 
 from collegium.system.processes import ProcessTree, runs
-from tier_local.errors import KILLED, BadInput, JobFailed
-from tier_local.files import mapped_copy
+from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError
+from tier_local.files import mmap_copy
 from tier_local.job.exchange import OUTCOME_FILE, RESULT_FILE, Outcome, SiteFile
 from tier_local.job.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 from tier_local.job.request import LOG_FILE, JobRequest
 from tier_local.report import PROGRESS_FILE, Progress, Stage
-from tier_local.runners.environment import OF_A_SITE, federation_environment
+from tier_local.runners.environment import SITE_ENVIRONMENT, federation_environment
 
-_WATCH_SECONDS = 0.2
+_POLL_SECONDS = 0.2
 _MAX_ATTEMPTS = 3
-_SECONDS_BETWEEN_STARTS = 60.0
+_SITE_START_TIMEOUT_S = 60.0
 """All sites start in the same second; one that is so much later than the first will not come."""
 _SERVER_RUN_FOLDER = Path("server", "simulate_job")
 
@@ -36,20 +36,20 @@ def run_simulated(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     """The job's outcome and adapter; no process of it lives when this returns or raises.
 
     Raises:
-        DeadlinePassed: the deadline came first.
-        JobFailed: the simulator ended without an outcome.
+        DeadlineExceededError: the deadline came first.
+        JobFailedError: the simulator ended without an outcome.
     """
     attempts = 1
     while True:
         try:
             return _attempt(request)
-        except SiteNotStarted:
+        except SiteNotStartedError:
             if attempts == _MAX_ATTEMPTS:
                 raise
             attempts += 1
 
 
-class SiteNotStarted(JobFailed):
+class SiteNotStartedError(JobFailedError):
     """A site's process never came up.
 
     The simulator picks free ports, closes them and lets its processes open them again a second later; by
@@ -62,16 +62,18 @@ def _attempt(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     with tempfile.TemporaryDirectory(prefix="collegium-inner-") as folder:
         scratch = Path(folder)
         if any(character.isspace() for character in folder):
-            raise BadInput(f"NVFlare's simulator needs a temporary folder without spaces, not {folder}")
+            raise InvalidInputError(
+                f"NVFlare's simulator needs a temporary folder without spaces, not {folder}"
+            )
         with ProcessTree.guard(exit_with_parent=request.exit_with_parent, scratch_folder=scratch) as tree:
             simulator = _start(request, scratch, tree)
             try:
                 outcome = _wait(request, scratch, simulator, tree)
-            except JobFailed as failure:
+            except JobFailedError as failure:
                 raise type(failure)(f"{failure}; the log is {request.out_folder / LOG_FILE}") from failure
         # The tree is stopped here, and it was still writing a moment ago; the outcome was written last.
         result = scratch / "nvflare" / _SERVER_RUN_FOLDER / RESULT_FILE
-        return outcome, mapped_copy(result) if result.exists() else None
+        return outcome, mmap_copy(result) if result.exists() else None
 
 
 def _start(request: JobRequest, scratch: Path, tree: ProcessTree) -> subprocess.Popen[bytes]:
@@ -95,7 +97,7 @@ def _start(request: JobRequest, scratch: Path, tree: ProcessTree) -> subprocess.
             command,
             # What killed processes would leave in the system's temporary folder goes with the scratch folder.
             env=federation_environment(request.network.threads_per_site, scratch)
-            | OF_A_SITE
+            | SITE_ENVIRONMENT
             | {"TMPDIR": str(scratch / "tmp")},
             stdin=subprocess.DEVNULL,
             stdout=log,
@@ -109,7 +111,7 @@ def _write_site_files(request: JobRequest, scratch: Path) -> None:
     network = request.network
     for site in network.sites:
         if site.data_folder is None or network.model_cache is None:
-            raise BadInput("the network file says nothing of the simulator's folders")
+            raise InvalidInputError("the network file says nothing of the simulator's folders")
         SiteFile(
             site=site.name,
             data_folder=site.data_folder,
@@ -128,8 +130,8 @@ def _wait(
     request: JobRequest, scratch: Path, simulator: subprocess.Popen[bytes], tree: ProcessTree
 ) -> Outcome:
     outcome_file = scratch / "nvflare" / _SERVER_RUN_FOLDER / OUTCOME_FILE
-    progress = _ProgressOfAll(request, scratch)
-    watch = Watch(request.network.sites_that_must_answer, _process_files(request, scratch), simulator, tree)
+    progress = _ProgressAggregator(request, scratch)
+    watch = ProcessMonitor(request.network.required_sites, _process_files(request, scratch), simulator, tree)
     while not outcome_file.exists():
         request.check_deadline()
         failure = watch.failure()
@@ -138,14 +140,14 @@ def _wait(
             raise failure
         progress.update()
         try:
-            simulator.wait(_WATCH_SECONDS)
+            simulator.wait(_POLL_SECONDS)
         except subprocess.TimeoutExpired:
             continue
     progress.finish()
     return Outcome.read(outcome_file)
 
 
-class Watch:
+class ProcessMonitor:
     """Notices who died that the job cannot do without; NVFlare itself waits for a dead site for ever."""
 
     def __init__(
@@ -159,31 +161,31 @@ class Watch:
         self._simulator, self._tree = simulator, tree
         self._all_started_by = float("inf")
 
-    def failure(self) -> JobFailed | None:
+    def failure(self) -> JobFailedError | None:
         """Why the job cannot go on, if it cannot."""
         if not self._tree.guarded:
-            return JobFailed("the guardian of the job's processes was killed")
+            return JobFailedError("the guardian of the job's processes was killed")
         started = {site: file.read_text() for site, file in self._process_files.items() if file.exists()}
         late = sorted(self._process_files.keys() - started.keys())
         if (exit_code := self._simulator.poll()) is not None:
             reason = f"NVFlare ended without an outcome, with exit code {exit_code}"
-            return SiteNotStarted(reason) if late else JobFailed(reason)
+            return SiteNotStartedError(reason) if late else JobFailedError(reason)
         # A file that is just being written is empty.
         dead = [site for site, process in started.items() if process and not runs(int(process))]
         if len(self._process_files) - len(dead) < self._min_sites:
-            return JobFailed(f"no answer from {dead[0]}: {KILLED}")
+            return JobFailedError(f"no answer from {dead[0]}: {PROCESS_KILLED_MESSAGE}")
         could_answer = len(self._process_files) - len(dead) - len(late)
         return self._too_late(late) if started and could_answer < self._min_sites else None
 
-    def _too_late(self, sites: Sequence[str]) -> JobFailed | None:
+    def _too_late(self, sites: Sequence[str]) -> JobFailedError | None:
         now = time.monotonic()
-        self._all_started_by = min(self._all_started_by, now + _SECONDS_BETWEEN_STARTS)
+        self._all_started_by = min(self._all_started_by, now + _SITE_START_TIMEOUT_S)
         if now < self._all_started_by:
             return None
-        return SiteNotStarted(f"the process of site {sites[0]} did not start")
+        return SiteNotStartedError(f"the process of site {sites[0]} did not start")
 
 
-class _ProgressOfAll:
+class _ProgressAggregator:
     """Adds the sites' progress up and writes it where the caller looks."""
 
     def __init__(self, request: JobRequest, scratch: Path) -> None:

@@ -26,7 +26,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.model_files import PROCESSOR_TEMPLATE_FILE
 from tier_local.training.records import Message, Record
 
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
 
 PAD = -1
 """No token, so that nobody computes one."""
-_CUT = "\ufdd0"
+_SPLIT_MARKER = "\ufdd0"
 """Stands where a text is cut; Unicode has it as a noncharacter, for use inside programs."""
 _DATE = "2026-01-01"
-_ON_ONE_DATE = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}"
+_FIXED_DATE_MACRO = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}"
 """Some templates write today's date; every day's training and every voter shall see the same text."""
-_WITHOUT_THOUGHTS = "{% set enable_thinking = false %}"
+_DISABLE_THINKING = "{% set enable_thinking = false %}"
 _PROBE = "x"
 
 
@@ -48,28 +48,28 @@ _PROBE = "x"
 class Example:
     """A record as tokens. ``learnt`` says of each whether it is to be learnt; of a question none is."""
 
-    tokens: NDArray[np.int32]
-    learnt: NDArray[np.bool_]
+    input_ids: NDArray[np.int32]
+    loss_mask: NDArray[np.bool_]
     stratum: int
 
 
 @dataclass(frozen=True)
-class Encoded:
+class EncodedDataset:
     """The records that fit, as tokens and as they were, and how many were left out as too long."""
 
     examples: list[Example]
     records: list[Record]
-    answer_tokens: list[int]
+    completion_lengths: list[int]
     """Of each record's own answers, what was cut off included."""
     too_long: int
 
-    def only(self, permitted: Sequence[bool]) -> Encoded:
+    def filter(self, permitted: Sequence[bool]) -> EncodedDataset:
         """Without those that are not permitted, which count as too long."""
         kept = [place for place, is_permitted in enumerate(permitted) if is_permitted]
-        return Encoded(
+        return EncodedDataset(
             examples=[self.examples[place] for place in kept],
             records=[self.records[place] for place in kept],
-            answer_tokens=[self.answer_tokens[place] for place in kept],
+            completion_lengths=[self.completion_lengths[place] for place in kept],
             too_long=self.too_long + len(self.examples) - len(kept),
         )
 
@@ -78,24 +78,24 @@ class Encoded:
 class Batch:
     """Token rows for one pass: ``tokens`` and ``learnt`` (B, T), ``strata`` and ``last`` positions (B)."""
 
-    tokens: NDArray[np.int64]
-    learnt: NDArray[np.bool_]
-    last: NDArray[np.int64]
+    input_ids: NDArray[np.int64]
+    loss_mask: NDArray[np.bool_]
+    last_positions: NDArray[np.int64]
     strata: NDArray[np.int64]
 
     @classmethod
-    def of(cls, examples: Sequence[Example]) -> Batch:
+    def collate(cls, examples: Sequence[Example]) -> Batch:
         """The examples padded to the longest of them."""
-        lengths = [len(example.tokens) for example in examples]
+        lengths = [len(example.input_ids) for example in examples]
         tokens_BT = np.full((len(examples), max(lengths)), PAD, dtype=np.int64)
         learnt_BT = np.zeros(tokens_BT.shape, dtype=np.bool_)
         for row, example in enumerate(examples):
-            tokens_BT[row, : len(example.tokens)] = example.tokens
-            learnt_BT[row, : len(example.tokens)] = example.learnt
+            tokens_BT[row, : len(example.input_ids)] = example.input_ids
+            learnt_BT[row, : len(example.input_ids)] = example.loss_mask
         return cls(
-            tokens=tokens_BT,
-            learnt=learnt_BT,
-            last=np.array(lengths, dtype=np.int64) - 1,
+            input_ids=tokens_BT,
+            loss_mask=learnt_BT,
+            last_positions=np.array(lengths, dtype=np.int64) - 1,
             strata=np.array([example.stratum for example in examples], dtype=np.int64),
         )
 
@@ -104,51 +104,57 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
     """The tokenizer of the base model in ``folder``.
 
     Raises:
-        BadInput: transformers cannot read it, or it does not say where its tokens lie in a text.
+        InvalidInputError: transformers cannot read it, or it does not say where its tokens lie in a text.
     """
     from transformers import AutoTokenizer
 
     try:
         tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
         if tokenizer.chat_template is None:
-            _take_processors_template(tokenizer, folder / PROCESSOR_TEMPLATE_FILE)
+            _load_processor_template(tokenizer, folder / PROCESSOR_TEMPLATE_FILE)
     except Exception as error:  # The library tokenizers has no errors of its own.
         reason = next(iter(str(error).splitlines()), type(error).__name__)
-        raise BadInput(f"the base model's tokenizer cannot be read: {reason}") from error
+        raise InvalidInputError(f"the base model's tokenizer cannot be read: {reason}") from error
     if not tokenizer.is_fast:
-        raise BadInput("the base model's tokenizer has no tokenizer.json; save it with transformers once")
+        raise InvalidInputError(
+            "the base model's tokenizer has no tokenizer.json; save it with transformers once"
+        )
     tokenizer.backend_tokenizer.no_truncation()
     tokenizer.backend_tokenizer.no_padding()
     return tokenizer
 
 
-def _take_processors_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> None:
+def _load_processor_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> None:
     """Some models that read pictures too have their template only in this file, which no tokenizer reads."""
     if not file.is_file():
         return
     template = json.loads(file.read_bytes())["chat_template"]
-    said = [{"role": "user", "content": _CUT}]
+    said = [{"role": "user", "content": _SPLIT_MARKER}]
     # Those that want a list of parts drop a plain text without a word.
-    if _CUT in tokenizer.apply_chat_template(said, chat_template=template, tokenize=False):
+    if _SPLIT_MARKER in tokenizer.apply_chat_template(said, chat_template=template, tokenize=False):
         tokenizer.chat_template = template
 
 
-def template_of(tokenizer: PreTrainedTokenizerFast) -> str:
+def get_chat_template(tokenizer: PreTrainedTokenizerFast) -> str:
     """The model's chat template, for answers alone: where a model can think first, records have no thoughts.
 
     Raises:
-        BadInput: it has none.
+        InvalidInputError: it has none.
     """
     if tokenizer.chat_template is None:
-        raise BadInput('the base model has no chat template; the task\'s data needs "template": "plain"')
+        raise InvalidInputError(
+            'the base model has no chat template; the task\'s data needs "template": "plain"'
+        )
     try:
         template: str = tokenizer.get_chat_template()
     except ValueError as error:
-        raise BadInput("the base model has several chat templates, and none is its default") from error
-    return _WITHOUT_THOUGHTS + template if "enable_thinking" in template else template
+        raise InvalidInputError(
+            "the base model has several chat templates, and none is its default"
+        ) from error
+    return _DISABLE_THINKING + template if "enable_thinking" in template else template
 
 
-def control_tokens(tokenizer: PreTrainedTokenizerFast) -> list[str]:
+def get_control_tokens(tokenizer: PreTrainedTokenizerFast) -> list[str]:
     """The tokens that are no text, the longest first.
 
     Words can be added to a vocabulary too, such as those of a profession; they are text.
@@ -162,22 +168,24 @@ class Encoder:
     """Encodes records of one task with the base model's tokenizer and template."""
 
     def __init__(self, tokenizer: PreTrainedTokenizerFast, data: ChatData | ChoicesData) -> None:
-        """Raises BadInput when the template cannot ask what the task asks."""
+        """Raises InvalidInputError when the template cannot ask what the task asks."""
         self._tokenizer, self._data = tokenizer, data
-        self._template = _ON_ONE_DATE + template_of(tokenizer) if data.template == "model" else None
-        self._control = re.compile("|".join(map(re.escape, control_tokens(tokenizer))) or r"(?!)")
+        self._template = (
+            _FIXED_DATE_MACRO + get_chat_template(tokenizer) if data.template == "model" else None
+        )
+        self._control = re.compile("|".join(map(re.escape, get_control_tokens(tokenizer))) or r"(?!)")
         first = tokenizer("").input_ids[:1]
         self._begin = first if first == [tokenizer.bos_token_id] else []
-        if self._rendered([_said("user", "x")]) == self._rendered([_said("user", "y")]):
-            raise BadInput(
+        if self._rendered([_message("user", "x")]) == self._rendered([_message("user", "y")]):
+            raise InvalidInputError(
                 'the base model\'s chat template leaves out texts; the task\'s data needs "template": "plain"'
             )
-        self.answers: tuple[tuple[int, ...], ...] = ()
+        self.label_token_ids: tuple[tuple[int, ...], ...] = ()
         """The tokens of each label, for a task of choices."""
         if isinstance(data, ChoicesData):
-            self.answers = self._answers(data)
-        elif self.end_token is None:
-            raise BadInput(
+            self.label_token_ids = self._answers(data)
+        elif self.end_of_turn_token_id is None:
+            raise InvalidInputError(
                 "no token ends an answer, so that the model would never stop; name one as eos_token in the "
                 "tokenizer_config.json of its folder, and add that under a new name"
             )
@@ -185,9 +193,9 @@ class Encoder:
     def encode(
         self,
         records: Sequence[Record],
-        keep_going: Callable[[], None] = lambda: None,
+        check_cancelled: Callable[[], None] = lambda: None,
         on_unusable: Callable[[str], None] | None = None,
-    ) -> Encoded:
+    ) -> EncodedDataset:
         """Tokenize the records that fit the task.
 
         Args:
@@ -197,15 +205,15 @@ class Encoder:
                 reason for each. The result may then be empty.
 
         Raises:
-            BadInput: Only without ``on_unusable``: the template rejects a record, or all are too long.
+            InvalidInputError: Only without ``on_unusable``: the template rejects a record, or all are too long.
         """
-        found = Encoded(examples=[], records=[], answer_tokens=[], too_long=0)
+        found = EncodedDataset(examples=[], records=[], completion_lengths=[], too_long=0)
         unusable = 0
         for record in records:
-            keep_going()
+            check_cancelled()
             try:
                 whole = self._example(record)
-            except BadInput as error:
+            except InvalidInputError as error:
                 if on_unusable is None:
                     raise
                 on_unusable(str(error))
@@ -215,12 +223,12 @@ class Encoder:
             if whole is not None and example is not None:
                 found.examples.append(example)
                 found.records.append(record)
-                found.answer_tokens.append(int(whole.learnt.sum()))
+                found.completion_lengths.append(int(whole.loss_mask.sum()))
         if not found.examples and on_unusable is None:
-            raise BadInput(f"every record is longer than the task's {self._data.max_tokens} tokens")
+            raise InvalidInputError(f"every record is longer than the task's {self._data.max_tokens} tokens")
         return replace(found, too_long=len(records) - unusable - len(found.examples))
 
-    def asked(self, messages: Sequence[Message]) -> NDArray[np.int32]:
+    def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
         """The tokens after which the model answers; for a task of choices the last message is the text."""
         if isinstance(self._data, ChoicesData):
             text = self._asked(self._data, messages[-1].content)
@@ -229,9 +237,9 @@ class Encoder:
         return self._tokens(text)[0]
 
     @property
-    def end_token(self) -> int | None:
+    def end_of_turn_token_id(self) -> int | None:
         """The token with which the template ends an answer; None where nothing does."""
-        text = self._ended(self._rendered([_said("user", _PROBE), _said("assistant", _PROBE)]))
+        text = self._ended(self._rendered([_message("user", _PROBE), _message("assistant", _PROBE)]))
         last = int(self._tokens(text[: self._end_of_turn(text)])[0][-1])
         return last if last in self._tokenizer.added_tokens_decoder else None
 
@@ -243,10 +251,10 @@ class Encoder:
     def _fitting(self, example: Example) -> Example | None:
         """The example or its beginning, as the task wants it."""
         limit = self._data.max_tokens
-        if len(example.tokens) <= limit:
+        if len(example.input_ids) <= limit:
             return example
-        cut = Example(example.tokens[:limit], example.learnt[:limit], example.stratum)
-        return cut if self._data.too_long == "cut" and cut.learnt.any() else None
+        cut = Example(example.input_ids[:limit], example.loss_mask[:limit], example.stratum)
+        return cut if self._data.too_long == "cut" and cut.loss_mask.any() else None
 
     def _conversation(self, record: Record) -> Example:
         """The record, with each answer learnt that the template leaves as it was when it was given."""
@@ -262,7 +270,7 @@ class Encoder:
             if whole.startswith(asked) and whole.startswith(answered) and len(asked) < len(answered):
                 spans.append((len(asked), self._end_of_turn(answered)))
             elif is_last:
-                raise BadInput(
+                raise InvalidInputError(
                     "the base model's chat template changes a conversation when it is answered, so that no "
                     'part of it is the answer; the task\'s data needs "template": "plain"'
                 )
@@ -273,7 +281,7 @@ class Encoder:
         return Example(tokens, learnt, record.stratum)
 
     def _question(self, data: ChoicesData, record: Record) -> Example | None:
-        limit = data.max_tokens - max(map(len, self.answers))
+        limit = data.max_tokens - max(map(len, self.label_token_ids))
         text = record.messages[-1].content
 
         def asked(characters: int) -> NDArray[np.int32]:
@@ -302,7 +310,7 @@ class Encoder:
         """Each label's tokens as they follow the question, which ends the same for every record."""
         question = self._asked(data, _PROBE)
         before = self._tokens(question)[0].tolist()
-        answered = self._rendered([*self._question_of(data, _PROBE), _said("assistant", _PROBE)])
+        answered = self._rendered([*self._question_of(data, _PROBE), _message("assistant", _PROBE)])
         # Some templates put a space before each answer; a word with its space is another token.
         space = " " if answered.startswith(f"{question} {_PROBE}") else ""
         answers = []
@@ -314,26 +322,29 @@ class Encoder:
                 # The tokenizer would join the two; the model, which has read the question, cannot.
                 answers.append(tuple(self._tokenizer.encode(answer, add_special_tokens=False)))
         if len(set(answers)) != len(answers) or () in answers:
-            raise BadInput("two labels of the task are the same tokens to the base model's tokenizer")
+            raise InvalidInputError(
+                "two labels of the task are the same tokens to the base model's tokenizer"
+            )
         if any(other[: len(one)] == one for one, other in pairwise(sorted(answers))):
             # "urgent" is never less likely than "urgent surgery", unless it has to end there.
-            if self.end_token is None:
-                raise BadInput(
+            if self.end_of_turn_token_id is None:
+                raise InvalidInputError(
                     "a label begins another one, and the base model has no token that ends an answer"
                 )
-            answers = [(*answer, self.end_token) for answer in answers]
+            answers = [(*answer, self.end_of_turn_token_id) for answer in answers]
         return tuple(answers)
 
     def _text_only(self, message: Message) -> dict[str, str]:
         content = self._control.sub(
-            lambda found: found[0][0] + _CUT + found[0][1:], message.content.replace(_CUT, "")
+            lambda found: found[0][0] + _SPLIT_MARKER + found[0][1:],
+            message.content.replace(_SPLIT_MARKER, ""),
         )
-        return _said(message.role, content)
+        return _message(message.role, content)
 
     def _with_system(self, messages: list[dict[str, str]]) -> list[dict[str, str]]:
         if self._data.system is None or messages[0]["role"] == "system":
             return messages
-        return [_said("system", self._data.system), *messages]
+        return [_message("system", self._data.system), *messages]
 
     def _rendered(self, messages: list[dict[str, str]], asks: bool = False) -> str:
         if self._template is None:
@@ -346,7 +357,7 @@ class Encoder:
                 # Several families have no place for a system message but the first question.
                 first = f"{messages[0]['content']}\n\n{messages[1]['content']}"
                 return self._rendered([messages[1] | {"content": first}, *messages[2:]], asks)
-            raise BadInput(
+            raise InvalidInputError(
                 f"the base model's chat template refuses the record: {type(error).__name__}"
             ) from None
 
@@ -376,18 +387,18 @@ class Encoder:
     def _tokens(self, text: str) -> tuple[NDArray[np.int32], NDArray[np.int64], NDArray[np.int64]]:
         """The text's tokens, and where in the text each begins and ends."""
         tokens, starts, ends, place = [], [], [], 0
-        for piece in text.split(_CUT):
+        for piece in text.split(_SPLIT_MARKER):
             encoding = self._tokenizer.backend_tokenizer.encode(piece, add_special_tokens=False)
             tokens += encoding.ids
             starts += [place + start for start, _ in encoding.offsets]
             ends += [place + end for _, end in encoding.offsets]
-            place += len(piece) + len(_CUT)
+            place += len(piece) + len(_SPLIT_MARKER)
         if self._begin and tokens[:1] != self._begin:
             tokens, starts, ends = self._begin + tokens, [0, *starts], [0, *ends]
         return np.array(tokens, dtype=np.int32), np.array(starts), np.array(ends)
 
 
-def _said(role: str, content: str) -> dict[str, str]:
+def _message(role: str, content: str) -> dict[str, str]:
     return {"role": role, "content": content}
 
 
@@ -399,15 +410,15 @@ def batches_by_length(
     A batch has at most ``batch_tokens`` tokens, padding included; an example that is longer is alone. Every
     ``group`` examples are of one record and stay neighbours: they begin alike.
     """
-    lengths = np.array([len(example.tokens) for example in examples]).reshape(-1, group).max(axis=1)
+    lengths = np.array([len(example.input_ids) for example in examples]).reshape(-1, group).max(axis=1)
     places: list[int] = []
     longest = 0
     for record in np.argsort(lengths, kind="stable"):
         longest = int(lengths[record])
         for place in range(record * group, (record + 1) * group):
             if places and (len(places) + 1) * longest > batch_tokens:
-                yield places, Batch.of([examples[each] for each in places])
+                yield places, Batch.collate([examples[each] for each in places])
                 places = []
             places.append(place)
     if places:
-        yield places, Batch.of([examples[each] for each in places])
+        yield places, Batch.collate([examples[each] for each in places])

@@ -19,13 +19,13 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import attach
-from tier_local.training.encoding import Encoder, load_tokenizer, template_of
-from tier_local.training.generation import ends_of
-from tier_local.training.language_model import load_as_stored
-from tier_local.training.loaders import loader_of
-from tier_local.training.model_card import Card
+from tier_local.training.encoding import Encoder, get_chat_template, load_tokenizer
+from tier_local.training.generation import get_stop_token_ids
+from tier_local.training.language_model import load_model_as_stored
+from tier_local.training.loaders import resolve_auto_class
+from tier_local.training.model_card import ModelCard
 from tier_local.training.model_files import copy_licences
 from tier_local.training.records import Message
 
@@ -39,28 +39,33 @@ _PROBE = "x"
 
 
 @dataclass(frozen=True)
-class BaseName:
+class BaseModelName:
     """What other machines call the base model: a hub's name with its revision, or a folder."""
 
     name: str
     revision: str | None = None
 
 
-def write_adapter(
-    spec: TaskSpec, tensors: Tensors, model_folder: Path, base: BaseName, rounds: int | None, folder: Path
+def export_adapter(
+    spec: TaskSpec,
+    tensors: Tensors,
+    model_folder: Path,
+    base: BaseModelName,
+    rounds: int | None,
+    folder: Path,
 ) -> None:
     """Write a folder that ``AutoPeftModelForCausalLM.from_pretrained(folder)`` loads.
 
     ``model_folder`` has the base model here; ``rounds`` is for the card.
 
     Raises:
-        BadInput: full fine-tuning has no adapter.
+        InvalidInputError: full fine-tuning has no adapter.
     """
     if isinstance(spec.adapter, FullFineTuning):
-        raise BadInput("full fine-tuning gives a whole model and no adapter; take --merged")
-    model = load_as_stored(model_folder)
-    tokenizer, generation = _how_to_ask(spec, model_folder, model.generation_config)
-    wrapped: Any = attach(model, spec.adapter).outer
+        raise InvalidInputError("full fine-tuning gives a whole model and no adapter; take --merged")
+    model = load_model_as_stored(model_folder)
+    tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)
+    wrapped: Any = attach(model, spec.adapter).module
     config = wrapped.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
     plain = {key: sorted(value) if isinstance(value, set) else value for key, value in config.items()}
@@ -68,11 +73,11 @@ def write_adapter(
     atomic_write(folder / _WEIGHTS_FILE, spec.manifest.encode(tensors))
     generation.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
-    card = Card(spec, base.name, rounds, is_merged=False, loader=loader_of(model.config))
+    card = ModelCard(spec, base.name, rounds, is_merged=False, loader=resolve_auto_class(model.config))
     _write_tokenizer_and_card(tokenizer, card, folder)
 
 
-def write_merged(
+def export_merged(
     spec: TaskSpec, tensors: Tensors, model_folder: Path, rounds: int | None, folder: Path
 ) -> None:
     """Write one model, adapter included, that ``AutoModelForCausalLM.from_pretrained(folder)`` loads.
@@ -80,33 +85,37 @@ def write_merged(
     Its precision is that in which the base model was published.
 
     Raises:
-        BadInput: the adapter's method puts something before the records, and changes no weights.
+        InvalidInputError: the adapter's method puts something before the records, and changes no weights.
     """
     if isinstance(spec.adapter, PromptTuning | PrefixTuning):
-        raise BadInput(f"{spec.adapter.method} changes no weights that could be merged; leave out --merged")
-    model = load_as_stored(model_folder)
-    tokenizer, generation = _how_to_ask(spec, model_folder, model.generation_config)
+        raise InvalidInputError(
+            f"{spec.adapter.method} changes no weights that could be merged; leave out --merged"
+        )
+    model = load_model_as_stored(model_folder)
+    tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)
     attached = attach(model, spec.adapter)
     attached.load(tensors)
-    merged: Any = attached.outer
+    merged: Any = attached.module
     if not isinstance(spec.adapter, FullFineTuning):
         merged = merged.merge_and_unload()
     merged.generation_config = generation
     merged.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
-    card = Card(spec, str(spec.base_model.source), rounds, is_merged=True, loader=loader_of(model.config))
+    card = ModelCard(
+        spec, str(spec.base_model.source), rounds, is_merged=True, loader=resolve_auto_class(model.config)
+    )
     _write_tokenizer_and_card(tokenizer, card, folder)
 
 
-def _how_to_ask(
+def _build_inference_config(
     spec: TaskSpec, model_folder: Path, published: GenerationConfig
 ) -> tuple[PreTrainedTokenizerFast, GenerationConfig]:
     """The tokenizer with the chat template, and the generation configuration, as the training asked."""
     tokenizer = load_tokenizer(model_folder)
     encoder = Encoder(tokenizer, spec.data)
-    tokenizer.chat_template = _template(tokenizer, encoder, spec.data)
+    tokenizer.chat_template = _build_chat_template(tokenizer, encoder, spec.data)
     generation = copy.deepcopy(published)
-    ends = ends_of(tokenizer, encoder, published)
+    ends = get_stop_token_ids(tokenizer, encoder, published)
     # To transformers an empty list is an error. A label needs no end.
     generation.eos_token_id = ends or None
     generation.pad_token_id = next(
@@ -114,7 +123,7 @@ def _how_to_ask(
     )
     generation.max_length = None
     # A label is learnt without a token that ends it.
-    generation.max_new_tokens = max(map(len, encoder.answers), default=spec.data.max_tokens)
+    generation.max_new_tokens = max(map(len, encoder.label_token_ids), default=spec.data.max_tokens)
     try:
         generation.validate(strict=True)
     except ValueError:
@@ -124,15 +133,17 @@ def _how_to_ask(
     return tokenizer, generation
 
 
-def _write_tokenizer_and_card(tokenizer: PreTrainedTokenizerFast, card: Card, folder: Path) -> None:
+def _write_tokenizer_and_card(tokenizer: PreTrainedTokenizerFast, card: ModelCard, folder: Path) -> None:
     tokenizer.save_pretrained(folder)
-    atomic_write(folder / _CARD_FILE, card.text(_takes_system(tokenizer)).encode())
+    atomic_write(folder / _CARD_FILE, card.text(_supports_system_role(tokenizer)).encode())
 
 
-def _template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: ChatData | ChoicesData) -> str:
+def _build_chat_template(
+    tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: ChatData | ChoicesData
+) -> str:
     """A chat template with which other tools ask as the training did."""
     template = (
-        template_of(tokenizer)
+        get_chat_template(tokenizer)
         if data.template == "model"
         else "{% for message in messages %}{{ message['content'] + '\\n' }}{% endfor %}"
     )
@@ -142,13 +153,13 @@ def _template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: ChatDa
         add_generation_prompt=True,
         return_dict=False,
     )
-    begins = int(encoder.asked([Message(role="user", content=_PROBE)])[0])
+    begins = int(encoder.encode_prompt([Message(role="user", content=_PROBE)])[0])
     # Tools add no beginning to what a template gives; our training does where the tokenizer wants one.
     is_missing = begins == tokenizer.bos_token_id and asked[:1] != [begins]
     return "{{ bos_token }}" + template if is_missing else template
 
 
-def _takes_system(tokenizer: PreTrainedTokenizerFast) -> bool:
+def _supports_system_role(tokenizer: PreTrainedTokenizerFast) -> bool:
     """Whether the template has a place for a system message; several families have none."""
     messages = [{"role": "system", "content": _PROBE}, {"role": "user", "content": _PROBE}]
     try:

@@ -24,14 +24,16 @@ _BATCH_TOKENS = 16_384
 _BATCH_ROWS = 64
 
 
-def ends_of(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, generation: GenerationConfig) -> list[int]:
+def get_stop_token_ids(
+    tokenizer: PreTrainedTokenizerFast, encoder: Encoder, generation: GenerationConfig
+) -> list[int]:
     """The tokens after which an answer is over: the template's, the tokenizer's and the model's own."""
     own = generation.eos_token_id
-    found = {encoder.end_token, tokenizer.eos_token_id, *(own if isinstance(own, list) else [own])}
+    found = {encoder.end_of_turn_token_id, tokenizer.eos_token_id, *(own if isinstance(own, list) else [own])}
     return sorted(token for token in found if token is not None)
 
 
-def greedy(max_tokens: int, ends: Sequence[int]) -> GenerationConfig:
+def greedy_config(max_tokens: int, ends: Sequence[int]) -> GenerationConfig:
     """How answers are written. What a model's maker recommends for sampling has no part in it."""
     from transformers import GenerationConfig
 
@@ -48,16 +50,16 @@ def greedy(max_tokens: int, ends: Sequence[int]) -> GenerationConfig:
     )
 
 
-def write_answers(
+def generate_completions(
     model: Any,
     questions: Sequence[NDArray[np.int32]],
     how: GenerationConfig,
     progress: Callable[[int], None] = lambda _done: None,
 ) -> list[list[int]]:
-    """The model's answer to each question as tokens, without the one that ends it. ``how``: ``greedy``."""
+    """The model's answer to each question as tokens, without the one that ends it. ``how``: ``greedy_config``."""
     answers: list[list[int]] = [[] for _ in questions]
-    for places in _batches(questions, how.max_new_tokens):
-        tokens_BT, mask_BT = _padded([questions[place] for place in places])
+    for places in _batch_indices(questions, how.max_new_tokens):
+        tokens_BT, mask_BT = _left_pad([questions[place] for place in places])
         with torch.inference_mode():
             written = model.generate(
                 input_ids=tokens_BT.to(model.device),
@@ -71,7 +73,7 @@ def write_answers(
     return answers
 
 
-def _batches(questions: Sequence[NDArray[np.int32]], max_tokens: int) -> Iterator[list[int]]:
+def _batch_indices(questions: Sequence[NDArray[np.int32]], max_tokens: int) -> Iterator[list[int]]:
     """Places of questions of like length, the longest first: what does not fit shows at once."""
     places: list[int] = []
     longest = 0
@@ -85,7 +87,7 @@ def _batches(questions: Sequence[NDArray[np.int32]], max_tokens: int) -> Iterato
         yield places
 
 
-def _padded(questions: Sequence[NDArray[np.int32]]) -> tuple[torch.Tensor, torch.Tensor]:
+def _left_pad(questions: Sequence[NDArray[np.int32]]) -> tuple[torch.Tensor, torch.Tensor]:
     shape = (len(questions), max(map(len, questions)))
     tokens_BT, mask_BT = np.zeros(shape, dtype=np.int64), np.zeros(shape, dtype=np.int64)
     for row, question in enumerate(questions):

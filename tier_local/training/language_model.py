@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from contracts.task.base_model import Precision
-from tier_local.errors import BadInput, JobFailed
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.training import packing
-from tier_local.training.loaders import loader_of
+from tier_local.training.loaders import resolve_auto_class
 from tier_local.training.model_files import CONFIG_FILE
 
 if TYPE_CHECKING:
@@ -29,42 +29,44 @@ if TYPE_CHECKING:
 _DTYPE = {"float32": torch.float32, "bfloat16": torch.bfloat16, "nf4": torch.bfloat16}
 
 
-def load(folder: Path, precision: Precision, device: torch.device) -> PreTrainedModel:
+def load_model(folder: Path, precision: Precision, device: torch.device) -> PreTrainedModel:
     """The model in ``folder``, frozen and without dropout, so that training has the same result each time.
 
     On a CPU its weights are the files' pages, shared by processes.
 
     Raises:
-        BadInput: the precision needs a library that is not installed.
-        JobFailed: a tensor of the model is in none of its files, or has another shape.
+        InvalidInputError: the precision needs a library that is not installed.
+        JobFailedError: a tensor of the model is in none of its files, or has another shape.
     """
     from transformers import AutoConfig
 
-    options: dict[str, Any] = {"quantization_config": _four_bits()} if precision == "nf4" else {}
+    options: dict[str, Any] = {"quantization_config": _nf4_config()} if precision == "nf4" else {}
     config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
-    _without_dropout(config)
-    return _from_files(folder, config=config, dtype=_DTYPE[precision], device_map={"": device}, **options)
+    _disable_dropout(config)
+    return _from_pretrained(
+        folder, config=config, dtype=_DTYPE[precision], device_map={"": device}, **options
+    )
 
 
-def load_as_stored(folder: Path) -> PreTrainedModel:
+def load_model_as_stored(folder: Path) -> PreTrainedModel:
     """The model in ``folder`` in the files' own precision: whatever that is, it takes no memory but pages.
 
     Raises:
-        JobFailed: a tensor of the model is in none of its files, or has another shape.
+        JobFailedError: a tensor of the model is in none of its files, or has another shape.
     """
-    return _from_files(folder, dtype="auto", device_map={"": "cpu"})
+    return _from_pretrained(folder, dtype="auto", device_map={"": "cpu"})
 
 
-def _without_dropout(config: PretrainedConfig) -> None:
+def _disable_dropout(config: PretrainedConfig) -> None:
     """Families have a dozen names for it (``resid_pdrop``, ``attention_dropout``), in parts of parts."""
     for name, value in list(vars(config).items()):
         if hasattr(value, "to_diff_dict"):
-            _without_dropout(value)
+            _disable_dropout(value)
         elif "drop" in name and isinstance(value, float):
             setattr(config, name, 0.0)
 
 
-def _from_files(folder: Path, **options: Any) -> PreTrainedModel:
+def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
     import transformers
     from transformers.utils.logging import disable_progress_bar
 
@@ -72,7 +74,7 @@ def _from_files(folder: Path, **options: Any) -> PreTrainedModel:
     disable_progress_bar()
     config = transformers.AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     model: PreTrainedModel
-    model, found = getattr(transformers, loader_of(config)).from_pretrained(
+    model, found = getattr(transformers, resolve_auto_class(config)).from_pretrained(
         folder,
         local_files_only=True,
         trust_remote_code=False,
@@ -83,10 +85,10 @@ def _from_files(folder: Path, **options: Any) -> PreTrainedModel:
         **options,
     )
     if found["missing_keys"]:
-        raise JobFailed(f"the base model in {folder} lacks the tensor {min(found['missing_keys'])}")
+        raise JobFailedError(f"the base model in {folder} lacks the tensor {min(found['missing_keys'])}")
     if found["mismatched_keys"]:
         name = min(found["mismatched_keys"])[0]
-        raise JobFailed(f"the base model's {name} has not the shape that its {CONFIG_FILE} says")
+        raise JobFailedError(f"the base model's {name} has not the shape that its {CONFIG_FILE} says")
     model.requires_grad_(False)
     model.eval()
     for layer in model.modules():
@@ -111,19 +113,19 @@ class LanguageModel:
             # Llama 4 looks for it by another name than it has.
             self._decoder = getattr(model, "model", model)
         if self._decoder is model:
-            raise BadInput(f"a {model.config.model_type} has no decoder apart from its output layer")
+            raise InvalidInputError(f"a {model.config.model_type} has no decoder apart from its output layer")
         self._answer_type: type[Any] | None = None
         self._max_packed_tokens = 0
 
-    def pack(self) -> None:
+    def enable_packing(self) -> None:
         """From now on read rows that begin alike as one, if this model can."""
-        if packing.holds_for(self._read, self._model.device, self._model.dtype):
-            self._max_packed_tokens = packing.max_tokens_of(self._model.config.get_text_config())
+        if packing.supports_packing(self._read, self._model.device, self._model.dtype):
+            self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 
-    def hidden(self, tokens_BT: Tensor) -> Tensor:
+    def hidden_states(self, tokens_BT: Tensor) -> Tensor:
         """The decoder's last hidden states, ``(B, T, H)``; behind a row's end (tokens below 0), any."""
         width = self._model.config.get_text_config().hidden_size
-        packed = packing.Packing.of(tokens_BT, width, self._max_packed_tokens)
+        packed = packing.PackedBatch.of(tokens_BT, width, self._max_packed_tokens)
         if packed is None:
             return self._read(input_ids=tokens_BT.clamp(min=0))
         return packed.unpacked(self._read(**packed.inputs(self._model.dtype)))
@@ -132,7 +134,7 @@ class LanguageModel:
         hook = self._decoder.register_forward_hook(_stop)
         try:
             self._outer(**inputs, use_cache=False)
-        except _DecoderAnswered as end:
+        except _DecoderFinished as end:
             self._answer_type = type(end.answer)
             hidden_BTH: Tensor = end.answer.last_hidden_state
             # Learnt embeddings in front of a record (prompt tuning) are no tokens of it.
@@ -160,7 +162,7 @@ class LanguageModel:
             del self._decoder.forward
 
 
-class _DecoderAnswered(Exception):
+class _DecoderFinished(Exception):
     """No error: carries the decoder's answer out of the forward pass, so that no logits are made."""
 
     def __init__(self, answer: Any) -> None:
@@ -169,14 +171,14 @@ class _DecoderAnswered(Exception):
 
 
 def _stop(_decoder: nn.Module, _args: tuple[Any, ...], answer: object) -> None:
-    raise _DecoderAnswered(answer)
+    raise _DecoderFinished(answer)
 
 
-def _four_bits() -> object:
+def _nf4_config() -> object:
     try:
         import bitsandbytes  # noqa: F401
     except ImportError as error:
-        raise BadInput("the precision nf4 needs the package bitsandbytes at the site") from error
+        raise InvalidInputError("the precision nf4 needs the package bitsandbytes at the site") from error
     from transformers import BitsAndBytesConfig
 
     return BitsAndBytesConfig(

@@ -27,25 +27,25 @@ from contracts.task import TaskSpec
 from contracts.task.data import strata_of
 from contracts.task.training import Training
 from tier_local.training.adapters import attach
-from tier_local.training.adapters.blocks import blocks_of
+from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, Example, batches_by_length
-from tier_local.training.language_model import LanguageModel, load
-from tier_local.training.objectives import Picked, nats, objective_of
+from tier_local.training.language_model import LanguageModel, load_model
+from tier_local.training.objectives import TargetPositions, build_objective, per_position_loss
 from tier_local.training.scoring import StratumSums, clip_losses
 from tier_local.training.shared_blocks import SharedBlocks
 
-_MEASURED_TOKENS = 2048
+_EVAL_BATCH_TOKENS = 2048
 """In a batch: a GPU wants much at once, and of rows that begin alike more are read as one."""
-_LOGITS_POSITIONS = 64
+_LOGITS_CHUNK_SIZE = 64
 """So many positions get their logits at a time: with a vocabulary of 250,000 they take 64 MB."""
 _LENGTH_POOL_BATCHES = 8
 """So many batches of shuffled examples are sorted by length before they are cut apart."""
-_MIN_RATE_SHARE = 0.1
+_MIN_LR_RATIO = 0.1
 """What a falling learning rate comes down to."""
 _MAX_GRADIENT_NORM = 1e15
 """A gradient above this has diverged. The norm of 4,096 smaller ones together is still finite in float32."""
 
-Progress = Callable[[int, int], None]
+ProgressCallback = Callable[[int, int], None]
 """Told (done, total) after every step or batch, and before every part of a batch that is computed alone."""
 
 
@@ -56,7 +56,7 @@ class TrainedAdapter:
     tensors: dict[str, FloatArray]
     first_loss_nats: float
     last_loss_nats: float
-    learnt_tokens: int
+    trained_tokens: int
     """How many answer tokens the steps learnt from, repetitions counted."""
     records_per_loss: int
     """Distinct records behind the first or the last loss, whichever has fewer."""
@@ -65,11 +65,11 @@ class TrainedAdapter:
 
 
 @dataclass(frozen=True, eq=False)
-class OfRecords:
+class PerExampleMetrics:
     """One adapter on some records, in their order: the losses (nats), and whether the answers are right."""
 
     losses_nats: NDArray[np.float64]
-    right: NDArray[np.bool_]
+    is_correct: NDArray[np.bool_]
 
 
 class Learner:
@@ -82,17 +82,22 @@ class Learner:
         torch.use_deterministic_algorithms(True)
         self._device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
         self._spec = spec
-        self._objective = objective_of(encoder)
-        model = load(model_folder, spec.base_model.precision, self._device)
+        self._objective = build_objective(encoder)
+        model = load_model(model_folder, spec.base_model.precision, self._device)
         if spec.training.checkpointing:
             model.activation_checkpointing_enable({"use_reentrant": False})
         self._adapter = attach(model, spec.adapter)
-        self._model = LanguageModel(model, self._adapter.outer)
-        self._model.pack()
-        self._blocks = blocks_of(model)
+        self._model = LanguageModel(model, self._adapter.module)
+        self._model.enable_packing()
+        self._blocks = get_blocks(model)
 
     def train(
-        self, parent: Tensors, examples: Sequence[Example], seed: str, round_number: int, progress: Progress
+        self,
+        parent: Tensors,
+        examples: Sequence[Example],
+        seed: str,
+        round_number: int,
+        progress: ProgressCallback,
     ) -> TrainedAdapter:
         """Train from ``parent`` for the task's number of steps; the same arguments give the same bytes.
 
@@ -106,21 +111,21 @@ class Learner:
             parameters, lr=training.learning_rate, weight_decay=training.weight_decay
         )
         rows = [self._objective.to_learn(example) for example in examples]
-        batches = endless_batches(rows, training.batch_size, seed)
+        batches = infinite_batches(rows, training.batch_size, seed)
         losses: list[float] = []
         ends = max(1, training.steps // 4)
         first_rows: set[Example] = set()
         last_rows: set[Example] = set()
-        learnt_tokens = dropped = 0
+        trained_tokens = dropped = 0
         # Blocks are computed a second time only in the model's training mode; nothing else differs, since
         # there is no dropout.
-        self._adapter.outer.train(training.checkpointing)
+        self._adapter.module.train(training.checkpointing)
         for step in range(training.steps):
             for group in optimizer.param_groups:
                 group["lr"] = learning_rate(training, (round_number - 1) * training.steps + step)
             optimizer.zero_grad(set_to_none=True)
             batch, keep_going = next(batches), partial(progress, step, training.steps)
-            tokens = len(self._objective.picked(Batch.of(batch)).targets)
+            tokens = len(self._objective.picked(Batch.collate(batch)).targets)
             losses_B = self._add_gradients(batch, tokens, keep_going)
             if _has_diverged(parameters):
                 losses_B = self._recompute_without_diverging(batch, tokens, keep_going)
@@ -128,13 +133,13 @@ class Learner:
             torch.nn.utils.clip_grad_norm_(parameters, training.gradient_clip_norm)
             optimizer.step()
             losses.append(float(clip_losses(losses_B).mean()))
-            learnt_tokens += tokens
+            trained_tokens += tokens
             if step < ends:
                 first_rows.update(batch)
             if step >= training.steps - ends:
                 last_rows.update(batch)
             progress(step + 1, training.steps)
-        self._adapter.outer.eval()
+        self._adapter.module.eval()
         # Gradients and moments are three times as large as what was trained.
         optimizer.zero_grad(set_to_none=True)
         optimizer.state.clear()
@@ -142,16 +147,16 @@ class Learner:
             tensors=self._adapter.extract(),
             first_loss_nats=float(np.mean(losses[:ends])),
             last_loss_nats=float(np.mean(losses[-ends:])),
-            learnt_tokens=learnt_tokens,
+            trained_tokens=trained_tokens,
             records_per_loss=min(len(first_rows), len(last_rows)),
             dropped_examples=dropped,
         )
 
-    def measure(
+    def evaluate(
         self,
         adapters: Mapping[str, Tensors | None],
         examples: Sequence[Example],
-        progress: Progress,
+        progress: ProgressCallback,
         is_pooled: Sequence[bool] | None = None,
     ) -> dict[str, StratumSums]:
         """Sum each adapter's clipped losses per stratum. No record changes a sum by more than the clip value.
@@ -165,35 +170,37 @@ class Learner:
         strata_B = np.array([example.stratum for example in examples])
         is_pooled_B = np.array([False] * len(examples) if is_pooled is None else is_pooled)
         sums = {}
-        for name, found in self.measure_each(adapters, examples, progress).items():
+        for name, found in self.evaluate_per_example(adapters, examples, progress).items():
             losses_B = found.losses_nats.copy()
             # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
             if suspects := np.flatnonzero(~np.isfinite(losses_B)).tolist():
-                again = self.measure_each(
+                again = self.evaluate_per_example(
                     {name: adapters[name]},
                     [examples[index] for index in suspects],
                     lambda *_: progress(len(examples), len(examples)),
                     separately=True,
                 )
                 losses_B[suspects] = again[name].losses_nats
-            sums[name] = StratumSums.of(losses_B, strata_B, is_pooled_B, len(strata_of(self._spec.data)))
+            sums[name] = StratumSums.from_losses(
+                losses_B, strata_B, is_pooled_B, len(strata_of(self._spec.data))
+            )
         return sums
 
-    def measure_each(
+    def evaluate_per_example(
         self,
         adapters: Mapping[str, Tensors | None],
         examples: Sequence[Example],
-        progress: Progress,
+        progress: ProgressCallback,
         *,
         separately: bool = False,
-    ) -> dict[str, OfRecords]:
+    ) -> dict[str, PerExampleMetrics]:
         """Return each adapter's raw loss on every example, maybe not finite; None is the base model alone.
 
         With ``separately``, no two examples share a batch.
         """
         rows = [row for example in examples for row in self._objective.to_measure(example)]
         rows_of_record = len(rows) // len(examples)
-        found = {name: _Found(len(rows)) for name in adapters}
+        found = {name: _MetricAccumulator(len(rows)) for name in adapters}
         done, loaded = 0, None
         with torch.inference_mode():
             shared = self._shared_blocks(rows) if len(adapters) > 1 else None
@@ -204,7 +211,7 @@ class Learner:
                 ([start + place for place in places], batch)
                 for start in range(0, len(rows), part)
                 for places, batch in batches_by_length(
-                    rows[start : start + part], _MEASURED_TOKENS, rows_of_record
+                    rows[start : start + part], _EVAL_BATCH_TOKENS, rows_of_record
                 )
             )
             for group, (places, batch) in product(groups, batches):
@@ -215,7 +222,7 @@ class Learner:
                         self._adapter.load(adapters[name])
                         loaded = name
                     hidden_BTH = (
-                        self._model.hidden(tokens_BT)
+                        self._model.hidden_states(tokens_BT)
                         if shared is None or below is None
                         else shared.above(tokens_BT, below)
                     )
@@ -228,7 +235,7 @@ class Learner:
     def with_adapter(self, tensors: Tensors | None) -> torch.nn.Module:
         """The model with this adapter in it, or alone, for what needs more than losses: writing answers."""
         self._adapter.load(tensors)
-        return self._adapter.outer
+        return self._adapter.module
 
     def _add_gradients(
         self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
@@ -242,14 +249,14 @@ class Learner:
         losses = []
         for start in range(0, len(examples), at_a_time):
             keep_going()
-            batch = Batch.of(examples[start : start + at_a_time])
+            batch = Batch.collate(examples[start : start + at_a_time])
             picked = self._objective.picked(batch)
-            hidden_NH = _pick(self._model.hidden(self._tokens(batch)), picked)
+            hidden_NH = _gather(self._model.hidden_states(self._tokens(batch)), picked)
             # The output layer's gradients are made piece by piece, and come together in these.
             leaf_NH = hidden_NH.detach().requires_grad_()
             token_losses = []
-            for piece_NH, of_piece_N in _pieces(leaf_NH, self._targets(picked)):
-                losses_N = nats(self._objective.scores(self._model.logits(piece_NH)), of_piece_N)
+            for piece_NH, of_piece_N in _chunks(leaf_NH, self._targets(picked)):
+                losses_N = per_position_loss(self._objective.scores(self._model.logits(piece_NH)), of_piece_N)
                 (losses_N.sum() / step_tokens).backward()  # type: ignore[no-untyped-call]
                 token_losses.append(losses_N.detach().double().cpu().numpy())
             hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
@@ -282,25 +289,27 @@ class Learner:
         if self._adapter.first_block == 0:
             return None
         shared = SharedBlocks(self._model, self._blocks, self._adapter.first_block)
-        return shared if shared.holds_for(self._tokens(Batch.of(rows[:2]))) else None
+        return shared if shared.holds_for(self._tokens(Batch.collate(rows[:2]))) else None
 
-    def _note(self, found: _Found, places: Sequence[int], hidden_BTH: Tensor, picked: Picked) -> None:
-        hidden_NH = _pick(hidden_BTH, picked)
+    def _note(
+        self, found: _MetricAccumulator, places: Sequence[int], hidden_BTH: Tensor, picked: TargetPositions
+    ) -> None:
+        hidden_NH = _gather(hidden_BTH, picked)
         losses, right = [], []
-        for piece_NH, of_piece_N in _pieces(hidden_NH, self._targets(picked)):
+        for piece_NH, of_piece_N in _chunks(hidden_NH, self._targets(picked)):
             scores_N = self._objective.scores(self._model.logits(piece_NH))
-            losses.append(nats(scores_N, of_piece_N).double().cpu().numpy())
+            losses.append(per_position_loss(scores_N, of_piece_N).double().cpu().numpy())
             right.append((scores_N.argmax(dim=1) == of_piece_N).cpu().numpy())
         found.add(np.array(places)[picked.rows], np.concatenate(losses), np.concatenate(right))
 
     def _tokens(self, batch: Batch) -> Tensor:
-        return torch.from_numpy(batch.tokens).to(self._device)
+        return torch.from_numpy(batch.input_ids).to(self._device)
 
-    def _targets(self, picked: Picked) -> Tensor:
+    def _targets(self, picked: TargetPositions) -> Tensor:
         return torch.from_numpy(picked.targets).to(self._device)
 
 
-class _Found:
+class _MetricAccumulator:
     """What one adapter loses on each row: nats in all, answer tokens, and how many of them it got right."""
 
     def __init__(self, rows: int) -> None:
@@ -315,7 +324,7 @@ class _Found:
         np.add.at(self._tokens, rows_N, 1)
         np.add.at(self._right, rows_N, right_N)
 
-    def of_records(self, rows_of_record: int, strata: NDArray[np.int64]) -> OfRecords:
+    def of_records(self, rows_of_record: int, strata: NDArray[np.int64]) -> PerExampleMetrics:
         """Rows put together to records; a label is its stratum's number."""
         if rows_of_record == 1:
             losses, right = self._nats / self._tokens, self._right == self._tokens
@@ -325,7 +334,7 @@ class _Found:
             total_B = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
             losses = total_B - scores_BS[np.arange(len(strata)), strata]
             right = scores_BS.argmax(axis=1) == strata
-        return OfRecords(losses, right)
+        return PerExampleMetrics(losses, right)
 
 
 def learning_rate(training: Training, step: int) -> float:
@@ -338,7 +347,7 @@ def learning_rate(training: Training, step: int) -> float:
     last = schedule.rounds * training.steps
     way = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
     share = (1 + np.cos(np.pi * way)) / 2 if schedule.shape == "cosine" else 1 - way
-    return float(training.learning_rate * (_MIN_RATE_SHARE + (1 - _MIN_RATE_SHARE) * share))
+    return float(training.learning_rate * (_MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * share))
 
 
 def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
@@ -346,7 +355,7 @@ def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
     return hashlib.sha256(f"{task_seed}\n{site}\n{parent_digest}".encode()).hexdigest()
 
 
-def endless_batches(examples: Sequence[Example], batch_size: int, seed: str) -> Iterator[Sequence[Example]]:
+def infinite_batches(examples: Sequence[Example], batch_size: int, seed: str) -> Iterator[Sequence[Example]]:
     """Batches for ever: every example once per pass, in an order that ``seed`` decides.
 
     Examples of like length share a batch (little padding); which lengths come when stays random. Fewer
@@ -360,7 +369,7 @@ def endless_batches(examples: Sequence[Example], batch_size: int, seed: str) -> 
     while True:
         while len(waiting) < pool_records:
             waiting += order.sample(examples, len(examples))
-        pool = sorted(waiting[:pool_records], key=lambda example: len(example.tokens))
+        pool = sorted(waiting[:pool_records], key=lambda example: len(example.input_ids))
         waiting = waiting[pool_records:]
         starts = range(0, pool_records, batch_size)
         for start in order.sample(starts, len(starts)):
@@ -373,13 +382,13 @@ def _has_diverged(parameters: Sequence[Tensor]) -> bool:
     return not float(norm) <= _MAX_GRADIENT_NORM
 
 
-def _pick(hidden_BTH: Tensor, picked: Picked) -> Tensor:
+def _gather(hidden_BTH: Tensor, picked: TargetPositions) -> Tensor:
     rows = torch.from_numpy(picked.rows).to(hidden_BTH.device)
     places = torch.from_numpy(picked.places).to(hidden_BTH.device)
     return hidden_BTH[rows, places]
 
 
-def _pieces(hidden_NH: Tensor, targets_N: Tensor) -> Iterator[tuple[Tensor, Tensor]]:
+def _chunks(hidden_NH: Tensor, targets_N: Tensor) -> Iterator[tuple[Tensor, Tensor]]:
     """So few positions at a time that their logits take little memory."""
-    for start in range(0, len(targets_N), _LOGITS_POSITIONS):
-        yield hidden_NH[start : start + _LOGITS_POSITIONS], targets_N[start : start + _LOGITS_POSITIONS]
+    for start in range(0, len(targets_N), _LOGITS_CHUNK_SIZE):
+        yield hidden_NH[start : start + _LOGITS_CHUNK_SIZE], targets_N[start : start + _LOGITS_CHUNK_SIZE]

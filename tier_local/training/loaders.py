@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 
 if TYPE_CHECKING:
     from transformers import PretrainedConfig
 
-Loader = Literal["AutoModelForCausalLM", "AutoModelForImageTextToText"]
+AutoClassName = Literal["AutoModelForCausalLM", "AutoModelForImageTextToText"]
 
 
-def loader_of(config: PretrainedConfig) -> Loader:
+def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
     """The name of the class that loads a model of this configuration.
 
     Raises:
-        BadInput: the model is no causal language model, and has none in it.
+        InvalidInputError: the model is no causal language model, and has none in it.
     """
     from transformers.models.auto.modeling_auto import (
         MODEL_FOR_CAUSAL_LM_MAPPING,
@@ -34,4 +34,4 @@ def loader_of(config: PretrainedConfig) -> Loader:
         and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
     ):
         return "AutoModelForImageTextToText"
-    raise BadInput(f"a {config.model_type} is no causal language model of transformers")
+    raise InvalidInputError(f"a {config.model_type} is no causal language model of transformers")

@@ -19,20 +19,20 @@ from pathlib import Path
 from collegium.system.files import atomic_write
 from collegium.system.privileges import UnsafePath, require_root_only
 from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource, Source, parse_source
-from tier_local.errors import BadInput, ModelMissing
-from tier_local.training.model_files import digest_of
-from tier_local.training.model_sources import fetch, newest, require_usable
+from tier_local.errors import InvalidInputError, ModelNotFoundError
+from tier_local.training.model_files import compute_model_digest
+from tier_local.training.model_sources import fetch, require_usable, resolve_latest_revision
 
 _SOURCES_FILE = "sources.json"
 _LOCK_FILE = ".lock"
 _MAX_NAME_CHARACTERS = 100
 
 
-class _Unwritable(BadInput):
+class _ReadOnlyCacheError(InvalidInputError):
     """The cache can only be read."""
 
 
-def folder_of(digest: str, cache: Path) -> Path:
+def model_path(digest: str, cache: Path) -> Path:
     """Where the model with ``digest`` is, if it is there."""
     return cache / digest.removeprefix("0x")
 
@@ -41,40 +41,42 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
     """The folder with exactly the model that a task names.
 
     Raises:
-        BadInput: it is not there, or one of its files was changed; the message says what to do.
+        InvalidInputError: it is not there, or one of its files was changed; the message says what to do.
     """
-    folder = folder_of(wanted.digest, cache)
+    folder = model_path(wanted.digest, cache)
     if not folder.is_dir():
-        missing = ModelMissing(
+        missing = ModelNotFoundError(
             f"the base model {wanted.source} ({wanted.digest}) is not in {cache}; "
-            f"get it with: {_command(wanted.source, cache)}"
+            f"get it with: {_add_command(wanted.source, cache)}"
         )
         if not isinstance(wanted.source, PackageSource):
             raise missing
         try:
             found = add(wanted.source, cache)
-        except _Unwritable as error:
+        except _ReadOnlyCacheError as error:
             # A deployed site may read the cache and not write to it.
             raise missing from error
         if found != wanted.digest:
-            raise BadInput(
+            raise InvalidInputError(
                 f"{wanted.source} holds a model with digest {found}, the task says {wanted.digest}"
             )
     _require_unchanged(wanted.source, wanted.digest, cache)
     return folder
 
 
-def digest_from(source: Source, cache: Path) -> str:
+def resolve_digest(source: Source, cache: Path) -> str:
     """The digest of the model that ``source`` gave; of a package, which it gives now.
 
     Raises:
-        BadInput: the cache has none of it.
+        InvalidInputError: the cache has none of it.
     """
-    if (digest := _kept(source, cache)) is not None:
+    if (digest := _cached_digest(source, cache)) is not None:
         return digest
     if isinstance(source, PackageSource):
         return add(source, cache)
-    raise BadInput(f"the base model {source} is not in {cache}; get it with: {_command(source, cache)}")
+    raise InvalidInputError(
+        f"the base model {source} is not in {cache}; get it with: {_add_command(source, cache)}"
+    )
 
 
 def add(source: Source, cache: Path, folder: Path | None = None) -> str:
@@ -83,21 +85,21 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
     ``folder`` is where a ``FolderSource`` is on this machine. Processes that add at once do so in turn.
 
     Raises:
-        BadInput: there is no usable model; the message says what is wrong with it.
+        InvalidInputError: there is no usable model; the message says what is wrong with it.
     """
     # Before the lock, which a cache that can only be read does not give.
-    if folder is None and (before := _kept(source, cache)) is not None:
+    if folder is None and (before := _cached_digest(source, cache)) is not None:
         return before
     with _lock(cache):
-        known, before = known_sources(cache), _kept(source, cache)
+        known, before = known_sources(cache), _cached_digest(source, cache)
         if folder is None and before is not None:
             return before
-        digest = _take_whole(lambda target: fetch(source, folder, target), cache)
+        digest = _add_atomically(lambda target: fetch(source, folder, target), cache)
         # The cache may have had this folder already, from another source.
         _require_unchanged(source, digest, cache)
         if before not in (None, digest):
             # A draft knows its model by this name only, and would go on with the other one.
-            raise BadInput(
+            raise InvalidInputError(
                 f"{source} is another model in {cache} already; take this one under a name of its own: "
                 f"collegium local model add folder:NAME --at {folder} --model-cache {cache}"
             )
@@ -105,44 +107,44 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         return digest
 
 
-def named(text: str, cache: Path) -> Source:
+def resolve_source(text: str, cache: Path) -> Source:
     """The source that a person means: its text, or a model's folder, which is then taken into the cache.
 
     Raises:
-        BadInput: it is neither, root names another user's folder, or as ``add`` and ``source_in``.
+        InvalidInputError: it is neither, root names another user's folder, or as ``add`` and ``parse_model_name``.
     """
     path = Path(text)
     if not path.is_dir():
-        return source_in(text, cache)
+        return parse_model_name(text, cache)
     try:
         require_root_only(path, may_be_new=False, recursive=True)
     except UnsafePath as error:
-        raise BadInput(str(error)) from error
+        raise InvalidInputError(str(error)) from error
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", path.resolve().name).strip("-._") or "model"
     source = FolderSource(kind="folder", name=name[:_MAX_NAME_CHARACTERS])
     add(source, cache, path)
     return source
 
 
-def take(text: str, cache: Path) -> str:
-    """Take the model that a person means into the cache; its digest. Raises BadInput."""
-    return add(named(text, cache), cache)
+def add_by_name(text: str, cache: Path) -> str:
+    """Take the model that a person means into the cache; its digest. Raises InvalidInputError."""
+    return add(resolve_source(text, cache), cache)
 
 
-def source_in(text: str, cache: Path) -> Source:
+def parse_model_name(text: str, cache: Path) -> Source:
     """The source that a text names. ``hub:NAME`` is the commit in the cache, or else the hub's newest.
 
     Raises:
-        BadInput: it names none, or the hub does not know the commit.
+        InvalidInputError: it names none, or the hub does not know the commit.
     """
     name = text.removeprefix("hub:")
     if name != text and "@" not in name:
         kept = [source for source in known_sources(cache) if source.startswith(f"{text}@")]
-        return parse_source(kept[-1]) if kept else newest(name)
+        return parse_source(kept[-1]) if kept else resolve_latest_revision(name)
     try:
         return parse_source(text)
     except ValueError as error:
-        raise BadInput(str(error)) from error
+        raise InvalidInputError(str(error)) from error
 
 
 def known_sources(cache: Path) -> dict[str, str]:
@@ -154,43 +156,43 @@ def known_sources(cache: Path) -> dict[str, str]:
     return found
 
 
-def _kept(source: Source, cache: Path) -> str | None:
+def _cached_digest(source: Source, cache: Path) -> str | None:
     digest = known_sources(cache).get(str(source))
-    if digest is None or not folder_of(digest, cache).is_dir():
+    if digest is None or not model_path(digest, cache).is_dir():
         return None
     _require_unchanged(source, digest, cache)
     return digest
 
 
 def _require_unchanged(source: Source, digest: str, cache: Path) -> None:
-    folder = folder_of(digest, cache)
+    folder = model_path(digest, cache)
     try:
-        if (found := digest_of(folder)) == digest:
+        if (found := compute_model_digest(folder)) == digest:
             return
         cause = f"a file was edited, added or removed, and its digest is now {found}"
-    except BadInput as error:
+    except InvalidInputError as error:
         cause = str(error)
-    raise BadInput(
+    raise InvalidInputError(
         f"the base model in {folder} was changed: {cause}; delete that folder, and get the model again "
-        f"with: {_command(source, cache)}"
+        f"with: {_add_command(source, cache)}"
     )
 
 
-def _take_whole(make: Callable[[Path], None], cache: Path) -> str:
+def _add_atomically(make: Callable[[Path], None], cache: Path) -> str:
     unfinished = cache / f".{secrets.token_hex(4)}"
     unfinished.mkdir()
     try:
         make(unfinished)
-        digest = digest_of(unfinished)
-        if not folder_of(digest, cache).is_dir():
+        digest = compute_model_digest(unfinished)
+        if not model_path(digest, cache).is_dir():
             require_usable(unfinished)
-            os.rename(unfinished, folder_of(digest, cache))
+            os.rename(unfinished, model_path(digest, cache))
         return digest
     finally:
         shutil.rmtree(unfinished, ignore_errors=True)
 
 
-def _command(source: Source, cache: Path) -> str:
+def _add_command(source: Source, cache: Path) -> str:
     at = " --at FOLDER" if isinstance(source, FolderSource) else ""
     return f"collegium local model add {source}{at} --model-cache {cache}"
 
@@ -201,7 +203,7 @@ def _lock(cache: Path) -> Iterator[None]:
         cache.mkdir(parents=True, exist_ok=True)
         file = (cache / _LOCK_FILE).open("w")
     except OSError as error:
-        raise _Unwritable(
+        raise _ReadOnlyCacheError(
             f"cannot write to the model cache {cache} ({error.strerror}): add the model as a user who can, "
             "or name another folder"
         ) from error

@@ -7,22 +7,22 @@ from contracts.sanitize import printable
 from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
 from contracts.task.data import ChoicesData
-from tier_local.training.loaders import Loader
+from tier_local.training.loaders import AutoClassName
 
 
 @dataclass(frozen=True)
-class Card:
+class ModelCard:
     """What the card says: ``base`` is the base model's name there, ``rounds`` those behind the adapter."""
 
     spec: TaskSpec
     base: str
     rounds: int | None
     is_merged: bool
-    loader: Loader
+    loader: AutoClassName
 
     def text(self, takes_system: bool) -> str:
         """The file; ``takes_system``: the chat template has a place for a system message."""
-        return f"{self._front_matter()}\n{self._facts()}\n{self._use(takes_system)}\n{_LIMITS}"
+        return f"{self._front_matter()}\n{self._facts()}\n{self._use(takes_system)}\n{_LIMITATIONS}"
 
     def _front_matter(self) -> str:
         library = "transformers" if self.is_merged else "peft"
@@ -113,7 +113,7 @@ print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_t
         return sentence, f'[{{"role": "user", "content": {data.system + chr(10) * 2!r} + {content}}}]'
 
 
-_LIMITS = """## Limits
+_LIMITATIONS = """## Limits
 
 This is a research result and no medical device. It can be wrong, and it can say wrong things fluently: a
 professional must check every answer. It knows what its base model and these hospitals' records hold, and may

@@ -22,8 +22,8 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from collegium.system.files import PARTIAL
 from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import shown
-from tier_local.errors import BadInput
-from tier_local.files import replace_quickly
+from tier_local.errors import InvalidInputError
+from tier_local.files import atomic_write_unsynced
 
 CONFIG_FILE = "config.json"
 WEIGHTS_FILE = "model.safetensors"
@@ -47,86 +47,88 @@ SMALL_FILES = (
 _TOKENIZER_FILES = (TOKENIZER_FILE, "tokenizer.model", "vocab.json", "vocab.txt")
 _PICKLED = ("*.bin", "*.pt", "*.pth", "*.ckpt")
 _LICENCES = re.compile(r"(licen[cs]e|notice|copying|use_policy)\b", re.IGNORECASE)
-_POINTER = b"version https://git-lfs"
-_CHECKED_FILE = ".checked.json"
-_BOOKKEEPING = re.compile(rf"{re.escape(_CHECKED_FILE)}|{re.escape(PARTIAL)}[0-9a-f]{{16}}")
+_LFS_POINTER = b"version https://git-lfs"
+_HASH_CACHE_FILE = ".checked.json"
+_BOOKKEEPING = re.compile(rf"{re.escape(_HASH_CACHE_FILE)}|{re.escape(PARTIAL)}[0-9a-f]{{16}}")
 _REDIRECTING_KEYS = {"transformers_weights", "configuration_files", "fast_tokenizer_files", "init_inputs"}
 _TOKENIZER_PATH_KEYS = {"vocab", "merges", "tokenizer_object"}
 
 
-def files_of(folder: Path) -> tuple[str, ...]:
+def list_model_files(folder: Path) -> tuple[str, ...]:
     """The names of the files in ``folder`` that are the model, in order.
 
     Raises:
-        BadInput: something is missing without which it is no model; the message says what.
+        InvalidInputError: something is missing without which it is no model; the message says what.
     """
     if not (folder / CONFIG_FILE).is_file():
         if (folder / "adapter_config.json").is_file():
-            raise BadInput(
+            raise InvalidInputError(
                 f"{folder} has an adapter and no model; merge the two first: merge_and_unload of PEFT, then "
                 "save_pretrained"
             )
-        raise BadInput(f"{folder} is no model's folder: it has no {CONFIG_FILE}")
+        raise InvalidInputError(f"{folder} is no model's folder: it has no {CONFIG_FILE}")
     weights = tuple(_weight_files(folder))
     small = tuple(name for name in SMALL_FILES if (folder / name).is_file())
     if not set(small) & set(_TOKENIZER_FILES):
-        raise BadInput(f"the model in {folder} has no tokenizer; {TOKENIZER_FILE} is needed")
+        raise InvalidInputError(f"the model in {folder} has no tokenizer; {TOKENIZER_FILE} is needed")
     return tuple(sorted((*weights, *small)))
 
 
-def digest_of(folder: Path) -> str:
+def compute_model_digest(folder: Path) -> str:
     """Return the digest of all files in ``folder``. A file's hash is remembered until the file changes.
 
     Raises:
-        BadInput: as ``files_of``; an entry is no readable file; or a setting points outside the digest.
+        InvalidInputError: as ``list_model_files``; an entry is no readable file; or a setting points outside the digest.
     """
-    _require_self_contained(folder, files_of(folder))
-    remembered = _remembered(folder)
+    _require_self_contained(folder, list_model_files(folder))
+    remembered = _load_hash_cache(folder)
     digests: dict[str, str] = {}
-    checked: dict[str, _Checked] = {}
+    checked: dict[str, _CachedHash] = {}
     for path in sorted(folder.iterdir()):
         if _BOOKKEEPING.fullmatch(name := path.name):
             continue
         if not path.is_file():
-            raise BadInput(f"{path} is not a file, so the base model's digest cannot cover it; remove it")
+            raise InvalidInputError(
+                f"{path} is not a file, so the base model's digest cannot cover it; remove it"
+            )
         try:
             stat = path.stat()
             before = remembered.get(name)
             # Not the modification time: whoever edits or copies a file can set that back.
             state = {"size_bytes": stat.st_size, "inode": stat.st_ino, "changed_unix_ns": stat.st_ctime_ns}
             if before is None or before.model_dump(exclude={"digest"}) != state:
-                before = _Checked(digest=_sha256(path), **state)
+                before = _CachedHash(digest=_sha256(path), **state)
         except OSError as error:
-            raise BadInput(f"cannot read {path} of the base model: {error.strerror}") from error
+            raise InvalidInputError(f"cannot read {path} of the base model: {error.strerror}") from error
         checked[name] = before
         digests[name] = before.digest
     if checked != remembered:
-        _remember(folder, checked)
+        _save_hash_cache(folder, checked)
     return sha256_digest(rfc8785.dumps(dict(digests)))
 
 
-def take(source: Path, target: Path, put: Callable[[Path, Path], object] = shutil.copyfile) -> None:
+def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] = shutil.copyfile) -> None:
     """Put the model's files of ``source`` into the folder ``target``.
 
     As copies and not as links: people go on working in their model's folder.
 
     Raises:
-        BadInput: as ``files_of``, a file cannot be copied, or is a link to something else of this machine.
+        InvalidInputError: as ``list_model_files``, a file cannot be copied, or is a link to something else of this machine.
     """
     folder = source.resolve()
     # A hub's cache has the files of a repository beside its snapshots, which are links to them.
     own = folder.parent.parent if folder.parent.name == "snapshots" else folder
-    for name in files_of(source):
+    for name in list_model_files(source):
         file = (source / name).resolve()
         if not file.is_relative_to(own):
-            raise BadInput(f"{source / name} is a link out of the folder; put the file itself there")
+            raise InvalidInputError(f"{source / name} is a link out of the folder; put the file itself there")
         try:
             with file.open("rb") as opened:
-                if opened.read(len(_POINTER)) == _POINTER:
-                    raise BadInput(f"{source / name} is not the file itself: git lfs pull gets it")
+                if opened.read(len(_LFS_POINTER)) == _LFS_POINTER:
+                    raise InvalidInputError(f"{source / name} is not the file itself: git lfs pull gets it")
             put(file, target / name)
         except OSError as error:
-            raise BadInput(f"cannot copy {source / name}: {error.strerror}") from error
+            raise InvalidInputError(f"cannot copy {source / name}: {error.strerror}") from error
     copy_licences((file for file in source.iterdir() if file.resolve().is_relative_to(own)), target)
 
 
@@ -134,17 +136,17 @@ def copy_licences(files: Iterable[Path], target: Path) -> None:
     """Copy those of the files that say how a model may be used into the folder ``target``.
 
     Raises:
-        BadInput: one cannot be copied.
+        InvalidInputError: one cannot be copied.
     """
     for file in files:
         if _LICENCES.match(file.name) and file.is_file():
             try:
                 shutil.copyfile(file, target / file.name)
             except OSError as error:
-                raise BadInput(f"cannot copy {file}: {error.strerror}") from error
+                raise InvalidInputError(f"cannot copy {file}: {error.strerror}") from error
 
 
-class _Checked(BaseModel):
+class _CachedHash(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     digest: Digest
@@ -169,7 +171,7 @@ def _require_self_contained(folder: Path, names: Collection[str]) -> None:
             else:
                 is_outside = is_path and not (name == "tokenizer_config.json" and key in replaced)
             if value and (is_outside or key in _REDIRECTING_KEYS):
-                raise BadInput(
+                raise InvalidInputError(
                     f"`{shown(key)}` in {folder / name} names something that the base model's digest does "
                     "not cover; remove that setting, and add the model again"
                 )
@@ -186,7 +188,7 @@ def _read_settings(file: Path) -> list[tuple[str, object]]:
     try:
         json.loads(file.read_bytes(), object_pairs_hook=collect)
     except (OSError, ValueError, RecursionError) as error:
-        raise BadInput(f"cannot read {file} of the base model as JSON: {error}") from error
+        raise InvalidInputError(f"cannot read {file} of the base model as JSON: {error}") from error
     return found
 
 
@@ -194,34 +196,34 @@ def _weight_files(folder: Path) -> Iterator[str]:
     index = folder / INDEX_FILE
     if index.is_file():
         yield INDEX_FILE
-        for name in sorted(shards_of(index)):
+        for name in sorted(read_shard_names(index)):
             if not (folder / name).is_file():
-                raise BadInput(f"the model in {folder} lacks its weights {name}")
+                raise InvalidInputError(f"the model in {folder} lacks its weights {name}")
             yield name
     elif (folder / WEIGHTS_FILE).is_file():
         yield WEIGHTS_FILE
     elif any(next(folder.glob(pattern), None) for pattern in _PICKLED):
-        raise BadInput(
+        raise InvalidInputError(
             f"the weights in {folder} are pickled, which can run code; save them as safetensors "
             "(save_pretrained of transformers does), or take a revision that has them"
         )
     else:
-        raise BadInput(f"the model in {folder} has no weights; {WEIGHTS_FILE} is needed")
+        raise InvalidInputError(f"the model in {folder} has no weights; {WEIGHTS_FILE} is needed")
 
 
-def shards_of(index: Path) -> set[str]:
+def read_shard_names(index: Path) -> set[str]:
     """The names of the files of weights that an index lists.
 
     Raises:
-        BadInput: it is none, or names something else.
+        InvalidInputError: it is none, or names something else.
     """
     try:
         names = set(json.loads(index.read_bytes())["weight_map"].values())
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
-        raise BadInput(f"{index} is no index of weights") from error
+        raise InvalidInputError(f"{index} is no index of weights") from error
     for name in names:
         if not isinstance(name, str) or Path(name).name != name or not name.endswith(".safetensors"):
-            raise BadInput(f"{index} names a file that is no safetensors file beside it")
+            raise InvalidInputError(f"{index} names a file that is no safetensors file beside it")
     return names
 
 
@@ -231,18 +233,18 @@ def _sha256(path: Path) -> str:
     return sha256_digest(np.memmap(path, dtype=np.uint8, mode="r").data)
 
 
-def _remembered(folder: Path) -> Mapping[str, _Checked]:
+def _load_hash_cache(folder: Path) -> Mapping[str, _CachedHash]:
     try:
-        found = json.loads((folder / _CHECKED_FILE).read_bytes())
-        return {name: _Checked.model_validate(entry) for name, entry in found.items()}
+        found = json.loads((folder / _HASH_CACHE_FILE).read_bytes())
+        return {name: _CachedHash.model_validate(entry) for name, entry in found.items()}
     except (OSError, ValueError, ValidationError, AttributeError):
         return {}
 
 
-def _remember(folder: Path, checked: Mapping[str, _Checked]) -> None:
+def _save_hash_cache(folder: Path, checked: Mapping[str, _CachedHash]) -> None:
     data = json.dumps({name: entry.model_dump() for name, entry in checked.items()}).encode()
     try:
-        replace_quickly(folder / _CHECKED_FILE, data)
+        atomic_write_unsynced(folder / _HASH_CACHE_FILE, data)
     except OSError:
         # A folder that this process may only read: the next one hashes again.
         return

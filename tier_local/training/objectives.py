@@ -1,6 +1,6 @@
 """What a row of tokens is asked, and what it loses by its answer.
 
-``Tokens``: the model is to say each learnt token; the loss is over the whole vocabulary. ``Choice``: the
+``NextTokenObjective``: the model is to say each learnt token; the loss is over the whole vocabulary. ``ClassificationObjective``: the
 model is to say one of a few tokens after the row's end; the loss is over these alone.
 
 A record of a task of choices with longer labels is as many rows as there are labels: the question with each
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, eq=False)
-class Picked:
+class TargetPositions:
     """The positions of a batch that answer something: row, place in the row, and what is right there (N)."""
 
     rows: NDArray[np.int64]
@@ -46,14 +46,14 @@ class Objective(Protocol):
     def to_measure(self, example: Example) -> Sequence[Example]:
         """The rows that a measurement needs of a record: one, or one for each label."""
 
-    def picked(self, batch: Batch) -> Picked:
+    def picked(self, batch: Batch) -> TargetPositions:
         """The positions whose logits are needed."""
 
     def scores(self, logits_NV: Tensor) -> Tensor:
         """The logits among which the right one is told apart, in float32 or wider."""
 
 
-class Tokens:
+class NextTokenObjective:
     """Every learnt token, over the whole vocabulary."""
 
     def __init__(self, answers: Sequence[Sequence[int]] = ()) -> None:
@@ -61,23 +61,23 @@ class Tokens:
 
     def to_learn(self, example: Example) -> Example:
         """The record itself, or the question with its answer."""
-        return _with_answer(example, self._answers[example.stratum]) if self._answers else example
+        return _append_completion(example, self._answers[example.stratum]) if self._answers else example
 
     def to_measure(self, example: Example) -> Sequence[Example]:
         """The record itself, or the question with each answer."""
-        return [_with_answer(example, answer) for answer in self._answers] or [example]
+        return [_append_completion(example, answer) for answer in self._answers] or [example]
 
-    def picked(self, batch: Batch) -> Picked:
+    def picked(self, batch: Batch) -> TargetPositions:
         """The positions before the learnt tokens: each position says the next token."""
-        rows, places = np.nonzero(batch.learnt[:, 1:])
-        return Picked(rows, places, batch.tokens[rows, places + 1])
+        rows, places = np.nonzero(batch.loss_mask[:, 1:])
+        return TargetPositions(rows, places, batch.input_ids[rows, places + 1])
 
     def scores(self, logits_NV: Tensor) -> Tensor:
         """The whole vocabulary's."""
         return logits_NV.float()
 
 
-class Choice:
+class ClassificationObjective:
     """One of the labels' tokens, as the next after the question."""
 
     def __init__(self, answers_S: Sequence[int]) -> None:
@@ -91,29 +91,29 @@ class Choice:
         """The question."""
         return [example]
 
-    def picked(self, batch: Batch) -> Picked:
+    def picked(self, batch: Batch) -> TargetPositions:
         """Each row's last position."""
-        return Picked(np.arange(len(batch.last)), batch.last, batch.strata)
+        return TargetPositions(np.arange(len(batch.last_positions)), batch.last_positions, batch.strata)
 
     def scores(self, logits_NV: Tensor) -> Tensor:
         """The labels' (N, S), in float64: so few sums do not depend on how a device adds up."""
         return logits_NV[:, self._answers_S.to(logits_NV.device)].double()
 
 
-def objective_of(encoder: Encoder) -> Objective:
+def build_objective(encoder: Encoder) -> Objective:
     """What the encoder's records are asked; labels of one token each are told apart in one pass."""
-    if encoder.answers and all(len(answer) == 1 for answer in encoder.answers):
-        return Choice([answer[0] for answer in encoder.answers])
-    return Tokens(encoder.answers)
+    if encoder.label_token_ids and all(len(answer) == 1 for answer in encoder.label_token_ids):
+        return ClassificationObjective([answer[0] for answer in encoder.label_token_ids])
+    return NextTokenObjective(encoder.label_token_ids)
 
 
-def nats(scores_N: Tensor, targets_N: Tensor) -> Tensor:
+def per_position_loss(scores_N: Tensor, targets_N: Tensor) -> Tensor:
     """The loss at each position."""
     return functional.cross_entropy(scores_N, targets_N, reduction="none")
 
 
-def _with_answer(question: Example, answer: Sequence[int]) -> Example:
-    learnt = np.zeros(len(question.tokens) + len(answer), dtype=np.bool_)
-    learnt[len(question.tokens) :] = True
-    tokens = np.concatenate([question.tokens, np.array(answer, dtype=np.int32)])
+def _append_completion(question: Example, answer: Sequence[int]) -> Example:
+    learnt = np.zeros(len(question.input_ids) + len(answer), dtype=np.bool_)
+    learnt[len(question.input_ids) :] = True
+    tokens = np.concatenate([question.input_ids, np.array(answer, dtype=np.int32)])
     return Example(tokens, learnt, question.stratum)

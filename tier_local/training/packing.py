@@ -4,7 +4,7 @@ With a chat template, half the tokens of short records are the same in all of th
 its answers behind it is the same but for these. Such rows are put into packs as the branches of a tree: a
 token stands there once for all rows that are alike up to it. It keeps its position, and a mask lets it see no
 branch but its own. That is exact but for rounding. A model whose blocks do not heed such a mask is found out
-by ``holds_for``.
+by ``supports_packing``.
 
 Shapes: B rows, T tokens of the longest row (below 0: none), G packs, N tokens of a pack, H hidden size.
 """
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
     from torch import Tensor
     from transformers import PretrainedConfig
 
-_ROUNDED = {torch.float32: 1e-4, torch.bfloat16: 2e-2, torch.float16: 2e-3}
+_RELATIVE_TOLERANCE = {torch.float32: 1e-4, torch.bfloat16: 2e-2, torch.float16: 2e-3}
 """How far the states of both ways may lie apart, by their size."""
 _BLOCK_WIDTHS = 6
 """A token costs a block about 24 H² operations, and 4 H more for each token that its attention goes over."""
 _MAX_TOKENS = 2048
 """Of a pack: the mask, and in some families the attention's weights, take memory by its square."""
-_BOUND = re.compile(r"(window|window_size|chunk_size|positions|position_embeddings)$")
+_CONTEXT_LIMIT_KEY = re.compile(r"(window|window_size|chunk_size|positions|position_embeddings)$")
 
 
 @dataclass(frozen=True, eq=False)
-class Packing:
+class PackedBatch:
     """What the packs hold: tokens and their positions in their rows (G, N), and which each may see (G, N, N).
 
     ``where`` (B, T) says which token of all packs stands at which place of a row; behind its end, any.
@@ -46,7 +46,7 @@ class Packing:
     where: Tensor
 
     @classmethod
-    def of(cls, tokens_BT: Tensor, hidden_size: int, max_tokens: int) -> Packing | None:
+    def of(cls, tokens_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
         """What takes the fewest operations; None if that is each row by itself."""
         rows_BT: NDArray[np.int64] = tokens_BT.cpu().numpy()
         count = len(rows_BT)
@@ -82,7 +82,7 @@ class Packing:
     @classmethod
     def _as_trees(
         cls, rows_BT: NDArray[np.int64], shared_B: NDArray[np.int64], rows: int, pack_tokens: int
-    ) -> Packing:
+    ) -> PackedBatch:
         """``rows`` rows to a pack; each has ``shared_B`` tokens in common with the row before it."""
         count, longest = rows_BT.shape
         packs = -(-count // rows)
@@ -129,20 +129,20 @@ class Packing:
         return hidden_GNH.flatten(0, 1)[self.where]
 
 
-def max_tokens_of(config: PretrainedConfig) -> int:
+def max_pack_length(config: PretrainedConfig) -> int:
     """How long a pack may be: within every window in which some blocks look, and every table of positions.
 
     Families name them ``sliding_window``, ``window_size``, ``attention_chunk_size``, ``n_positions``.
     """
-    bounds = [value for name, value in vars(config).items() if value and _BOUND.search(name)]
+    bounds = [value for name, value in vars(config).items() if value and _CONTEXT_LIMIT_KEY.search(name)]
     return min(_MAX_TOKENS, *bounds) if bounds else 0
 
 
-def holds_for(read: Callable[..., Tensor], device: torch.device, dtype: torch.dtype) -> bool:
+def supports_packing(read: Callable[..., Tensor], device: torch.device, dtype: torch.dtype) -> bool:
     """Whether ``read``, a model that gives hidden states, gives about the same for rows that are packed."""
     rows = [[1, 2, 3, 4, 5], [1, 2, 3, 6, 7], [1, 2, 9, 3, 1], [1, 2, 9, 8, 4]]
     tokens_BT = torch.tensor(rows, device=device)
-    packing = Packing.of(tokens_BT, hidden_size=1024, max_tokens=7)
+    packing = PackedBatch.of(tokens_BT, hidden_size=1024, max_tokens=7)
     assert packing is not None
     try:
         with torch.no_grad():
@@ -152,4 +152,4 @@ def holds_for(read: Callable[..., Tensor], device: torch.device, dtype: torch.dt
         # Learnt tokens in front of the rows, or a family that makes its masks itself.
         return False
     apart = (packed_BTH - alone_BTH).float().norm() / alone_BTH.float().norm()
-    return bool(apart < _ROUNDED.get(dtype, 0.0))
+    return bool(apart < _RELATIVE_TOLERANCE.get(dtype, 0.0))

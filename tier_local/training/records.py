@@ -18,14 +18,14 @@ from typing import Annotated, Literal, TypeVar
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
 from contracts.task.data import ChatData, ChoicesData, strata_of
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 
 TRAINING_FILE = "train.jsonl"
 HELDOUT_FILE = "heldout.jsonl"
 MAX_RECORD_BYTES = 1 << 20
 
 Role = Literal["system", "user", "assistant"]
-_Found = TypeVar("_Found")
+_Parsed = TypeVar("_Parsed")
 
 
 class _Part(BaseModel):
@@ -51,17 +51,17 @@ class Record:
     stratum: int
 
 
-class _Choice(_Part):
+class _ClassificationLine(_Part):
     text: StrictStr
     label: StrictStr
 
 
-class _Conversation(_Part):
+class _ChatLine(_Part):
     messages: Annotated[tuple[Message, ...], Field(min_length=2, max_length=1000)]
     stratum: StrictStr | None = None
 
 
-class NotUsable(ValueError):
+class InvalidRecordError(ValueError):
     """A record that the task cannot use; ``where`` is a field's name, and the reason quotes nothing."""
 
     def __init__(self, where: str, reason: str) -> None:
@@ -80,7 +80,7 @@ def read_records(
             reason for each. The result may then be empty.
 
     Raises:
-        BadInput: The file cannot be read. Without ``on_unusable`` also: a line is no record of the task, or
+        InvalidInputError: The file cannot be read. Without ``on_unusable`` also: a line is no record of the task, or
             there is no record.
     """
     return tuple(_read(path, RecordReader(data).record, on_unusable).values())
@@ -90,49 +90,53 @@ def count_lines(path: Path) -> int:
     """Count the non-empty lines of a file without parsing them.
 
     Raises:
-        BadInput: The file cannot be read or is empty.
+        InvalidInputError: The file cannot be read or is empty.
     """
     return len(_read(path, lambda _line: None))
 
 
 def count_records(path: Path) -> int:
-    """How many lines the file has, each a record of some task. Raises BadInput, as ``read_records``."""
-    return len(_read(path, lambda line: bool(_messages(line))))
+    """How many lines the file has, each a record of some task. Raises InvalidInputError, as ``read_records``."""
+    return len(_read(path, lambda line: bool(_parse_messages(line))))
 
 
 def messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
-    """The ``Record.messages`` of each line, whatever the task. Raises BadInput, as ``read_records``."""
-    return _read(path, _messages)
+    """The ``Record.messages`` of each line, whatever the task. Raises InvalidInputError, as ``read_records``."""
+    return _read(path, _parse_messages)
 
 
-def _messages(line: bytes) -> tuple[Message, ...]:
-    parsed = _parsed(_Conversation if _is_talk(line) else _Choice, line)
-    return (Message(role="user", content=parsed.text),) if isinstance(parsed, _Choice) else parsed.messages
+def _parse_messages(line: bytes) -> tuple[Message, ...]:
+    parsed = _parse_line(_ChatLine if _is_chat_line(line) else _ClassificationLine, line)
+    return (
+        (Message(role="user", content=parsed.text),)
+        if isinstance(parsed, _ClassificationLine)
+        else parsed.messages
+    )
 
 
-def _is_talk(line: bytes) -> bool:
+def _is_chat_line(line: bytes) -> bool:
     # Within a text, the quotation marks would have backslashes.
     return re.search(rb'"messages"\s*:', line) is not None
 
 
 def _read(
-    path: Path, read_line: Callable[[bytes], _Found], on_unusable: Callable[[str], None] | None = None
-) -> dict[int, _Found]:
+    path: Path, read_line: Callable[[bytes], _Parsed], on_unusable: Callable[[str], None] | None = None
+) -> dict[int, _Parsed]:
     records = {}
     try:
         with path.open("rb") as lines:
-            for number, line in _without_empty(lines):
+            for number, line in _non_empty_lines(lines):
                 try:
                     records[number] = read_line(line)
-                except NotUsable as error:
+                except InvalidRecordError as error:
                     reason = f"{path} line {number}: {error}"
                     if on_unusable is None:
-                        raise BadInput(reason) from None
+                        raise InvalidInputError(reason) from None
                     on_unusable(reason)
     except OSError as error:
-        raise BadInput(f"cannot read the records {path}: {error.strerror}") from error
+        raise InvalidInputError(f"cannot read the records {path}: {error.strerror}") from error
     if not records and on_unusable is None:
-        raise BadInput(f"{path} holds no record")
+        raise InvalidInputError(f"{path} holds no record")
     return records
 
 
@@ -140,8 +144,8 @@ class RecordReader:
     """Reads lines as records of one task."""
 
     def __init__(self, data: ChatData | ChoicesData) -> None:
-        self._line: type[_Choice] | type[_Conversation] = (
-            _Choice if isinstance(data, ChoicesData) else _Conversation
+        self._line: type[_ClassificationLine] | type[_ChatLine] = (
+            _ClassificationLine if isinstance(data, ChoicesData) else _ChatLine
         )
         self._has_strata = isinstance(data, ChoicesData) or data.strata is not None
         self._strata: Mapping[str, int] = {name: index for index, name in enumerate(strata_of(data))}
@@ -150,52 +154,56 @@ class RecordReader:
         """The record in a line.
 
         Raises:
-            NotUsable: it is none of the task.
+            InvalidRecordError: it is none of the task.
         """
-        parsed = _parsed(self._line, line)
-        if isinstance(parsed, _Choice):
+        parsed = _parse_line(self._line, line)
+        if isinstance(parsed, _ClassificationLine):
             return self._choice(parsed)
         return self._conversation(parsed)
 
-    def _choice(self, parsed: _Choice) -> Record:
+    def _choice(self, parsed: _ClassificationLine) -> Record:
         if not parsed.text.strip():
-            raise NotUsable("text", "empty")
+            raise InvalidRecordError("text", "empty")
         label = self._strata.get(parsed.label)
         if label is None:
-            raise NotUsable("label", "not one of the task's labels")
+            raise InvalidRecordError("label", "not one of the task's labels")
         return Record((Message(role="user", content=parsed.text),), label)
 
-    def _conversation(self, parsed: _Conversation) -> Record:
+    def _conversation(self, parsed: _ChatLine) -> Record:
         roles = [message.role for message in parsed.messages]
         turns = roles[1:] if roles[0] == "system" else roles
         if turns != ["user", "assistant"] * (len(turns) // 2) or not turns:
-            raise NotUsable("messages", "user and assistant take turns, and the assistant has the last word")
+            raise InvalidRecordError(
+                "messages", "user and assistant take turns, and the assistant has the last word"
+            )
         if any(not message.content.strip() for message in parsed.messages):
-            raise NotUsable("messages", "one is empty")
+            raise InvalidRecordError("messages", "one is empty")
         if not self._has_strata:
             return Record(parsed.messages, 0)
         stratum = None if parsed.stratum is None else self._strata.get(parsed.stratum)
         if stratum is None:
-            raise NotUsable("stratum", "not one of the task's strata")
+            raise InvalidRecordError("stratum", "not one of the task's strata")
         return Record(parsed.messages, stratum)
 
 
-def _parsed(kind: type[_Choice] | type[_Conversation], line: bytes) -> _Choice | _Conversation:
+def _parse_line(
+    kind: type[_ClassificationLine] | type[_ChatLine], line: bytes
+) -> _ClassificationLine | _ChatLine:
     if len(line) > MAX_RECORD_BYTES:
-        raise NotUsable("the line", f"a record has at most {MAX_RECORD_BYTES} bytes")
+        raise InvalidRecordError("the line", f"a record has at most {MAX_RECORD_BYTES} bytes")
     try:
         return kind.model_validate_json(line)
     except ValidationError as error:
         first = error.errors(include_input=False, include_context=False)[0]
         # An unknown key is the record's own text, so the error shows known field names only.
-        known = (*_Choice.model_fields, *_Conversation.model_fields, *Message.model_fields)
+        known = (*_ClassificationLine.model_fields, *_ChatLine.model_fields, *Message.model_fields)
         fields = [str(part) for part in first["loc"] if part in known]
         # The reason behind a JSON error quotes the line, so it is said in our own words.
         reason = "not JSON" if first["type"] == "json_invalid" else first["msg"]
-        raise NotUsable("/".join(fields) or "the line", reason) from None
+        raise InvalidRecordError("/".join(fields) or "the line", reason) from None
 
 
-def _without_empty(lines: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
+def _non_empty_lines(lines: Iterator[bytes]) -> Iterator[tuple[int, bytes]]:
     for number, line in enumerate(lines, start=1):
         text = line.removeprefix(codecs.BOM_UTF8) if number == 1 else line
         if text.strip():

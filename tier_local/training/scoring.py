@@ -37,7 +37,7 @@ class StratumSums:
     pooled_records: int = 0
 
     @classmethod
-    def of(
+    def from_losses(
         cls,
         losses_B: NDArray[np.float64],
         strata_B: NDArray[np.int64],
@@ -51,14 +51,14 @@ class StratumSums:
         return cls(sums[:strata], counts[:strata], float(sums[strata]), int(counts[strata]))
 
     @classmethod
-    def none(cls, strata: int) -> "StratumSums":
+    def zeros(cls, strata: int) -> "StratumSums":
         """No records at all."""
         return cls(np.zeros(strata, dtype=np.float64), np.zeros(strata, dtype=np.int64))
 
     @classmethod
     def total(cls, parts: Sequence["StratumSums"]) -> "StratumSums":
         """The parts added up in their order."""
-        total = cls.none(len(parts[0].record_counts))
+        total = cls.zeros(len(parts[0].record_counts))
         for part in parts:
             total = cls(
                 loss_sums=total.loss_sums + part.loss_sums,
@@ -85,7 +85,7 @@ class StratumSums:
         """Return whether a stratum or the pool holds some records, but fewer than ``min_records``."""
         return any(0 < count < min_records for count in (*self.record_counts, self.pooled_records))
 
-    def strata_with(self, min_records: int) -> int:
+    def count_strata(self, min_records: int) -> int:
         """How many strata hold at least ``min_records`` records."""
         return int((self.record_counts >= min_records).sum())
 

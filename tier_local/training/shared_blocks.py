@@ -37,7 +37,7 @@ class SharedBlocks:
             hooks.callback(self._lower[-1].register_forward_hook(self._see).remove)
             hooks.callback(self._first.register_forward_pre_hook(_stop, with_kwargs=True).remove)
             try:
-                self._model.hidden(tokens_BT)
+                self._model.hidden_states(tokens_BT)
             except _BlockReached as reached:
                 return reached.hidden
         raise RuntimeError("the forward pass ended without a call of the first adapted block")
@@ -52,9 +52,9 @@ class SharedBlocks:
 
         with ExitStack() as changes:
             for block in self._lower:
-                changes.enter_context(_replaced(block, self._pass_through))
+                changes.enter_context(_patch_forward(block, self._pass_through))
             changes.callback(self._first.register_forward_pre_hook(put, with_kwargs=True).remove)
-            return self._model.hidden(tokens_BT)
+            return self._model.hidden_states(tokens_BT)
 
     def holds_for(self, tokens_BT: Tensor) -> bool:
         """Whether the two halves give the very bits of the whole, for these tokens."""
@@ -63,18 +63,18 @@ class SharedBlocks:
         except (RuntimeError, TypeError, ValueError, AttributeError, IndexError):
             # A family whose blocks are called in a way of their own; it is right without the split.
             return False
-        return torch.equal(split, self._model.hidden(tokens_BT))
+        return torch.equal(split, self._model.hidden_states(tokens_BT))
 
     def _see(self, _block: nn.Module, _args: tuple[Any, ...], given: object) -> None:
         self._gives_tuples = isinstance(given, tuple)
 
     def _pass_through(self, *args: Any, **options: Any) -> object:
-        hidden = _hidden_of(args, options)
+        hidden = _hidden_states_argument(args, options)
         return (hidden, None) if self._gives_tuples else hidden
 
 
 @contextmanager
-def _replaced(block: nn.Module, forward: Callable[..., object]) -> Iterator[None]:
+def _patch_forward(block: nn.Module, forward: Callable[..., object]) -> Iterator[None]:
     block.forward = forward
     try:
         yield
@@ -91,9 +91,9 @@ class _BlockReached(Exception):
 
 
 def _stop(_block: nn.Module, args: tuple[Any, ...], options: dict[str, Any]) -> None:
-    raise _BlockReached(_hidden_of(args, options))
+    raise _BlockReached(_hidden_states_argument(args, options))
 
 
-def _hidden_of(args: tuple[Any, ...], options: dict[str, Any]) -> Tensor:
+def _hidden_states_argument(args: tuple[Any, ...], options: dict[str, Any]) -> Tensor:
     hidden: Tensor = args[0] if args else options["hidden_states"]
     return hidden

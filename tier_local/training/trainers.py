@@ -16,7 +16,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import at_rank_of
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.errors import BadInput, JobFailed
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.training.encoding import Example
 from tier_local.training.records import Record
 
@@ -47,18 +47,18 @@ class TrainingContext:
 
 
 def require_installed(name: str) -> None:
-    """Raises BadInput if no installed package has the trainer."""
+    """Raises InvalidInputError if no installed package has the trainer."""
     if name != BUILTIN_TRAINER:
         _entry_point(name)
 
 
-def train_with(name: str, context: TrainingContext) -> Tensors:
+def run_trainer(name: str, context: TrainingContext) -> Tensors:
     """The adapter that an installed trainer makes of the parent; what it raises comes through.
 
     Where the task folds updates, the trainer's may have any rank.
 
     Raises:
-        BadInput: it is not installed.
+        InvalidInputError: it is not installed.
         InvalidAdapter: it gave something else than the task's adapter.
     """
     # What the library datasets would leave in the user's cache goes with the folder.
@@ -70,16 +70,16 @@ def train_with(name: str, context: TrainingContext) -> Tensors:
     return tensors
 
 
-def failure_of(what: str, error: Exception) -> JobFailed:
+def redact_error(what: str, error: Exception) -> JobFailedError:
     """What may be said of an error that others' code raised: kind and place. Its words may quote a record."""
     place = traceback.extract_tb(error.__traceback__)[-1]
     where = f"{Path(place.filename).name} line {place.lineno}"
-    return JobFailed(f"{what} failed: {type(error).__name__} in {where}")
+    return JobFailedError(f"{what} failed: {type(error).__name__} in {where}")
 
 
 def _entry_point(name: str) -> EntryPoint:
     found = entry_points(group=GROUP, name=name)
     if not found:
         installed = ", ".join(sorted(entry_points(group=GROUP).names)) or "none"
-        raise BadInput(f"the task's trainer {name} is not installed here; installed: {installed}")
+        raise InvalidInputError(f"the task's trainer {name} is not installed here; installed: {installed}")
     return next(iter(found))

@@ -16,94 +16,94 @@ import torch
 from jinja2 import TemplateError
 from safetensors import SafetensorError
 
-from tier_local.errors import BadInput, InnerRoundError
-from tier_local.training.adapters.blocks import blocks_of
-from tier_local.training.encoding import control_tokens, load_tokenizer
-from tier_local.training.language_model import LanguageModel, load_as_stored
+from tier_local.errors import InnerRoundError, InvalidInputError
+from tier_local.training.adapters.blocks import get_blocks
+from tier_local.training.encoding import get_control_tokens, load_tokenizer
+from tier_local.training.language_model import LanguageModel, load_model_as_stored
 
 if TYPE_CHECKING:
     from torch import Tensor
     from transformers import PreTrainedModel, PreTrainedTokenizerFast
 
 _TEXT = "Does tea help against a cold?"
-_ROUNDED = 0.05
+_RELATIVE_TOLERANCE = 0.05
 """So much may 16-bit weights change."""
 
 
-def try_out(folder: Path) -> None:
+def validate_model(folder: Path) -> None:
     """Let the model in ``folder`` read a sentence.
 
     Raises:
-        BadInput: it cannot be trained; the message says why.
+        InvalidInputError: it cannot be trained; the message says why.
     """
     tokenizer = load_tokenizer(folder)
     try:
-        model = load_as_stored(folder)
-        _require_one_vocabulary(model, tokenizer)
-        blocks_of(model)
+        model = load_model_as_stored(folder)
+        _require_matching_vocabulary(model, tokenizer)
+        get_blocks(model)
         tokens_1T = torch.tensor([tokenizer(_TEXT, add_special_tokens=False).input_ids])
         language_model = LanguageModel(model)
-        _require_no_look_ahead(model, language_model, tokens_1T)
-        _require_two_steps(model, language_model, tokens_1T)
+        _require_causal(model, language_model, tokens_1T)
+        _require_separable_head(model, language_model, tokens_1T)
     except InnerRoundError as error:
-        raise BadInput(str(error)) from error
+        raise InvalidInputError(str(error)) from error
     except (RuntimeError, ValueError, TypeError, AttributeError, LookupError, ImportError, OSError) as error:
-        raise _not_loaded(error) from error
+        raise _load_error(error) from error
     except SafetensorError as error:
-        raise _not_loaded(error) from error
+        raise _load_error(error) from error
 
 
-def _not_loaded(error: Exception) -> BadInput:
+def _load_error(error: Exception) -> InvalidInputError:
     reason = next(iter(str(error).strip().splitlines()), type(error).__name__)
-    return BadInput(f"transformers cannot use the model: {reason}")
+    return InvalidInputError(f"transformers cannot use the model: {reason}")
 
 
-def _require_one_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTokenizerFast) -> None:
+def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTokenizerFast) -> None:
     """A control token that no template writes, such as one for padding, may be missing in the model."""
-    control = set(control_tokens(tokenizer))
+    control = set(get_control_tokens(tokenizer))
     written = {token for name, token in tokenizer.get_vocab().items() if name not in control}
     if tokenizer.chat_template is not None:
         said = [{"role": "user", "content": "x"}, {"role": "assistant", "content": "x"}]
         try:
             written |= set(tokenizer.apply_chat_template(said, return_dict=False))
         except TemplateError as error:
-            raise BadInput(f"the model's chat template is no template: {error}") from error
+            raise InvalidInputError(f"the model's chat template is no template: {error}") from error
     known = len(model.get_input_embeddings().weight)
     if max(written) >= known:
-        raise BadInput(
+        raise InvalidInputError(
             f"the tokenizer writes token {max(written)}, and the model has {known}; "
             "they do not belong together"
         )
 
 
-def _require_no_look_ahead(model: PreTrainedModel, language_model: LanguageModel, tokens_1T: Tensor) -> None:
+def _require_causal(model: PreTrainedModel, language_model: LanguageModel, tokens_1T: Tensor) -> None:
     """No token before the last one may depend on it; then its gradient is zero to the last bit."""
     seen: list[Tensor] = []
     hook = model.get_input_embeddings().register_forward_hook(
         lambda _embeddings, _tokens, given: seen.append(given.requires_grad_())
     )
     try:
-        hidden_1TH = language_model.hidden(tokens_1T)
+        hidden_1TH = language_model.hidden_states(tokens_1T)
     finally:
         hook.remove()
     if not hidden_1TH.isfinite().all():
-        raise BadInput("the model's weights are broken: what it computes are no numbers")
+        raise InvalidInputError("the model's weights are broken: what it computes are no numbers")
     # Not a plain sum: that of a normalised state is always the same.
     weights_H = torch.linspace(-1, 1, hidden_1TH.shape[-1], dtype=hidden_1TH.dtype)
     (hidden_1TH[:, :-1] * weights_H).sum().backward()  # type: ignore[no-untyped-call]
     gradient_1TH = seen[0].grad
     if gradient_1TH is None or gradient_1TH[:, -1].any():
-        raise BadInput(
+        raise InvalidInputError(
             f"a {model.config.model_type} reads ahead, and would see the answers that it is to learn; "
             "take a causal language model"
         )
 
 
-def _require_two_steps(model: PreTrainedModel, language_model: LanguageModel, tokens_1T: Tensor) -> None:
+def _require_separable_head(model: PreTrainedModel, language_model: LanguageModel, tokens_1T: Tensor) -> None:
     with torch.no_grad():
         whole_TV = model(input_ids=tokens_1T, use_cache=False).logits[0]
-        split_TV = language_model.logits(language_model.hidden(tokens_1T)[0])
-    if (split_TV - whole_TV).float().norm() > _ROUNDED * whole_TV.float().norm():
-        raise BadInput(
+        split_TV = language_model.logits(language_model.hidden_states(tokens_1T)[0])
+    if (split_TV - whole_TV).float().norm() > _RELATIVE_TOLERANCE * whole_TV.float().norm():
+        raise InvalidInputError(
             f"what a {model.config.model_type} does behind its decoder is not known; take another model"
         )

@@ -11,7 +11,7 @@ from trl import SFTConfig, SFTTrainer
 from contracts.adapter.manifest import Tensors
 from tier_local.training.adapters import attach
 from tier_local.training.encoding import load_tokenizer
-from tier_local.training.language_model import load
+from tier_local.training.language_model import load_model
 from tier_local.training.learner import learning_rate
 from tier_local.training.trainers import TrainingContext
 
@@ -22,7 +22,7 @@ def train(context: TrainingContext) -> Tensors:
     os.environ["TOKENIZERS_PARALLELISM"] = "false"
     torch.set_num_threads(context.threads)
     device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
-    model = load(context.model_folder, context.spec.base_model.precision, device)
+    model = load_model(context.model_folder, context.spec.base_model.precision, device)
     adapter = attach(model, context.spec.adapter)
     adapter.load(context.parent)
     optimizer = torch.optim.AdamW(
@@ -34,7 +34,7 @@ def train(context: TrainingContext) -> Tensors:
     )
     micro_batch = min(training.micro_batch_size or training.batch_size, training.batch_size)
     trainer = SFTTrainer(
-        model=adapter.outer,
+        model=adapter.module,
         processing_class=load_tokenizer(context.model_folder),
         train_dataset=in_memory(context),
         optimizers=(optimizer, schedule),
@@ -64,10 +64,10 @@ def in_memory(context: TrainingContext) -> Dataset:
     """The records' tokens; what is not to be learnt has the label −100. Nothing is written to a disk."""
     return Dataset.from_dict(
         {
-            "input_ids": [example.tokens.tolist() for example in context.examples],
+            "input_ids": [example.input_ids.tolist() for example in context.examples],
             "labels": [
                 [int(token) if learnt else -100 for token, learnt in zip(*pair, strict=True)]
-                for pair in ((example.tokens, example.learnt) for example in context.examples)
+                for pair in ((example.input_ids, example.loss_mask) for example in context.examples)
             ],
         }
     )

@@ -16,7 +16,7 @@ from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
 from tests.support.local_world import draft, write_records
-from tier_local.training.model_cache import named
+from tier_local.training.model_cache import resolve_source
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -174,7 +174,7 @@ def test_a_round_becomes_final_and_its_adapter_comes_home(
     site: Site, hub: Hub, networks: list[Network]
 ) -> None:
     random_llama.write(model := site.home / "random-llama")
-    named(str(model), site.home / "models")
+    resolve_source(str(model), site.home / "models")
     (site.home / "draft.json").write_text(json.dumps(draft()))
     terms = "--term rounds=1 --term min_seats=2"
     hub.carry_out(

@@ -67,4 +67,4 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
     said = ask(site, spec, "train", genesis)
     assert failure_in(said) is None
     reply = reply_in(said)
-    assert (reply.records, reply.learnt_tokens, reply.adapter is None) == (8, 2, False)
+    assert (reply.records, reply.trained_tokens, reply.adapter is None) == (8, 2, False)

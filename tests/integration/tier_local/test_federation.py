@@ -31,7 +31,7 @@ from tests.support.federation import (
 from tests.support.flower_rig import free_port
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
 from tests.support.willing_hospital import ATTACKS, FORGED
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import write_job_folder
 from tier_local.network import Network
@@ -48,8 +48,8 @@ from tier_local.provisioning.provision import (
     read_request,
     request,
 )
-from tier_local.runners.network_status import status_of
-from tier_local.runners.participant import LOG_FILE, AlreadyRunning, running_process, serve
+from tier_local.runners.network_status import get_network_status
+from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_running_pid, serve
 
 DEADLINE_SECONDS = 300.0
 MAX_SERVER_BYTES = 256 << 20
@@ -220,7 +220,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
 
 @pytest.mark.fault
 def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
-    network = federation.network_file("patient.json", min_sites=1, answer_seconds=90)
+    network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
     process_file = federation.site_file("hospital-2").process_file
     process_file.unlink(missing_ok=True)
     job = start(arguments(federation, tmp_path / "without", "round-3", network))
@@ -245,7 +245,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
 @pytest.mark.fault
 def test_a_site_whose_work_dies_is_left_out_of_the_one_job(federation: Federation, tmp_path: Path) -> None:
     """NVFlare would end the job, which the other site can do alone."""
-    network = federation.network_file("patient.json", min_sites=1, answer_seconds=90)
+    network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
     with federation.session() as session:
         jobs_before = len(session.list_jobs())
     process_file = federation.site_file("hospital-2").process_file
@@ -343,7 +343,7 @@ def test_the_doctors_find_the_server_and_its_certificate(federation: Federation)
 
 def test_the_status_says_who_is_connected(federation: Federation) -> None:
     sites = [{"name": "hospital-1"}, {"name": "away"}]
-    status = status_of(Network.read(federation.network_file("status.json", sites=sites)))
+    status = get_network_status(Network.read(federation.network_file("status.json", sites=sites)))
     assert [site.ailment for site in status.sites] == [None, "not_connected"]
     ends = federation.kits["server"].certificate().valid_until
     assert time.time() < (status.certificate_ends_unix_s or 0) <= ends.timestamp()
@@ -376,10 +376,10 @@ def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path
 
 def test_a_kit_is_served_once(federation: Federation) -> None:
     kit = federation.kits["hospital-1"]
-    assert running_process(kit) == federation.processes["hospital-1"].pid
-    with pytest.raises(AlreadyRunning, match="runs already, as process"):
+    assert get_running_pid(kit) == federation.processes["hospital-1"].pid
+    with pytest.raises(AlreadyRunningError, match="runs already, as process"):
         serve(kit)
-    with pytest.raises(BadInput, match="only a server and a site are started"):
+    with pytest.raises(InvalidInputError, match="only a server and a site are started"):
         serve(federation.admin)
 
 
@@ -390,14 +390,14 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     asked = request(kit.folder / "request", "aurora", kit.name, kit.role)
     fingerprint = read_request(asked).public_key_sha256
     answer = folder / "renewed.signed.zip"
-    with pytest.raises(BadInput, match="ask the requester again"):
+    with pytest.raises(InvalidInputError, match="ask the requester again"):
         approve(folder / "authority", asked, kit.name, "00" * 32, answer)
     for other in ("hospital-2", "localhost"):
-        with pytest.raises(BadInput, match=f"asks to be the site hospital-1, not {other}"):
+        with pytest.raises(InvalidInputError, match=f"asks to be the site hospital-1, not {other}"):
             approve(folder / "authority", asked, other, fingerprint, answer)
     approve(folder / "authority", asked, kit.name, fingerprint, answer, days=400)
     authority = authority_fingerprint(folder / "authority")
-    with pytest.raises(BadInput, match="nvflare package"):
+    with pytest.raises(InvalidInputError, match="nvflare package"):
         install(kit.folder / "request", answer, "SHA256:" + "00:" * 31 + "00", kit.folder)
     renewed = install(kit.folder / "request", answer, authority, kit.folder).certificate()
     assert renewed.valid_until > before.valid_until
@@ -413,7 +413,7 @@ def test_a_hostile_hospital_is_refused_and_ends_no_round(
     """It is to take part in a round; one of the others is held up until it has tried everything."""
     kit = another_kit(federation.world.folder / "federation", "aurora", "hospital-3")
     sites = [{"name": site} for site in (*SITES, kit.name)]
-    network = federation.network_file("hostile.json", sites=sites, min_sites=2, answer_seconds=200)
+    network = federation.network_file("hostile.json", sites=sites, min_sites=2, reply_timeout_seconds=200)
     port = own_listener(federation.kits["hospital-2"])
     hostile = subprocess.Popen(
         [sys.executable, "-m", "tests.support.hostile_hospital", kit.folder, "hospital-2", str(port)],
@@ -464,7 +464,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
     federation: Federation, willing: Kit, simulated: Path, tmp_path: Path, attack: str
 ) -> None:
     sites = [{"name": site} for site in (*SITES, willing.name)]
-    network = federation.network_file("willing.json", sites=sites, min_sites=1, answer_seconds=100)
+    network = federation.network_file("willing.json", sites=sites, min_sites=1, reply_timeout_seconds=100)
     times_let_in = federation.times_let_in(willing.name)
     hostile = subprocess.Popen(
         [sys.executable, "-m", "tests.support.willing_hospital", willing.folder, attack],

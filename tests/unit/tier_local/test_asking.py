@@ -50,7 +50,7 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> commands.JobOpti
     (tmp_path / "network.json").write_text(json.dumps(network))
     (tmp_path / "parent").write_bytes(spec.manifest.encode(tensors))
     session = Session(tmp_path / "parent")
-    monkeypatch.setattr(federation, "session_of", lambda _: contextlib.nullcontext(session))
+    monkeypatch.setattr(federation, "open_session", lambda _: contextlib.nullcontext(session))
     return commands.JobOptions(
         spec_file=tmp_path / "task.json",
         network_file=tmp_path / "network.json",

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from tier_local.errors import DeadlinePassed, JobFailed
+from tier_local.errors import DeadlineExceededError, JobFailedError
 from tier_local.job.exchange import JobFile, Outcome
 from tier_local.job.request import JobRequest
 from tier_local.network import Network, Site
 from tier_local.runners import simulator
 from tier_local.runners.commands import run_job
-from tier_local.runners.simulator import SiteNotStarted, Watch
+from tier_local.runners.simulator import ProcessMonitor, SiteNotStartedError
 
-MakeWatch = Callable[[int], Watch]
+MakeWatch = Callable[[int], ProcessMonitor]
 
 
 class GuardedTree:
@@ -53,7 +53,7 @@ def request_(tmp_path: Path) -> JobRequest:
 @pytest.fixture
 def make_watch(tmp_path: Path) -> MakeWatch:
     files = {site: tmp_path / f"process-{site}" for site in ("one", "two")}
-    return lambda least: Watch(least, files, RunningSimulator(), GuardedTree())  # type: ignore[arg-type]
+    return lambda least: ProcessMonitor(least, files, RunningSimulator(), GuardedTree())  # type: ignore[arg-type]
 
 
 def start_site(folder: Path, site: str, process: int) -> None:
@@ -76,18 +76,18 @@ def test_a_dead_site_ends_the_job_that_needs_it(make_watch: MakeWatch, tmp_path:
     start_site(tmp_path, "two", 1 << 22)  # above the kernel's largest process id
     failure = make_watch(2).failure()
     assert "two: its process was killed" in str(failure)
-    assert not isinstance(failure, SiteNotStarted)
+    assert not isinstance(failure, SiteNotStartedError)
     assert make_watch(1).failure() is None
 
 
 def test_a_site_that_does_not_come_is_another_kind_of_failure(
     make_watch: MakeWatch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(simulator, "_SECONDS_BETWEEN_STARTS", 0.0)
+    monkeypatch.setattr(simulator, "_SITE_START_TIMEOUT_S", 0.0)
     assert make_watch(2).failure() is None
     start_site(tmp_path, "two", os.getpid())
     failure = make_watch(2).failure()
-    assert isinstance(failure, SiteNotStarted)
+    assert isinstance(failure, SiteNotStartedError)
     assert "site one" in str(failure)
     assert make_watch(1).failure() is None
 
@@ -95,7 +95,7 @@ def test_a_site_that_does_not_come_is_another_kind_of_failure(
 def test_a_site_that_did_not_start_is_tried_again(
     request_: JobRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    results: list[Exception | None] = [SiteNotStarted("port taken"), None]
+    results: list[Exception | None] = [SiteNotStartedError("port taken"), None]
 
     def attempt(_request: JobRequest) -> tuple[Outcome, bytes | None]:
         if (error := results.pop(0)) is not None:
@@ -104,17 +104,17 @@ def test_a_site_that_did_not_start_is_tried_again(
 
     monkeypatch.setattr(simulator, "_attempt", attempt)
     assert run_job(request_).outcome.records == 3
-    results[:] = [SiteNotStarted("port taken")] * 3
-    with pytest.raises(JobFailed, match="port taken"):
+    results[:] = [SiteNotStartedError("port taken")] * 3
+    with pytest.raises(JobFailedError, match="port taken"):
         run_job(request_)
-    results[:] = [JobFailed("something else"), None]
-    with pytest.raises(JobFailed, match="something else"):
+    results[:] = [JobFailedError("something else"), None]
+    with pytest.raises(JobFailedError, match="something else"):
         run_job(request_)
 
 
 def test_the_time_for_answers_counts_from_the_asking(request_: JobRequest) -> None:
     assert request_.answer_by_unix_s is None
-    patient = request_.network.model_copy(update={"min_sites": 1, "answer_seconds": 40.0})
+    patient = request_.network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": 40.0})
     asked = replace(request_, network=patient, asked_unix_s=1000.0)
     assert asked.answer_by_unix_s == 1040.0
     assert replace(asked, deadline_unix_s=1020.0).answer_by_unix_s == 1020.0
@@ -134,6 +134,6 @@ def test_an_adapter_of_any_size_fits_into_a_job(request_: JobRequest, tmp_path: 
 
 
 def test_a_deadline_in_the_past_starts_nothing(request_: JobRequest) -> None:
-    with pytest.raises(DeadlinePassed):
+    with pytest.raises(DeadlineExceededError):
         run_job(replace(request_, deadline_unix_s=time.time() - 1))
     assert list(request_.out_folder.iterdir()) == []

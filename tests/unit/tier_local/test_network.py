@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.network import Network
 
 
@@ -32,9 +32,9 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
     sites = [{"name": name} for name in ("one", "two", "three")]
     deployed = {"name": "aurora", "environment": "production", "admin_kit": "admin", "sites": sites}
     assert read(tmp_path, deployed).admin_kit == tmp_path.resolve() / "admin"
-    assert read(tmp_path, deployed).sites_that_must_answer == 3
-    patient = read(tmp_path, deployed | {"min_sites": 2, "answer_seconds": 60})
-    assert patient.sites_that_must_answer == 2
+    assert read(tmp_path, deployed).required_sites == 3
+    patient = read(tmp_path, deployed | {"min_sites": 2, "reply_timeout_seconds": 60})
+    assert patient.required_sites == 2
 
 
 @pytest.mark.parametrize(
@@ -53,20 +53,20 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
         ({"model_cache": None}, "model_cache"),
         ({"sites": [{"name": "a"}]}, "data_folder of 'a'"),
         ({"min_sites": 2}, "there are fewer sites"),
-        ({"min_sites": 1, "sites": [{"name": n, "data_folder": "x"} for n in "ab"]}, "answer_seconds"),
+        ({"min_sites": 1, "sites": [{"name": n, "data_folder": "x"} for n in "ab"]}, "reply_timeout_seconds"),
         ({"tracking": "ftp:curves"}, "tracking"),
         ({"secret": 1}, "secret"),
     ],
 )
 def test_a_wrong_field_is_named(tmp_path: Path, changes: dict[str, Any], reason: str) -> None:
-    with pytest.raises(BadInput) as refusal:
+    with pytest.raises(InvalidInputError) as refusal:
         read(tmp_path, fields(**changes))
     assert reason in str(refusal.value)
 
 
 def test_a_missing_or_broken_file_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(BadInput, match="cannot read the network file"):
+    with pytest.raises(InvalidInputError, match="cannot read the network file"):
         Network.read(tmp_path / "absent.json")
     (tmp_path / "broken.json").write_text("{")
-    with pytest.raises(BadInput, match="Invalid JSON"):
+    with pytest.raises(InvalidInputError, match="Invalid JSON"):
         Network.read(tmp_path / "broken.json")

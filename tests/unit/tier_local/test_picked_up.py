@@ -49,8 +49,8 @@ def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
 ) -> None:
     server = Server()
     monkeypatch.setattr("nvflare.fuel.flare_api.flare_api.new_secure_session", lambda *_, **__: server)
-    monkeypatch.setattr(federation, "_token", lambda request: "round-1")
-    monkeypatch.setattr(federation, "_OUTCOME_PATIENCE_S", 0.1)
+    monkeypatch.setattr(federation, "_submit_token", lambda request: "round-1")
+    monkeypatch.setattr(federation, "_OUTCOME_TIMEOUT_S", 0.1)
     monkeypatch.setattr(
         Kit,
         "at",
@@ -63,7 +63,7 @@ def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
     )
     server.jobs, server.lost = ["round-1.1"], {"round-1.1"}
     request: Any = SimpleNamespace(
-        network=SimpleNamespace(admin_kit=tmp_path, sites_that_must_answer=1),
+        network=SimpleNamespace(admin_kit=tmp_path, required_sites=1),
         deadline_unix_s=time.time() + 25,
         kind="train",
         out_folder=tmp_path,
@@ -80,6 +80,6 @@ def test_the_caller_reads_that_the_disk_is_full(tmp_path: Path, monkeypatch: pyt
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(commands, "network_policy", full)
+    monkeypatch.setattr(commands, "write_network_policy", full)
     assert jobs.main(["network-policy", "--network", "network.json", "--out", str(tmp_path)]) == 1
     assert "No space left on device" in (tmp_path / "failure.json").read_text()

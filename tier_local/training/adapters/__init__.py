@@ -14,7 +14,7 @@ import torch
 
 from contracts.adapter.manifest import FloatArray
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
-from tier_local.errors import BadInput, is_out_of_memory
+from tier_local.errors import InvalidInputError, is_out_of_memory
 from tier_local.training import peft_alone  # noqa: F401
 from tier_local.training.adapters import full, ia3, lora, prefix_tuning, prompt_tuning
 from tier_local.training.adapters.attached import AttachedAdapter
@@ -30,7 +30,7 @@ def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
     """Put an adapter into ``model`` (changed in place); its values are not set yet.
 
     Raises:
-        BadInput: the method does not fit the model.
+        InvalidInputError: the method does not fit the model.
     """
     match spec:
         case Lora():
@@ -53,41 +53,43 @@ def genesis(spec: Adapter, model: PreTrainedModel, seed: int) -> dict[str, Float
     tuning begin with what the base model computes, which machines may round differently.
 
     Raises:
-        BadInput: the method does not fit the model, which is tried out.
+        InvalidInputError: the method does not fit the model, which is tried out.
     """
     try:
-        attached = _begun(spec, model, np.random.RandomState(seed))
-        _try_out(attached, model)
+        attached = _attach_and_initialize(spec, model, np.random.RandomState(seed))
+        _check_backward_pass(attached, model)
     except (RuntimeError, ValueError, TypeError, AttributeError, LookupError) as error:
         if is_out_of_memory(error):
             raise
         reason = next(iter(str(error).strip().splitlines()), type(error).__name__)
-        raise BadInput(
+        raise InvalidInputError(
             f"the method {spec.method} does not fit a {model.config.model_type}; take another one ({reason})"
         ) from error
     return attached.extract()
 
 
-def _begun(spec: Adapter, model: PreTrainedModel, random: np.random.RandomState) -> AttachedAdapter:
+def _attach_and_initialize(
+    spec: Adapter, model: PreTrainedModel, random: np.random.RandomState
+) -> AttachedAdapter:
     attached = attach(model, spec)
     match spec:
         case Lora():
-            lora.begin(attached, random)
+            lora.initialize(attached, random)
         case PromptTuning():
-            prompt_tuning.begin(attached, model, random)
+            prompt_tuning.initialize(attached, model, random)
         case PrefixTuning():
-            prefix_tuning.begin(attached, model, random)
+            prefix_tuning.initialize(attached, model, random)
         case Ia3() | FullFineTuning():
             # Factors of one and differences of zero, as they are attached.
             pass
     return attached
 
 
-def _try_out(attached: AttachedAdapter, model: PreTrainedModel) -> None:
+def _check_backward_pass(attached: AttachedAdapter, model: PreTrainedModel) -> None:
     """Compute a gradient: whether a family's blocks can do it with the adapter, nothing else says."""
     # No more tokens than make a text: in bfloat16 each takes many processors 10 s for a billion weights.
     tokens_BT = torch.ones((1, 2), dtype=torch.long, device=model.device)
-    hidden_BTH = LanguageModel(model, attached.outer).hidden(tokens_BT)
+    hidden_BTH = LanguageModel(model, attached.module).hidden_states(tokens_BT)
     # The lowest one's needs all blocks above it; those of all weights would take as much memory as these.
     lowest = next(iter(attached.parameters.values()))
     torch.autograd.grad(hidden_BTH.sum(), lowest, allow_unused=True)

@@ -11,7 +11,7 @@ import numpy as np
 import torch
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.peft_alone import without_bitsandbytes
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _ADAPTER_NAME = "default"
 _PROMPT = "prompt_embeddings"
-_DORA_LENGTHS = ".lora_magnitude_vector."
+_DORA_MAGNITUDE = ".lora_magnitude_vector."
 
 
 class AttachedAdapter(ABC):
@@ -30,7 +30,7 @@ class AttachedAdapter(ABC):
     are what is trained, by the names that they have in a file. No block below ``first_block`` is adapted.
     """
 
-    outer: nn.Module
+    module: nn.Module
     parameters: dict[str, nn.Parameter]
     first_block: int = 0
 
@@ -39,7 +39,7 @@ class AttachedAdapter(ABC):
         """Give the adapter these values, which must be finite; None: the base model alone.
 
         Raises:
-            BadInput: they are not this adapter's.
+            InvalidInputError: they are not this adapter's.
         """
 
     @abstractmethod
@@ -50,14 +50,14 @@ class AttachedAdapter(ABC):
         """A manifest may say what it likes: nothing but the model knows which tensors its adapter has."""
         shapes = {name: tuple(parameter.shape) for name, parameter in self.parameters.items()}
         if shapes != {name: tensor.shape for name, tensor in tensors.items()}:
-            raise BadInput("the task's manifest is not that of its adapter on its base model")
+            raise InvalidInputError("the task's manifest is not that of its adapter on its base model")
 
 
 class PeftAdapter(AttachedAdapter):
     """An adapter of PEFT's."""
 
     def __init__(self, model: PreTrainedModel, peft_config: Any, first_block: int = 0) -> None:
-        """Raises BadInput where PEFT refuses the model's modules, or would not save all that is trained."""
+        """Raises InvalidInputError where PEFT refuses the model's modules, or would not save all that is trained."""
         from peft import get_peft_model, get_peft_model_state_dict
 
         with warnings.catch_warnings(), without_bitsandbytes():
@@ -68,17 +68,17 @@ class PeftAdapter(AttachedAdapter):
             try:
                 self._wrapped: Any = get_peft_model(model, peft_config)
             except ValueError as error:
-                raise BadInput(f"the task's adapter does not fit the base model: {error}") from error
+                raise InvalidInputError(f"the task's adapter does not fit the base model: {error}") from error
         self.outer = self._wrapped
         self.first_block = first_block
         self.parameters = {
-            _name_in_file(name): parameter
+            _state_dict_key(name): parameter
             for name, parameter in self.outer.named_parameters()
             if parameter.requires_grad
         }
         saved = get_peft_model_state_dict(self.outer)
         if {name: p.shape for name, p in self.parameters.items()} != {n: t.shape for n, t in saved.items()}:
-            raise BadInput("the task's modules do not give an adapter that PEFT saves whole")
+            raise InvalidInputError("the task's modules do not give an adapter that PEFT saves whole")
         self._switched_off = ExitStack()
 
     def load(self, tensors: Tensors | None) -> None:
@@ -103,10 +103,10 @@ def to_numpy(tensor: Tensor) -> FloatArray:
     return array
 
 
-def _name_in_file(name: str) -> str:
+def _state_dict_key(name: str) -> str:
     """In the running model PEFT names the adapter between module and weight; in a file it does not."""
     if name == f"prompt_encoder.{_ADAPTER_NAME}.embedding.weight":
         return _PROMPT
-    if _DORA_LENGTHS in name:
+    if _DORA_MAGNITUDE in name:
         name = name.removesuffix(".weight")
     return name.replace(f".{_ADAPTER_NAME}.", ".").removesuffix(f".{_ADAPTER_NAME}")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import torch
 
 from contracts.task.adapter import Blocks
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -16,41 +16,41 @@ if TYPE_CHECKING:
     from transformers import PreTrainedModel
 
 
-def blocks_of(model: PreTrainedModel) -> nn.ModuleList:
+def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
     """The model's blocks, from the embedding up.
 
     Raises:
-        BadInput: the model has none that can be told from its other parts.
+        InvalidInputError: the model has none that can be told from its other parts.
     """
     count = model.config.get_text_config().num_hidden_layers
     for module in model.get_decoder().modules():
         if isinstance(module, torch.nn.ModuleList) and len(module) == count:
             return module
-    raise BadInput(f"the blocks of a {model.config.model_type} cannot be found")
+    raise InvalidInputError(f"the blocks of a {model.config.model_type} cannot be found")
 
 
-def chosen_of(model: PreTrainedModel, chosen: Blocks) -> Sequence[int]:
+def resolve_block_indices(model: PreTrainedModel, chosen: Blocks) -> Sequence[int]:
     """The numbers of the blocks that a task adapts, in order.
 
     Raises:
-        BadInput: the model has no such blocks.
+        InvalidInputError: the model has no such blocks.
     """
-    count = len(blocks_of(model))
+    count = len(get_blocks(model))
     if chosen == "all":
         return range(count)
     if max(chosen) >= count:
-        raise BadInput(f"the task adapts block {max(chosen)}, the base model has {count}")
+        raise InvalidInputError(f"the task adapts block {max(chosen)}, the base model has {count}")
     return sorted(set(chosen))
 
 
-def linear_layers(model: PreTrainedModel, chosen: Sequence[int]) -> list[str]:
+def find_linear_layers(model: PreTrainedModel, chosen: Sequence[int]) -> list[str]:
     """The full names of the linear layers in some blocks, but for those that choose among experts.
 
     Some of these are linear layers that give two things, beside which no adapter can be.
     """
     from transformers.pytorch_utils import Conv1D
 
-    blocks = blocks_of(model)
+    blocks = get_blocks(model)
     names = {module: name for name, module in model.named_modules()}
     return [
         names[module]
@@ -60,6 +60,6 @@ def linear_layers(model: PreTrainedModel, chosen: Sequence[int]) -> list[str]:
     ]
 
 
-def is_called(name: str, wanted: str) -> bool:
+def matches_module_name(name: str, wanted: str) -> bool:
     """Whether a module's full name ends with the parts that somebody wrote."""
     return name == wanted or name.endswith(f".{wanted}")

@@ -17,9 +17,9 @@ import numpy as np
 import torch
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from tier_local.files import mapped
+from tier_local.files import mmap_chunks
 from tier_local.training.adapters.attached import AttachedAdapter
-from tier_local.training.language_model import load_as_stored
+from tier_local.training.language_model import load_model_as_stored
 
 if TYPE_CHECKING:
     from transformers import PreTrainedModel
@@ -47,7 +47,7 @@ class FullWeights(AttachedAdapter):
 
     def extract(self) -> dict[str, FloatArray]:
         """As in ``AttachedAdapter``. A difference is rounded; the model goes on with what its file says."""
-        values = np.frombuffer(mapped(map(self._difference, self.parameters)), dtype=np.float32)
+        values = np.frombuffer(mmap_chunks(map(self._difference, self.parameters)), dtype=np.float32)
         tensors: dict[str, FloatArray] = {}
         for name, parameter in self.parameters.items():
             own, values = np.split(values, [parameter.numel()])
@@ -62,4 +62,4 @@ class FullWeights(AttachedAdapter):
 
 def attach(model: PreTrainedModel) -> FullWeights:
     """Make all weights of ``model``, which was loaded from a folder, trainable."""
-    return FullWeights(model, load_as_stored(Path(model.name_or_path)))
+    return FullWeights(model, load_model_as_stored(Path(model.name_or_path)))

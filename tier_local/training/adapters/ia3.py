@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from contracts.task.adapter import Ia3
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
-from tier_local.training.adapters.blocks import chosen_of, is_called, linear_layers
+from tier_local.training.adapters.blocks import find_linear_layers, matches_module_name, resolve_block_indices
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
     from transformers import PreTrainedModel
 
-_KEYS_AND_VALUES = ("k_proj", "v_proj", "kv_b_proj", "qkv_proj", "Wqkv", "query_key_value", "c_attn")
+_KEY_VALUE_MODULES = ("k_proj", "v_proj", "kv_b_proj", "qkv_proj", "Wqkv", "query_key_value", "c_attn")
 """What families call the layers that give them; a layer that gives queries too has factors for all three."""
-_FROM_INNER = ("down_proj", "output_linear", "dense_4h_to_h", "mlp.c_proj", "fc_out", "fc2", "w2")
+_FEEDFORWARD_MODULES = ("down_proj", "output_linear", "dense_4h_to_h", "mlp.c_proj", "fc_out", "fc2", "w2")
 """The layers that are given the inner units."""
 
 
@@ -23,27 +23,29 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     """Put factors of one into the model: they change nothing yet.
 
     Raises:
-        BadInput: the model has no such blocks, or calls its layers by other names.
+        InvalidInputError: the model has no such blocks, or calls its layers by other names.
     """
     from peft import IA3Config, TaskType
     from peft.tuners.ia3 import IA3Layer
 
-    chosen = chosen_of(model, spec.blocks)
-    linear = linear_layers(model, chosen)
-    outputs = [name for name in linear if any(is_called(name, end) for end in _KEYS_AND_VALUES)]
-    inputs = [name for name in linear if any(is_called(name, end) for end in _FROM_INNER)]
+    chosen = resolve_block_indices(model, spec.blocks)
+    linear = find_linear_layers(model, chosen)
+    outputs = [name for name in linear if any(matches_module_name(name, end) for end in _KEY_VALUE_MODULES)]
+    inputs = [name for name in linear if any(matches_module_name(name, end) for end in _FEEDFORWARD_MODULES)]
     if not outputs or not inputs:
-        raise BadInput(f"the layers that IA³ needs are not known of a {model.config.model_type}; use LoRA")
+        raise InvalidInputError(
+            f"the layers that IA³ needs are not known of a {model.config.model_type}; use LoRA"
+        )
     config = IA3Config(
         task_type=TaskType.CAUSAL_LM, target_modules=outputs + inputs, feedforward_modules=inputs
     )
     adapter = PeftAdapter(model, config, first_block=min(chosen))
     for module in adapter.outer.modules():
         if isinstance(module, IA3Layer):
-            module.register_forward_hook(_in_precision_of_input)
+            module.register_forward_hook(_cast_to_input_dtype)
     return adapter
 
 
-def _in_precision_of_input(_layer: nn.Module, given: tuple[Tensor, ...], result: Tensor) -> Tensor:
+def _cast_to_input_dtype(_layer: nn.Module, given: tuple[Tensor, ...], result: Tensor) -> Tensor:
     """Beside a layer in 4 bits, PEFT leaves its result in float32, which the next part of a block refuses."""
     return result.to(given[0].dtype)

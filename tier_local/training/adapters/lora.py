@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 import torch
 
 from contracts.task.adapter import Lora
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
-from tier_local.training.adapters.blocks import chosen_of, is_called, linear_layers
+from tier_local.training.adapters.blocks import find_linear_layers, matches_module_name, resolve_block_indices
 
 if TYPE_CHECKING:
     import numpy as np
@@ -22,24 +22,26 @@ def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
     """Put LoRA beside the linear layers that the task names.
 
     Raises:
-        BadInput: the model has no such blocks or modules.
+        InvalidInputError: the model has no such blocks or modules.
     """
     from peft import LoraConfig, TaskType
 
-    chosen = chosen_of(model, spec.blocks)
+    chosen = resolve_block_indices(model, spec.blocks)
     config = LoraConfig(
         task_type=TaskType.CAUSAL_LM,
         r=spec.rank,
         lora_alpha=spec.alpha,
         lora_dropout=0.0,
-        target_modules=_modules_of(_left_in_place(model, linear_layers(model, chosen)), spec),
+        target_modules=_select_target_modules(
+            _drop_unsupported(model, find_linear_layers(model, chosen)), spec
+        ),
         use_rslora=spec.method == "rslora",
         use_dora=spec.method == "dora",
     )
     return PeftAdapter(model, config, first_block=min(chosen))
 
 
-def begin(attached: AttachedAdapter, random: np.random.RandomState) -> None:
+def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None:
     """A uniform within ±1/√columns, as PEFT has it (Kaiming uniform with a = √5).
 
     The rest stays as it was attached: B is zero, and DoRA's lengths are those of the base model's own
@@ -52,7 +54,7 @@ def begin(attached: AttachedAdapter, random: np.random.RandomState) -> None:
                 parameter.copy_(torch.from_numpy(random.uniform(-bound, bound, tuple(parameter.shape))))
 
 
-def _left_in_place(model: PreTrainedModel, linear: list[str]) -> list[str]:
+def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:
     """Without those that PEFT takes for experts by their names: it would adapt the experts of every block.
 
     And without those that it refuses: state space blocks (Mamba) read the weights of some past the adapter.
@@ -74,11 +76,13 @@ def _left_in_place(model: PreTrainedModel, linear: list[str]) -> list[str]:
     return list(filter(is_left, linear))
 
 
-def _modules_of(linear: list[str], spec: Lora) -> list[str]:
+def _select_target_modules(linear: list[str], spec: Lora) -> list[str]:
     if spec.modules == "all_linear":
         return linear
     for wanted in spec.modules:
-        if not any(is_called(name, wanted) for name in linear):
+        if not any(matches_module_name(name, wanted) for name in linear):
             ends = sorted({name.rsplit(".", 1)[-1] for name in linear})
-            raise BadInput(f"the base model has no linear layer {wanted!r} there; it has {', '.join(ends)}")
-    return [name for name in linear if any(is_called(name, wanted) for wanted in spec.modules)]
+            raise InvalidInputError(
+                f"the base model has no linear layer {wanted!r} there; it has {', '.join(ends)}"
+            )
+    return [name for name in linear if any(matches_module_name(name, wanted) for wanted in spec.modules)]

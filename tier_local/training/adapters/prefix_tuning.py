@@ -8,7 +8,7 @@ import torch
 
 from contracts.task.adapter import PrefixTuning
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
-from tier_local.training.adapters.prompt_tuning import common_tokens
+from tier_local.training.adapters.prompt_tuning import sample_common_tokens
 
 if TYPE_CHECKING:
     import numpy as np
@@ -23,14 +23,14 @@ def attach(model: PreTrainedModel, spec: PrefixTuning) -> AttachedAdapter:
     return PeftAdapter(model, config)
 
 
-def begin(attached: AttachedAdapter, model: PreTrainedModel, random: np.random.RandomState) -> None:
+def initialize(attached: AttachedAdapter, model: PreTrainedModel, random: np.random.RandomState) -> None:
     """The keys and values of common tokens, as the paper (arXiv:2101.00190) begins: noise learns worse."""
     from peft.tuners.cartridge.utils import initialize_kv_prefix_from_past_key_values
 
     (prefix,) = attached.parameters.values()
-    tokens_1P = common_tokens(model, len(prefix), random).unsqueeze(0)
+    tokens_1P = sample_common_tokens(model, len(prefix), random).unsqueeze(0)
     attached.load(None)
     with torch.no_grad():
-        cache = attached.outer(input_ids=tokens_1P, use_cache=True).past_key_values
+        cache = attached.module(input_ids=tokens_1P, use_cache=True).past_key_values
     attached.load({name: value.detach().float().numpy() for name, value in attached.parameters.items()})
-    initialize_kv_prefix_from_past_key_values(attached.outer, past_key_values=cache)
+    initialize_kv_prefix_from_past_key_values(attached.module, past_key_values=cache)

@@ -26,15 +26,15 @@ def attach(model: PreTrainedModel, spec: PromptTuning) -> AttachedAdapter:
     return PeftAdapter(model, config)
 
 
-def begin(attached: AttachedAdapter, model: PreTrainedModel, random: np.random.RandomState) -> None:
+def initialize(attached: AttachedAdapter, model: PreTrainedModel, random: np.random.RandomState) -> None:
     """The embeddings of some common tokens: the paper (arXiv:2104.08691) found noise to learn worse."""
     (embeddings_PH,) = attached.parameters.values()
-    tokens_P = common_tokens(model, len(embeddings_PH), random)
+    tokens_P = sample_common_tokens(model, len(embeddings_PH), random)
     with torch.no_grad():
         embeddings_PH.copy_(model.get_input_embeddings()(tokens_P))
 
 
-def common_tokens(model: PreTrainedModel, count: int, random: np.random.RandomState) -> Tensor:
+def sample_common_tokens(model: PreTrainedModel, count: int, random: np.random.RandomState) -> Tensor:
     """Some of the vocabulary's commonest tokens."""
     vocabulary = model.get_input_embeddings().weight
     return torch.from_numpy(random.randint(0, min(_COMMON_TOKENS, len(vocabulary)), count)).to(

@@ -21,7 +21,7 @@ from tier_global.superlink.__main__ import SuperLinkSettings, coordinator_keeps
 from tier_global.supernode.message_sandbox import confinement_of, make_scratch_folder
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit
-from tier_local.runners.sandbox_profiles import make_workspace, reach_of
+from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace
 
 READ_ALL = """
 import json, os, sys
@@ -165,7 +165,7 @@ def test_without_a_signer_what_answers_the_hub_reads_the_key_itself(
 
 def reach_when_served(kit: Kit) -> Confinement:
     """What the kit's processes keep, with the folders that its start makes."""
-    reach = reach_of(kit)
+    reach = build_kit_profile(kit)
     make_workspace(kit, reach)
     return reach
 

@@ -48,7 +48,7 @@ from tier_global.cli import start
 from tier_global.cli.output import Part
 from tier_global.errors import SetupError
 from tier_local.cli import jobs as inner_cli
-from tier_local.errors import BadInput, ExitCode
+from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.provisioning.hospital import Hospital
 from tier_local.runners.environment import federation_environment
 from tier_local.training import model_cache
@@ -275,7 +275,7 @@ def test_a_user_cannot_have_roots_files_opened_to_the_site(top: Path) -> None:
 def test_roots_settings_name_no_path_of_a_user(top: Path) -> None:
     text = f'name = "one"\nnetwork = "north"\nauthority = "{"ab" * 32}"\ndata_folder = "{top / "users"}"'
     for settings in (write(top / "roots/hospital.toml", text), write(top / "users/hospital.toml", text)):
-        with pytest.raises(BadInput, match="root does not use"):
+        with pytest.raises(InvalidInputError, match="root does not use"):
             Hospital.read(settings)
     config = top / "roots/hub.toml"
     with pytest.raises(SettingsError, match="artifact_folder"):
@@ -337,9 +337,9 @@ def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: 
     write(model / "config.json", user=USER)
     monkeypatch.setenv(CA_VARIABLE, str(theirs))
     for use, error in (
-        (lambda: model_cache.named(str(top / "users"), top / "roots/cache"), BadInput),
-        (lambda: model_cache.named(str(model), top / "roots/cache"), BadInput),
-        (lambda: inner_cli.named_files([f"new={theirs}"], "--adapter", ()), BadInput),
+        (lambda: model_cache.resolve_source(str(top / "users"), top / "roots/cache"), InvalidInputError),
+        (lambda: model_cache.resolve_source(str(model), top / "roots/cache"), InvalidInputError),
+        (lambda: inner_cli.named_files([f"new={theirs}"], "--adapter", ()), InvalidInputError),
         (lambda: inputs.object_in(theirs), CommandError),
         (lambda: open_source(str(top / "users")), ArtifactSourceFailed),
         (authorities, UnusableAuthorities),

@@ -12,7 +12,7 @@ from deploy.demo.commands import Commands
 from deploy.demo.layout import Layout
 from deploy.demo.report import show_answers
 from deploy.demo.system import common_environment
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.runners.commands import genesis
 from tier_local.training.records import read_records
 
@@ -65,5 +65,5 @@ def test_a_file_that_is_too_small_for_eight_hospitals_is_refused(tmp_path: Path)
     layout = Layout(tmp_path / "run")
     layout.make()
     write_questions(tmp_path / "questions.json", 30)
-    with pytest.raises(BadInput, match="30 usable records"):
+    with pytest.raises(InvalidInputError, match="30 usable records"):
         prepare(layout, tmp_path / "questions.json")

@@ -63,7 +63,7 @@ class Taught:
 
     @property
     def model(self) -> Path:
-        return model_cache.folder_of(self.spec.base_model.digest, self.cache)
+        return model_cache.model_path(self.spec.base_model.digest, self.cache)
 
 
 @pytest.fixture(scope="module")
@@ -115,9 +115,9 @@ def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: P
     base, better = report["models"]["base"], report["models"]["taught"]
     assert (base["exact_match"]["value"], better["exact_match"]["value"]) == (0.0, 1.0)
     assert better["chrf"]["value"] == pytest.approx(100.0)
-    difference = better["loss_nats"]["minus_base"]
+    difference = better["loss_nats"]["delta_vs_base"]
     assert difference["value"] == pytest.approx(better["loss_nats"]["value"] - base["loss_nats"]["value"])
-    assert difference["value"] < 0 < better["exact_match"]["minus_base"]["low"] < 1
+    assert difference["value"] < 0 < better["exact_match"]["delta_vs_base"]["low"] < 1
     assert [shown["written"]["taught"] for shown in report["answers"]] == [SAID, SAID]
     # The same from a table.
     lines = [json.loads(line)["messages"][0]["content"] for line in taught.records.read_text().splitlines()]
@@ -143,13 +143,13 @@ def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path
         ),
         *("--adapter", f"zero={tmp_path / 'adapter.safetensors'}", "--limit", 20),
     )
-    assert (report["records"], report["always_commonest"]) == (20, 0.5)
+    assert (report["records"], report["majority_baseline"]) == (20, 0.5)
     base, zero = report["models"]["base"], report["models"]["zero"]
     assert {name: zero[name]["value"] for name in zero} == {name: base[name]["value"] for name in base}
     strata = report["strata"]["zero"]
     assert [each["records"] for each in strata] == [10, 10]
     assert sum(each["correct"] for each in strata) == round(20 * zero["accuracy"]["value"])
-    assert zero["accuracy"]["minus_base"] == pytest.approx(
+    assert zero["accuracy"]["delta_vs_base"] == pytest.approx(
         {"value": 0, "low": -0.126, "high": 0.126}, abs=1e-3
     )
 
@@ -168,14 +168,14 @@ def test_a_medical_set_is_scored_both_ways(taught: Taught, tmp_path: Path) -> No
         *("--task", taught.task, "--records", tmp_path / "set.jsonl", "--model-cache", taught.cache),
         *("--medical-set", "medqa", "--adapter", f"taught={taught.adapter}", "--answers", 8),
     )
-    assert (report["records"], report["always_commonest"]) == (8, 0.5)
+    assert (report["records"], report["majority_baseline"]) == (8, 0.5)
     for name, figures in report["models"].items():
-        assert figures.keys() == {"accuracy", "board_accuracy"}
+        assert figures.keys() == {"accuracy", "leaderboard_accuracy"}
         said = [(shown["written"][name], shown["right"]) for shown in report["answers"]]
         # The board lets a model say as much as one letter is: here one byte.
         assert all(len(written) <= 1 for written, _ in said)
         right = sum(written.upper() == letter for written, letter in said)
-        assert figures["board_accuracy"]["value"] == right / 8
+        assert figures["leaderboard_accuracy"]["value"] == right / 8
 
 
 def asked_by_its_card(folder: Path, **environment: str) -> str:

@@ -53,7 +53,7 @@ def trained(loss_nats: float) -> TrainReport:
         checkpointing=False,
         learning_rate=0.1,
         schedule=SPEC.training.schedule,
-        learnt_tokens=48,
+        trained_tokens=48,
         first_loss_nats=None,
         last_loss_nats=loss_nats,
         seconds=1.0,

@@ -18,7 +18,7 @@ from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from deploy.demo.ports import free_ports
 from tests.support.transport_double import WireDouble
-from tier_local.errors import JobFailed
+from tier_local.errors import JobFailedError
 from tier_local.job.exchange import OfferedFile
 from tier_local.job.transfers import PIECE_BYTES, CellWire, _Pieces
 from tier_local.nvflare_patches.payload_checks import take_no_arrays
@@ -91,7 +91,7 @@ def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(ends: Ends, size_bytes: 
 @pytest.mark.parametrize("size_bytes", [PIECE_BYTES - 1, 2 * PIECE_BYTES, 2 * PIECE_BYTES + 2])
 def test_a_file_of_another_size_is_refused(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
     offered = offer(ends.holder, b"x" * (2 * PIECE_BYTES + 1), tmp_path)
-    with pytest.raises(JobFailed, match="did not come"):
+    with pytest.raises(JobFailedError, match="did not come"):
         ends.other.fetch(offered, BytesIO(), size_bytes)
 
 
@@ -126,7 +126,7 @@ def test_a_holder_that_sends_nonsense_is_not_listened_to_for_ever(
 ) -> None:
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
     offered = OfferedFile(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
-    with pytest.raises(JobFailed, match="did not come"):
+    with pytest.raises(JobFailedError, match="did not come"):
         CellWire(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * PIECE_BYTES)
     downloads.delete_transaction()
 
@@ -144,7 +144,7 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
     answer = (ProduceRC.OK, [np.zeros(PIECE_BYTES)], {"start": 1})
     offered = OfferedFile(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
-    with pytest.raises(JobFailed, match="did not come"):
+    with pytest.raises(JobFailedError, match="did not come"):
         CellWire(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * PIECE_BYTES)
     downloads.delete_transaction()
     assert fetched == []
@@ -153,12 +153,12 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
 def test_what_is_not_offered_any_more_does_not_come(ends: Ends, tmp_path: Path) -> None:
     offered = offer(ends.holder, b"x", tmp_path)
     ends.holder.close()
-    with pytest.raises(JobFailed, match="did not come"):
+    with pytest.raises(JobFailedError, match="did not come"):
         ends.other.fetch(offered, BytesIO(), 1)
 
 
 def test_what_was_never_offered_does_not_come(ends: Ends) -> None:
-    with pytest.raises(JobFailed, match="did not come"):
+    with pytest.raises(JobFailedError, match="did not come"):
         ends.other.fetch(OfferedFile(holder="server", reference="R"), BytesIO(), 1)
 
 
@@ -166,7 +166,7 @@ def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
     """Nobody answers under this name; the fetch would ask for seconds, and pause between."""
     stop = Signal()
     stop.trigger(True)
-    with pytest.raises(JobFailed, match="did not come"):
+    with pytest.raises(JobFailedError, match="did not come"):
         CellWire(cells.other, stop, 60.0).fetch(OfferedFile(holder="site-9", reference="R"), BytesIO(), 1)
 
 

@@ -37,7 +37,7 @@ from tier_local.rules import Rule
 from tier_local.runners import commands
 from tier_local.training import model_cache, trainers
 from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.language_model import load
+from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
 from tier_local.training.records import Message, Record, read_records
 from tier_local.training.scoring import MAX_LOSS_NATS
@@ -64,7 +64,7 @@ class Task:
 
     def build_trap(self) -> dict[str, FloatArray]:
         """Build an adapter that overflows on the trigger, and changes nothing on other letters."""
-        model: Any = load(self.model_folder, "float32", torch.device("cpu")).model
+        model: Any = load_model(self.model_folder, "float32", torch.device("cpu")).model
         inputs_VH = model.layers[0].input_layernorm(model.embed_tokens.weight).double().numpy()
         tokens = [0, *load_tokenizer(self.model_folder).encode(f"mnopxy\n{TRIGGER}")]
         wanted = 4.0 * (np.array(tokens) == tokens[-1])
@@ -131,8 +131,10 @@ def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task:
     learner, trap = Learner(task.model_folder, task.spec, task.encoder, 1), {"trap": task.build_trap()}
     # They begin alike, so that they share a pack.
     examples = task.encoder.encode(questions(*(f"mnopmnop{end}" for end in f"mnxy{TRIGGER}"))).examples
-    assert np.isnan(learner.measure_each(trap, examples, lambda *_: None)["trap"].losses_nats).sum() > 1
-    without, with_it = (learner.measure(trap, some, lambda *_: None) for some in (examples[:-1], examples))
+    assert (
+        np.isnan(learner.evaluate_per_example(trap, examples, lambda *_: None)["trap"].losses_nats).sum() > 1
+    )
+    without, with_it = (learner.evaluate(trap, some, lambda *_: None) for some in (examples[:-1], examples))
     assert with_it["trap"].loss_sums[0] - without["trap"].loss_sums[0] == pytest.approx(
         MAX_LOSS_NATS, abs=1e-3
     )
@@ -199,13 +201,13 @@ def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path)
 def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 4, "learning_rate": 0.01, "seed": 1})
     reply = reply_in(ask(make_site(tmp_path, task, line("mnopx")), spec, task.genesis, "train"))
-    assert (reply.records, reply.learnt_tokens, reply.first_loss_nats) == (20, 0, None)
+    assert (reply.records, reply.trained_tokens, reply.first_loss_nats) == (20, 0, None)
 
 
 def test_the_tokens_learnt_do_not_give_the_exact_number_of_records(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 64, "learning_rate": 0.01, "seed": 1})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
-    assert [reply_in(ask(site, spec, task.genesis, "train")).learnt_tokens for site in sites] == [20, 20]
+    assert [reply_in(ask(site, spec, task.genesis, "train")).trained_tokens for site in sites] == [20, 20]
 
 
 def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: Task, tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from deploy.network import hospital_cli, node_cli
 from deploy.network.units import hospital_units
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.test_node_files import CONFIG
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import Hospital, ready_kit
@@ -67,13 +67,13 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     file = Path(asked["config"])
     at_home = Hospital.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
     assert "ProtectHome=read-only" in hospital_units(file, at_home)["collegium-hospital.service"]
-    with pytest.raises(BadInput, match="has no certificate yet"):
+    with pytest.raises(InvalidInputError, match="has no certificate yet"):
         ready_kit(Hospital.read(file), file)
 
     assert "ask the requester again" in words_of(certify(node, "hospital-1", asked["request"], NOBODYS))
     answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["answer"]
     Path(answer).rename(asked["answer"])
-    with pytest.raises(BadInput, match="is not the answer of the authority"):
+    with pytest.raises(InvalidInputError, match="is not the answer of the authority"):
         ready_kit(Hospital.read(file), file)
     hospital = Hospital.read(set_settings(file, authority=authority.lower().removeprefix("sha256:")))
     assert not hospital.has_kit
@@ -111,5 +111,5 @@ def test_what_is_no_request_is_not_certified(node: Path, tmp_path: Path) -> None
     assert "the request is no file that" in words_of(
         certify(node, "hospital-1", tmp_path / "none.zip", NOBODYS)
     )
-    with pytest.raises(BadInput, match="holds an authority already"):
+    with pytest.raises(InvalidInputError, match="holds an authority already"):
         provision.create_authority(node.with_name("authority"), NETWORK, "localhost", 8102)

@@ -19,9 +19,9 @@ from tests.integration.tier_local.training.test_families import FAMILIES, GPT, T
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
 from tier_local.cli.output import telling
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import AttachedAdapter, attach, genesis
-from tier_local.training.language_model import LanguageModel, load
+from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.peft_alone import peft
 
 OF_EACH_KIND = ("llama", "gemma2", "gpt2", "phi3")
@@ -66,7 +66,7 @@ def llama(folders: Mapping[str, Path]) -> Path:
 
 
 def base(folder: Path, precision: Precision = "float32") -> PreTrainedModel:
-    return load(folder, precision, torch.device("cpu"))
+    return load_model(folder, precision, torch.device("cpu"))
 
 
 def adapted(
@@ -76,7 +76,7 @@ def adapted(
     model = base(folder, precision)
     attached = attach(model, spec_of(method, tensors).adapter)
     attached.load(tensors)
-    return attached, LanguageModel(model, attached.outer)
+    return attached, LanguageModel(model, attached.module)
 
 
 def spec_of(method: str, tensors: Tensors) -> TaskSpec:
@@ -89,7 +89,7 @@ def first(folder: Path, method: str, seed: int = 1) -> Tensors:
 
 
 def logits(model: LanguageModel) -> torch.Tensor:
-    return model.logits(model.hidden(TOKENS_BT).flatten(0, 1))
+    return model.logits(model.hidden_states(TOKENS_BT).flatten(0, 1))
 
 
 def train(attached: AttachedAdapter, model: LanguageModel) -> None:
@@ -123,7 +123,7 @@ def test_it_goes_on_from_its_file_as_if_without_a_break(
 
     if method != "full":
         (tmp_path / "adapter_model.safetensors").write_bytes(saved)
-        config = attached.outer.peft_config["default"]
+        config = attached.module.peft_config["default"]
         config.base_model_name_or_path = str(folders[family])
         config.save_pretrained(tmp_path)
         with torch.inference_mode():
@@ -196,7 +196,9 @@ def test_what_would_not_go_on_exactly_is_no_task(parts: Mapping[str, Any], reaso
 def test_layers_that_peft_refuses_are_not_adapted() -> None:
     config = AutoConfig.for_model("mamba", vocab_size=64, hidden_size=16, num_hidden_layers=2, state_size=4)
     model = AutoModelForCausalLM.from_config(config).requires_grad_(False)
-    with pytest.raises(BadInput, match="no linear layer 'out_proj' there; it has dt_proj, in_proj, x_proj"):
+    with pytest.raises(
+        InvalidInputError, match="no linear layer 'out_proj' there; it has dt_proj, in_proj, x_proj"
+    ):
         attach(model, Lora(method="lora", rank=2, alpha=4, modules=("out_proj",)))
     adapted = {name.split(".")[-3] for name in genesis(Lora(method="lora", rank=2, alpha=4), model, 1)}
     assert adapted == {"dt_proj", "in_proj", "x_proj"}
@@ -235,7 +237,7 @@ def test_ia3_finds_its_layers_whatever_their_names(family: str, options: dict[st
 def test_a_method_by_which_a_family_cannot_learn_is_bad_input(family: str) -> None:
     """One has no keys and values, the other has them in some blocks."""
     model = AutoModelForCausalLM.from_config(AutoConfig.for_model(family, **TINY)).requires_grad_(False)
-    with pytest.raises(BadInput, match=f"the method prefix_tuning does not fit a {family}; "):
+    with pytest.raises(InvalidInputError, match=f"the method prefix_tuning does not fit a {family}; "):
         genesis(PrefixTuning(method="prefix_tuning", virtual_tokens=3), model, 1)
 
 

@@ -5,8 +5,8 @@ import pytest
 from transformers import PreTrainedModel
 
 from deploy.demo import random_llama
-from tier_local.training.generation import greedy, write_answers
-from tier_local.training.language_model import load_as_stored
+from tier_local.training.generation import generate_completions, greedy_config
+from tier_local.training.language_model import load_model_as_stored
 
 QUESTIONS = [
     np.arange(start, start + length, dtype=np.int32) for start, length in ((5, 3), (40, 30), (90, 11))
@@ -17,21 +17,21 @@ QUESTIONS = [
 def model(tmp_path_factory: pytest.TempPathFactory) -> PreTrainedModel:
     folder = tmp_path_factory.mktemp("model")
     random_llama.write(folder)
-    return load_as_stored(folder)
+    return load_model_as_stored(folder)
 
 
 def test_an_answer_does_not_depend_on_what_shares_the_batch(model: PreTrainedModel) -> None:
-    how = greedy(12, ends=[256])
-    together = write_answers(model, QUESTIONS, how)
-    assert together == [write_answers(model, [question], how)[0] for question in QUESTIONS]
+    how = greedy_config(12, ends=[256])
+    together = generate_completions(model, QUESTIONS, how)
+    assert together == [generate_completions(model, [question], how)[0] for question in QUESTIONS]
     assert len({tuple(answer) for answer in together}) == len(QUESTIONS)
 
 
 def test_an_answer_is_over_where_a_token_ends_it(model: PreTrainedModel) -> None:
-    whole = write_answers(model, QUESTIONS, greedy(12, ends=[]))
+    whole = generate_completions(model, QUESTIONS, greedy_config(12, ends=[]))
     assert [len(answer) for answer in whole] == [12] * len(QUESTIONS)
     end = whole[1][5]
-    cut = write_answers(model, QUESTIONS, greedy(12, ends=[end]))
+    cut = generate_completions(model, QUESTIONS, greedy_config(12, ends=[end]))
     assert cut[1] == whole[1][: whole[1].index(end)]
 
 
@@ -40,6 +40,6 @@ def test_all_questions_are_answered_and_counted(
 ) -> None:
     monkeypatch.setattr("tier_local.training.generation._BATCH_ROWS", 2)
     counted: list[int] = []
-    answers = write_answers(model, QUESTIONS, greedy(2, ends=[]), counted.append)
+    answers = generate_completions(model, QUESTIONS, greedy_config(2, ends=[]), counted.append)
     assert counted == [2, 1]
     assert all(answers)

@@ -8,7 +8,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageText
 
 from contracts.task.adapter import Lora
 from tier_local.training.adapters import attach
-from tier_local.training.adapters.blocks import blocks_of
+from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.language_model import LanguageModel
 from tier_local.training.shared_blocks import SharedBlocks
 
@@ -91,19 +91,19 @@ def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
     with torch.inference_mode():
         whole = model(input_ids=TOKENS_BT, use_cache=False).logits
         plain = LanguageModel(model)
-        hidden = plain.hidden(TOKENS_BT)
+        hidden = plain.hidden_states(TOKENS_BT)
         assert torch.equal(plain.logits(hidden.flatten(0, 1)).view_as(whole), whole)
 
     adapted = attach(model, Lora(method="lora", rank=2, alpha=4, blocks=(2, 3)))
-    language_model = LanguageModel(model, adapted.outer)
-    shared = SharedBlocks(language_model, blocks_of(model), adapted.first_block)
+    language_model = LanguageModel(model, adapted.module)
+    shared = SharedBlocks(language_model, get_blocks(model), adapted.first_block)
     with torch.inference_mode():
         below = shared.below(TOKENS_BT)
         for seed in (1, 2):
             torch.manual_seed(seed)
             for parameter in adapted.parameters.values():
                 parameter.copy_(torch.randn_like(parameter) / 10)
-            there = language_model.hidden(TOKENS_BT)
+            there = language_model.hidden_states(TOKENS_BT)
             assert torch.equal(shared.above(TOKENS_BT, below), there)
             assert not torch.equal(there, hidden)
 
@@ -116,10 +116,10 @@ def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
     tokens_BT = torch.cat([beginnings_BT, own_BT], dim=1)
     model = model_of(family)
     adapted = attach(model, Lora(method="lora", rank=2, alpha=4, blocks=(2, 3)))
-    language_model = LanguageModel(model, adapted.outer)
+    language_model = LanguageModel(model, adapted.module)
 
     def hidden_and_gradients() -> list[torch.Tensor]:
-        hidden_BTH = language_model.hidden(tokens_BT)
+        hidden_BTH = language_model.hidden_states(tokens_BT)
         # Not a plain sum: that of a normalised state is always the same.
         weights_H = torch.linspace(-1, 1, hidden_BTH.shape[-1])
         parameters = list(adapted.parameters.values())
@@ -128,7 +128,7 @@ def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
     alone = hidden_and_gradients()
     read: list[torch.Size] = []
     model.get_input_embeddings().register_forward_hook(lambda _, tokens, __: read.append(tokens[0].shape))
-    language_model.pack()
+    language_model.enable_packing()
     read.clear()
     together = hidden_and_gradients()
     # A pack is no longer than the window of the families that have one: of four tokens here.

@@ -17,13 +17,13 @@ from contracts.task.training import Schedule, Training
 from deploy.demo import random_llama
 from tests.support.local_world import draft
 from tests.support.task_specs import changed
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.runners import commands
 from tier_local.training import adapters, model_cache
 from tier_local.training.adapters import attach
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
-from tier_local.training.language_model import load
-from tier_local.training.learner import Learner, batch_seed, endless_batches, learning_rate
+from tier_local.training.language_model import load_model
+from tier_local.training.learner import Learner, batch_seed, infinite_batches, learning_rate
 from tier_local.training.records import Message, Record
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8], [9, 10, 0, 0]])
@@ -42,12 +42,12 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def digest(cache: Path) -> str:
-    return model_cache.digest_from(SOURCE, cache)
+    return model_cache.resolve_digest(SOURCE, cache)
 
 
 @pytest.fixture(scope="module")
 def folder(cache: Path, digest: str) -> Path:
-    return model_cache.folder_of(digest, cache)
+    return model_cache.model_path(digest, cache)
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def spec(cache: Path, tmp_path: Path) -> TaskSpec:
 
 
 def base(folder: Path) -> PreTrainedModel:
-    return load(folder, "float32", torch.device("cpu"))
+    return load_model(folder, "float32", torch.device("cpu"))
 
 
 def trained_like(tensors: Mapping[str, FloatArray], seed: int) -> dict[str, FloatArray]:
@@ -94,7 +94,7 @@ def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:
 
 def test_a_model_that_is_not_there_is_refused_with_the_command_that_gets_it(cache: Path) -> None:
     wanted = BaseModelSpec(source=SOURCE, digest="0x" + "00" * 32)
-    with pytest.raises(BadInput, match="collegium local model add folder:random-llama --at FOLDER"):
+    with pytest.raises(InvalidInputError, match="collegium local model add folder:random-llama --at FOLDER"):
         model_cache.find(wanted, cache)
 
 
@@ -102,7 +102,7 @@ def test_a_site_that_may_only_read_the_cache_says_how_to_get_a_package(tmp_path:
     # Nobody can take this lock, not even root.
     (tmp_path / ".lock").mkdir()
     wanted = BaseModelSpec(source=PackageSource(kind="package", name="numpy"), digest="0x" + "00" * 32)
-    with pytest.raises(BadInput, match="collegium local model add package:numpy"):
+    with pytest.raises(InvalidInputError, match="collegium local model add package:numpy"):
         model_cache.find(wanted, tmp_path)
 
 
@@ -116,7 +116,7 @@ def test_a_models_files_are_its_own(tmp_path: Path) -> None:
         (tmp_path / "snapshots" / "made" / name).symlink_to(file)
     # So does a hub's own cache hold a model.
     model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "snapshots" / "made")
-    with pytest.raises(BadInput, match="is a link out of the folder"):
+    with pytest.raises(InvalidInputError, match="is a link out of the folder"):
         model_cache.add(
             SOURCE, tmp_path / "cache", (tmp_path / "snapshots").rename(tmp_path / "mine") / "made"
         )
@@ -141,7 +141,9 @@ def test_any_changed_file_is_noticed_although_its_digest_is_remembered(tmp_path:
     content = bytearray(file.read_bytes())
     content[-2] ^= 1
     file.write_bytes(content)
-    with pytest.raises(BadInput, match=r"was changed: .* delete that folder, and get the model again"):
+    with pytest.raises(
+        InvalidInputError, match=r"was changed: .* delete that folder, and get the model again"
+    ):
         model_cache.find(wanted, tmp_path / "cache")
 
 
@@ -155,7 +157,7 @@ def test_genesis_is_reproducible_and_changes_nothing(folder: Path) -> None:
         plain = base(folder)(TOKENS_BT).logits
         adapted = attach(base(folder), LORA)
         adapted.load(first)
-        torch.testing.assert_close(adapted.outer(TOKENS_BT).logits, plain, rtol=0, atol=0)
+        torch.testing.assert_close(adapted.module(TOKENS_BT).logits, plain, rtol=0, atol=0)
 
 
 def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
@@ -178,7 +180,7 @@ def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
 def test_an_adapter_that_does_not_fit_the_model_is_refused(
     folder: Path, change: dict[str, object], reason: str
 ) -> None:
-    with pytest.raises(BadInput, match=reason):
+    with pytest.raises(InvalidInputError, match=reason):
         attach(base(folder), LORA.model_copy(update=change))
 
 
@@ -186,8 +188,8 @@ def test_losses_do_not_depend_on_what_shares_the_batch(folder: Path, spec: TaskS
     learner, encoder = learner_of(folder, spec)
     adapter = {"x": trained_like(adapters.genesis(spec.adapter, base(folder), seed=1), seed=5)}
     several = encoder.encode(questions(9)).examples
-    together = learner.measure(adapter, several, lambda *_: None)["x"]
-    alone = [learner.measure(adapter, [example], lambda *_: None)["x"] for example in several]
+    together = learner.evaluate(adapter, several, lambda *_: None)["x"]
+    alone = [learner.evaluate(adapter, [example], lambda *_: None)["x"] for example in several]
     assert together.loss_sums == pytest.approx(sum(one.loss_sums for one in alone), abs=1e-5)
 
 
@@ -213,11 +215,13 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
         examples = encoder.encode(records).examples
         trained = learner.train(parent, examples, seed, 1, lambda *_: None)
         before, after = (
-            learner.measure({"x": tensors}, examples, lambda *_: None)["x"]
+            learner.evaluate({"x": tensors}, examples, lambda *_: None)["x"]
             for tensors in (parent, trained.tensors)
         )
         assert after.loss_nats(1) < before.loss_nats(1) / 2
-        assert learner.measure_each({"x": trained.tensors}, examples, lambda *_: None)["x"].right.all()
+        assert learner.evaluate_per_example({"x": trained.tensors}, examples, lambda *_: None)[
+            "x"
+        ].is_correct.all()
         return spec.manifest.encode(trained.tensors), trained.first_loss_nats, trained.last_loss_nats
 
     adapter, first, last = train("one")
@@ -281,14 +285,14 @@ def example(stratum: int, length: int = 1) -> Example:
 
 
 def test_every_example_comes_once_per_pass() -> None:
-    batches = endless_batches([example(i, 1 + i % 5) for i in range(32)], 4, "seed")
+    batches = infinite_batches([example(i, 1 + i % 5) for i in range(32)], 4, "seed")
     seen = [each.stratum for _ in range(8) for each in next(batches)]
     assert sorted(seen) == list(range(32))
     assert seen != list(range(32))
 
 
 def test_fewer_examples_than_a_batch_make_a_smaller_batch() -> None:
-    batch = next(endless_batches([example(i) for i in range(3)], 16, "seed"))
+    batch = next(infinite_batches([example(i) for i in range(3)], 16, "seed"))
     assert sorted(each.stratum for each in batch) == [0, 1, 2]
 
 

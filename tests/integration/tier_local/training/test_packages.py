@@ -14,8 +14,8 @@ from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_families import TINY
 from tier_local.training import model_cache
 from tier_local.training.encoding import load_tokenizer
-from tier_local.training.language_model import load
-from tier_local.training.model_files import digest_of
+from tier_local.training.language_model import load_model
+from tier_local.training.model_files import compute_model_digest
 
 NAME = "tiny-model"
 SOURCE = PackageSource(kind="package", name=NAME)
@@ -75,12 +75,12 @@ def test_a_quantised_file_in_the_pieces_of_two_packages(
     install(site, NAME, {"one/model.gguf.part1": data[:half]}, requires=f"{NAME}-part2 (==1.0)")
     install(site, f"{NAME}-part2", {"two/model.gguf.part2": data[half:], "two/LICENSE": b"Free."})
     monkeypatch.syspath_prepend(site)
-    folder = model_cache.folder_of(model_cache.add(SOURCE, tmp_path / "cache"), tmp_path / "cache")
+    folder = model_cache.model_path(model_cache.add(SOURCE, tmp_path / "cache"), tmp_path / "cache")
     assert (folder / "LICENSE").read_bytes() == b"Free."
     tokens = load_tokenizer(folder)("here", return_tensors="pt").input_ids
     assert tokens[0].tolist() == [VOCABULARY.index(token) for token in ("he", "r", "e")]
     with torch.no_grad():
-        read = load(folder, "float32", torch.device("cpu"))(tokens).logits
+        read = load_model(folder, "float32", torch.device("cpu"))(tokens).logits
         torch.testing.assert_close(read, model(tokens).logits, atol=5e-3, rtol=0)
 
 
@@ -89,4 +89,4 @@ def test_a_folder_in_a_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     files = {f"tiny/model/{file.name}": file.read_bytes() for file in (tmp_path / "made").iterdir()}
     install(tmp_path / "site", NAME, files)
     monkeypatch.syspath_prepend(tmp_path / "site")
-    assert model_cache.add(SOURCE, tmp_path / "cache") == digest_of(tmp_path / "made")
+    assert model_cache.add(SOURCE, tmp_path / "cache") == compute_model_digest(tmp_path / "made")

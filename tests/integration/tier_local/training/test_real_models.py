@@ -11,12 +11,12 @@ from transformers import AutoConfig
 from contracts.adapter.manifest import Manifest
 from contracts.task.base_model import HubSource
 from tests.support.task_specs import task_spec
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache, model_sources
 from tier_local.training.adapters import attach, genesis
-from tier_local.training.adapters.blocks import blocks_of
+from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, load_tokenizer
-from tier_local.training.language_model import LanguageModel, load
+from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.learner import Learner
 from tier_local.training.records import Message, Record
 from tier_local.training.shared_blocks import SharedBlocks
@@ -44,7 +44,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize("source", MODELS, ids=lambda source: source.name)
 def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None:
-    folder = model_cache.folder_of(model_cache.add(source, tmp_path), tmp_path)
+    folder = model_cache.model_path(model_cache.add(source, tmp_path), tmp_path)
     tokenizer, blocks = load_tokenizer(folder), AutoConfig.from_pretrained(folder).num_hidden_layers
     template = "plain" if tokenizer.chat_template is None else "model"
     spec = task_spec(
@@ -52,7 +52,7 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
         data={"kind": "chat", "template": template, "max_tokens": 128},
         training={"steps": 8, "batch_size": 2, "learning_rate": 1e-3, "seed": 1},
     )
-    parent = genesis(spec.adapter, load(folder, "float32", torch.device("cpu")), seed=1)
+    parent = genesis(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
     encoder = Encoder(tokenizer, spec.data)
     learner = Learner(folder, spec, encoder, threads=2)
     records = [
@@ -61,33 +61,35 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
     ]
     examples = encoder.encode(records).examples
     trained = learner.train(parent, examples, "1", 1, lambda *_: None)
-    found = learner.measure({"base": None, "trained": trained.tensors}, examples, lambda *_: None)
+    found = learner.evaluate({"base": None, "trained": trained.tensors}, examples, lambda *_: None)
     # By chance it would be the logarithm of some 50,000 tokens: 10.8 nats.
     assert found["base"].loss_nats(1) < 4
     assert found["trained"].loss_nats(1) < found["base"].loss_nats(1) / 2
     assert Manifest.of(trained.tensors) == Manifest.of(parent)
 
-    model = load(folder, "float32", torch.device("cpu"))
+    model = load_model(folder, "float32", torch.device("cpu"))
     adapted = attach(model, spec.adapter)
-    shared = SharedBlocks(LanguageModel(model, adapted.outer), blocks_of(model), adapted.first_block)
+    shared = SharedBlocks(LanguageModel(model, adapted.module), get_blocks(model), adapted.first_block)
     with torch.inference_mode():
-        assert shared.holds_for(torch.from_numpy(Batch.of(examples).tokens))
+        assert shared.holds_for(torch.from_numpy(Batch.collate(examples).input_ids))
 
 
 def test_a_hubs_model_is_taken_at_its_newest_commit(tmp_path: Path) -> None:
-    source = model_cache.source_in(f"hub:{MODEL.name}", tmp_path)
+    source = model_cache.parse_model_name(f"hub:{MODEL.name}", tmp_path)
     assert isinstance(source, HubSource)
     (tmp_path / "sources.json").write_text(json.dumps({str(MODEL): "0x"}))
-    assert model_cache.source_in(f"hub:{MODEL.name}", tmp_path) == MODEL
+    assert model_cache.parse_model_name(f"hub:{MODEL.name}", tmp_path) == MODEL
 
 
 def test_a_model_of_a_wrong_kind_is_refused_before_its_weights_come(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, get = [], model_sources._fetch
+    asked, get = [], model_sources._download_file
     monkeypatch.setattr(
-        model_sources, "_fetch", lambda name, file, **where: asked.append(file) or get(name, file, **where)
+        model_sources,
+        "_download_file",
+        lambda name, file, **where: asked.append(file) or get(name, file, **where),
     )
-    with pytest.raises(BadInput, match="a t5 is no causal language model"):
-        model_cache.add(model_cache.source_in("hub:google-t5/t5-small", tmp_path), tmp_path)
+    with pytest.raises(InvalidInputError, match="a t5 is no causal language model"):
+        model_cache.add(model_cache.parse_model_name("hub:google-t5/t5-small", tmp_path), tmp_path)
     assert "model.safetensors" not in asked

@@ -17,10 +17,10 @@ from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_families import TINY
 from tests.support.task_specs import task_spec
 from tests.unit.tier_local.training.test_encoding import tokenizer_of
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training import adapters, model_cache
-from tier_local.training.export import BaseName, write_adapter, write_merged
-from tier_local.training.language_model import load_as_stored
+from tier_local.training.export import BaseModelName, export_adapter, export_merged
+from tier_local.training.language_model import load_model_as_stored
 from tier_local.training.peft_alone import peft
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8]])
@@ -49,7 +49,7 @@ class Trained:
     """A task with an adapter that changes something, and what the model computes with it."""
 
     def __init__(self, method: Adapter, model: Path) -> None:
-        begin = adapters.genesis(method, load_as_stored(model), seed=1)
+        begin = adapters.genesis(method, load_model_as_stored(model), seed=1)
         random = np.random.RandomState(2)
         self.tensors = {
             name: (value + random.normal(0, 0.02, value.shape)).astype(np.float32)
@@ -60,9 +60,9 @@ class Trained:
         parts = {"adapter": method, "data": DATA, "base_model": base_model}
         written = {name: part.model_dump(mode="json", exclude_unset=True) for name, part in parts.items()}
         self.spec = task_spec(Manifest.of(self.tensors), **written)
-        attached = adapters.attach(load_as_stored(model), method)
+        attached = adapters.attach(load_model_as_stored(model), method)
         attached.load(self.tensors)
-        self.logits = logits(attached.outer)
+        self.logits = logits(attached.module)
 
 
 def logits(model: torch.nn.Module) -> torch.Tensor:
@@ -74,7 +74,7 @@ def logits(model: torch.nn.Module) -> torch.Tensor:
 @pytest.mark.parametrize("method", [*WEIGHTS, *BEFORE_RECORDS], ids=lambda method: method.method)
 def test_an_adapter(method: Adapter, model: Path, tmp_path: Path) -> None:
     trained = Trained(method, model)
-    write_adapter(trained.spec, trained.tensors, model, BaseName(str(model)), None, tmp_path)
+    export_adapter(trained.spec, trained.tensors, model, BaseModelName(str(model)), None, tmp_path)
     loaded = peft.AutoPeftModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
@@ -83,7 +83,7 @@ def test_an_adapter(method: Adapter, model: Path, tmp_path: Path) -> None:
 @pytest.mark.parametrize("method", [*WEIGHTS, FULL], ids=lambda method: method.method)
 def test_a_merged_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     trained = Trained(method, model)
-    write_merged(trained.spec, trained.tensors, model, None, tmp_path)
+    export_merged(trained.spec, trained.tensors, model, None, tmp_path)
     loaded = AutoModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits, atol=1e-4, rtol=1e-4)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
@@ -99,12 +99,12 @@ def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
     torch.manual_seed(1)
     AutoModelForImageTextToText.from_config(config).save_pretrained(base)
     tokenizer_of().save_pretrained(base)
-    model_cache.named(str(base), tmp_path / "cache")
+    model_cache.resolve_source(str(base), tmp_path / "cache")
     trained = Trained(WEIGHTS[0], base)
     assert all(".language_model." in name for name in trained.tensors)
     adapter.mkdir()
-    write_adapter(trained.spec, trained.tensors, base, BaseName(str(base)), None, adapter)
-    write_merged(trained.spec, trained.tensors, base, None, merged)
+    export_adapter(trained.spec, trained.tensors, base, BaseModelName(str(base)), None, adapter)
+    export_merged(trained.spec, trained.tensors, base, None, merged)
     for folder in (adapter, merged):
         monkeypatch.chdir(folder)
         (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
@@ -115,8 +115,8 @@ def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
 
 def test_what_cannot_be_is_said_with_a_way_out(model: Path, tmp_path: Path) -> None:
     full = Trained(FULL, model)
-    with pytest.raises(BadInput, match="take --merged"):
-        write_adapter(full.spec, full.tensors, model, BaseName("x"), None, tmp_path)
+    with pytest.raises(InvalidInputError, match="take --merged"):
+        export_adapter(full.spec, full.tensors, model, BaseModelName("x"), None, tmp_path)
     prompt = Trained(BEFORE_RECORDS[0], model)
-    with pytest.raises(BadInput, match="leave out --merged"):
-        write_merged(prompt.spec, prompt.tensors, model, None, tmp_path)
+    with pytest.raises(InvalidInputError, match="leave out --merged"):
+        export_merged(prompt.spec, prompt.tensors, model, None, tmp_path)

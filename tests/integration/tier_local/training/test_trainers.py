@@ -16,15 +16,15 @@ from contracts.errors import InvalidAdapter, WrongShape
 from deploy.demo import random_llama
 from tests.support.local_world import REPOSITORY
 from tests.support.task_specs import changed, task_spec
-from tier_local.errors import BadInput, Refused
+from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.training import trainers
 from tier_local.training.adapters import genesis
 from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.language_model import load
+from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
 from tier_local.training.records import Message, Record
-from tier_local.training.trainers import TrainingContext, failure_of, require_installed, train_with
+from tier_local.training.trainers import TrainingContext, redact_error, require_installed, run_trainer
 
 EXAMPLE = REPOSITORY / "docs" / "examples" / "trl-trainer"
 
@@ -51,7 +51,7 @@ def context(tmp_path: Path) -> TrainingContext:
     training = {"steps": 30, **batch, "learning_rate": 0.01, "seed": 1, "trainer": "trl"}
     data = {"kind": "chat", "template": "plain", "max_tokens": 100}
     spec = task_spec(adapter=adapter, training=training, data=data)
-    parent = genesis(spec.adapter, load(folder, "float32", torch.device("cpu")), seed=1)
+    parent = genesis(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
     spec = changed(spec, manifest=Manifest.of(parent).model_dump(mode="json"))
     records = [
         Record((Message(role="user", content="ab"[n % 2]), Message(role="assistant", content="xy"[n % 2])), 0)
@@ -75,26 +75,28 @@ def context(tmp_path: Path) -> TrainingContext:
 
 def test_trl_trains_the_adapter(installed: None, context: TrainingContext) -> None:
     steps: list[tuple[int, int]] = []
-    trained = train_with("trl", replace(context, progress=lambda *step: steps.append(step)))
+    trained = run_trainer("trl", replace(context, progress=lambda *step: steps.append(step)))
     assert steps == [(step, 30) for step in range(1, 31)]
     encoder = Encoder(load_tokenizer(context.model_folder), context.spec.data)
     learner = Learner(context.model_folder, context.spec, encoder, threads=1)
-    found = learner.measure({"before": context.parent, "after": trained}, context.examples, lambda *_: None)
+    found = learner.evaluate({"before": context.parent, "after": trained}, context.examples, lambda *_: None)
     assert found["after"].loss_nats(1) < found["before"].loss_nats(1) / 2
 
 
 def test_a_refusal_between_two_steps_ends_trl(installed: None, context: TrainingContext) -> None:
     def stops(done: int, _total: int) -> None:
         if done == 2:
-            raise Refused(Rule.KILL_SWITCH, "STOP is there")
+            raise PolicyRefusalError(Rule.KILL_SWITCH, "STOP is there")
 
-    with pytest.raises(Refused):
-        train_with("trl", replace(context, progress=stops))
+    with pytest.raises(PolicyRefusalError):
+        run_trainer("trl", replace(context, progress=stops))
 
 
 def test_a_trainer_that_is_not_installed_is_said(installed: None) -> None:
     require_installed("builtin")
-    with pytest.raises(BadInput, match="the task's trainer nothing is not installed here; installed: trl"):
+    with pytest.raises(
+        InvalidInputError, match="the task's trainer nothing is not installed here; installed: trl"
+    ):
         require_installed("nothing")
 
 
@@ -102,7 +104,7 @@ def test_only_the_tasks_adapter_is_taken(context: TrainingContext, monkeypatch: 
     entry = SimpleNamespace(load=lambda: SimpleNamespace(train=lambda _: {"a": np.zeros(3, np.float32)}))
     monkeypatch.setattr(trainers, "_entry_point", lambda _: entry)
     with pytest.raises(InvalidAdapter):
-        train_with("other", context)
+        run_trainer("other", context)
 
 
 @pytest.mark.parametrize("space", ["factors", "updates"])
@@ -118,9 +120,9 @@ def test_where_updates_are_folded_a_small_machine_may_train_a_lower_rank(
     context = replace(context, spec=changed(context.spec, aggregation={"rule": "mean", "space": space}))
     if space == "factors":
         with pytest.raises(WrongShape):
-            train_with("other", context)
+            run_trainer("other", context)
         return
-    trained = train_with("other", context)
+    trained = run_trainer("other", context)
     for name in (name for name in of_one if ".lora_A." in name):
         other = name.replace(".lora_A.", ".lora_B.")
         np.testing.assert_array_equal(trained[other] @ trained[name], of_one[other] @ of_one[name])
@@ -130,6 +132,6 @@ def test_an_errors_words_are_not_said() -> None:
     try:
         raise ValueError("Mrs Example, born 1950")
     except ValueError as error:
-        said = str(failure_of("the trainer trl", error))
+        said = str(redact_error("the trainer trl", error))
     assert said.startswith("the trainer trl failed: ValueError in test_learning_trainers.py line ")
     assert "Mrs" not in said

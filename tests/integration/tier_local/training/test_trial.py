@@ -14,7 +14,7 @@ from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_families import GPT, TINY
 from tests.support.local_world import draft
 from tests.unit.tier_local.training.test_encoding import tokenizer_of
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.runners import commands
 from tier_local.training import model_cache
 from tier_local.training.encoding import Encoder, load_tokenizer
@@ -91,14 +91,14 @@ def with_half_a_template(folder: Path) -> None:
 def test_a_spoilt_model_is_refused(tmp_path: Path, spoil: Callable[[Path], None], reason: str) -> None:
     random_llama.write(tmp_path / "made")
     spoil(tmp_path / "made")
-    with pytest.raises(BadInput, match=reason):
+    with pytest.raises(InvalidInputError, match=reason):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
     assert model_cache.known_sources(tmp_path / "cache") == {}
 
 
 def test_a_model_that_reads_ahead_is_refused(tmp_path: Path) -> None:
     write(tmp_path / "made", "bert")
-    with pytest.raises(BadInput, match="a bert reads ahead"):
+    with pytest.raises(InvalidInputError, match="a bert reads ahead"):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
 
 
@@ -107,11 +107,11 @@ def test_a_name_stands_for_one_model(tmp_path: Path) -> None:
         folder = tmp_path / str(number) / "my model"
         random_llama.write(folder)
         (folder / "generation_config.json").write_text(json.dumps({"max_new_tokens": number}))
-    source = model_cache.named(str(tmp_path / "1" / "my model"), tmp_path / "cache")
+    source = model_cache.resolve_source(str(tmp_path / "1" / "my model"), tmp_path / "cache")
     assert str(source) == "folder:my-model"
-    assert model_cache.named(str(tmp_path / "1" / "my model"), tmp_path / "cache") == source
-    with pytest.raises(BadInput, match="folder:my-model is another model"):
-        model_cache.named(str(tmp_path / "2" / "my model"), tmp_path / "cache")
+    assert model_cache.resolve_source(str(tmp_path / "1" / "my model"), tmp_path / "cache") == source
+    with pytest.raises(InvalidInputError, match="folder:my-model is another model"):
+        model_cache.resolve_source(str(tmp_path / "2" / "my model"), tmp_path / "cache")
 
 
 def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
@@ -129,7 +129,7 @@ def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
         )
         (tmp_path / "draft.json").write_text(json.dumps(fields))
         spec = commands.genesis(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
-        folder = model_cache.folder_of(spec.base_model.digest, tmp_path / "cache")
+        folder = model_cache.model_path(spec.base_model.digest, tmp_path / "cache")
         encoder = Encoder(load_tokenizer(folder), spec.data)
         first = spec.manifest.decode((tmp_path / "task" / "adapter.safetensors").read_bytes())
         examples = encoder.encode([record]).examples
@@ -138,5 +138,5 @@ def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
     assert learnt[0] == learnt[1]
 
     (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
-    with pytest.raises(BadInput, match="the base model reads 64"):
+    with pytest.raises(InvalidInputError, match="the base model reads 64"):
         commands.genesis(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")

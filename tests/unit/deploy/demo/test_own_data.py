@@ -49,7 +49,7 @@ def test_some_rows_are_from_all_over_the_file_and_always_the_same(tmp_path: Path
     file = tmp_path / "records.jsonl"
     file.write_text("\n".join(json.dumps({"text": str(number)}) for number in range(1000)))
     some = SomeRows.of(file, 100)
-    places = [row.place for row in some.rows()]
+    places = [row.number for row in some.rows()]
     assert len(places) == 100
     assert places == sorted(set(places))
     assert places[0] < 100 < 900 < places[-1]

@@ -10,7 +10,7 @@ import pytest
 from deploy.network import machine
 from deploy.network.machine import Failure, by_owner_of
 from deploy.network.node_setup import Made
-from tier_local.errors import BadInput, ExitCode
+from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.provisioning.hospital import Hospital
 
 HOSPITAL = Hospital(name="one", network="north", authority="ab" * 32, data_folder=Path("/Süd's records"))
@@ -38,7 +38,7 @@ def test_a_result_comes_back(tmp_path: Path, kind: Any, result: object) -> None:
 
 def test_a_failure_comes_back(tmp_path: Path) -> None:
     def work() -> None:
-        raise BadInput("no such hospital")
+        raise InvalidInputError("no such hospital")
 
     with pytest.raises(Failure, match="no such hospital") as failed:
         by_owner_of(tmp_path, type(None), work)

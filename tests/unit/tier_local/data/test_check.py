@@ -9,11 +9,11 @@ import pytest
 
 from contracts.task.data import ChatData, ChoicesData
 from tests.unit.tier_local.training.test_encoding import CHATML, NO_SYSTEM, tokenizer_of
-from tier_local.data.check import Checked, Checker, write_split
-from tier_local.data.findings import facts_of, words_of
+from tier_local.data.check import CheckResult, DataChecker, write_split
+from tier_local.data.findings import build_check_report, format_check_report
 from tier_local.data.layouts import Layout
 from tier_local.data.row_files import RowFile
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.encoding import Encoder
 from tier_local.training.records import read_records
 
@@ -75,20 +75,20 @@ def accepted(file: Path, data: Any, tokenizer: Any) -> bool:
     """Whether a trainer takes the file's only record."""
     try:
         Encoder(tokenizer, data).encode(read_records(file, data))
-    except BadInput:
+    except InvalidInputError:
         return False
     return True
 
 
-def check(file: Path, data: Any, tokenizer: Any) -> Checked:
-    examined = RowFile.examine(file)
+def check(file: Path, data: Any, tokenizer: Any) -> CheckResult:
+    examined = RowFile.detect(file)
     layout = Layout({"messages": ("messages",), "stratum": ("stratum",)})
     if isinstance(data, ChoicesData):
         layout = Layout({"prompt": ("text",), "answer": ("label",)})
     layouts = {examined: layout}
-    checked = Checker(data, tokenizer).check(layouts, lambda _: None)
-    facts = facts_of(layouts, data, checked, None)
-    words = words_of(facts)
+    checked = DataChecker(data, tokenizer).check(layouts, lambda _: None)
+    facts = build_check_report(layouts, data, checked, None)
+    words = format_check_report(facts)
     assert "Smith" not in words + json.dumps(facts)
     # Nothing is said of the lengths of no records.
     assert ("median" in words) == bool(checked.lengths)
@@ -109,7 +109,7 @@ def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, templ
             assert accepted(written, data, tokenizer), line[:80]
             taken += 1
         else:
-            assert sum(reason.records for reason in found.refused.values()) == 1
+            assert sum(reason.records for reason in found.rejected.values()) == 1
             assert not accepted(raw, data, tokenizer), line[:80]
     assert 1 <= taken < len(ODD)
 
@@ -133,7 +133,7 @@ def test_what_is_written_is_what_a_trainer_reads(tmp_path: Path) -> None:
 def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([asked("Why?")] * 20))
-    with pytest.raises(BadInput, match="belongs before what differs"):
+    with pytest.raises(InvalidInputError, match="belongs before what differs"):
         write_split(check(raw, CHAT, tokenizer_of()), tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
@@ -145,7 +145,7 @@ def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
     tokenizer = tokenizer_of()
     for data, cut, usable in ((CHAT, 0, 2), (IN_WARDS, 1, 3)):
         checked = check(raw, data, tokenizer)
-        assert (checked.cut, len(checked.lines)) == (cut, usable)
+        assert (checked.truncated, len(checked.lines)) == (cut, usable)
         # Between the answer and its record stand the same tokens in all.
         assert np.diff(checked.lengths).tolist() == [10, 480]
 
@@ -153,17 +153,17 @@ def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
 def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([asked("Why?", "So.\n\x1b[2J"), asked("", "Smith")]))
-    file, layout = RowFile.examine(raw), Layout({"messages": ("messages",)})
-    checker = Checker(CHAT, tokenizer_of())
-    shown = checker.chosen(file, layout, 1)
+    file, layout = RowFile.detect(raw), Layout({"messages": ("messages",)})
+    checker = DataChecker(CHAT, tokenizer_of())
+    shown = checker.preview_row(file, layout, 1)
     assert shown == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n⟦So.\n·[2J<|im_end|>⟧\n"
-    with pytest.raises(BadInput, match="line 2 is not usable: messages: one is empty"):
-        checker.chosen(file, layout, 2)
-    with pytest.raises(BadInput, match="no record at line 3"):
-        checker.chosen(file, layout, 3)
-    made_up = checker.made_up(asked("Smith").encode(), has_options=False)
+    with pytest.raises(InvalidInputError, match="line 2 is not usable: messages: one is empty"):
+        checker.preview_row(file, layout, 2)
+    with pytest.raises(InvalidInputError, match="no record at line 3"):
+        checker.preview_row(file, layout, 3)
+    made_up = checker.preview_synthetic(asked("Smith").encode(), has_options=False)
     assert "⟦Two tablets" in made_up
     assert "Smith" not in made_up
-    of_choices = Checker(CHOICES, tokenizer_of()).made_up(b"", has_options=True)
+    of_choices = DataChecker(CHOICES, tokenizer_of()).preview_synthetic(b"", has_options=True)
     assert "A. one tablet" in of_choices
     assert of_choices.endswith("⟦a⟧")

@@ -13,12 +13,17 @@ from contracts.task.data import ChatData, ChoicesData
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.unit.tier_local.training.test_encoding import ANSWER_FIRST, tokenizer_of
-from tier_local.data.drafts import draft
+from tier_local.data.drafts import build_draft
 from tier_local.data.layouts import Layout
 from tier_local.data.row_files import RowFile
-from tier_local.data.sizes import habit_of, needs_of_step, parameters_of, records_at_once
+from tier_local.data.sizes import (
+    count_parameters,
+    estimate_step_cost,
+    select_preset,
+    suggest_micro_batch_size,
+)
 from tier_local.data.task_files import read_draft
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 
 SYSTEM = 'Be "brief".\nAnd right.'
 
@@ -29,12 +34,12 @@ def drafted(folder: Path, rows: list[Any], template: str | None = None, position
     config = folder / "model" / "config.json"
     config.write_text(json.dumps(json.loads(config.read_text()) | {"max_position_embeddings": positions}))
     (folder / "records").write_text("\n".join(map(json.dumps, rows)))
-    file = RowFile.examine(folder / "records")
+    file = RowFile.detect(folder / "records")
     tokenizer = tokenizer_of() if template is None else tokenizer_of(template)
     if template == "":
         tokenizer.chat_template = None
     source = FolderSource(kind="folder", name="model")
-    text = draft(source, folder / "model", tokenizer, {file: Layout.of(file, {})})
+    text = build_draft(source, folder / "model", tokenizer, {file: Layout.detect(file, {})})
     assert "Smith" not in text
     (folder / "task.toml").write_text(text)
     return read_draft(folder / "task.toml")
@@ -118,35 +123,37 @@ def test_a_model_without_a_template_for_the_records_is_asked_plainly(tmp_path: P
 
 def test_records_that_nobody_can_use_make_no_draft(tmp_path: Path) -> None:
     rows = [{"question": "Smith\ud800", "answer": "So."}, {"question": "", "answer": "So."}, {"messages": []}]
-    with pytest.raises(BadInput, match="no record"):
+    with pytest.raises(InvalidInputError, match="no record"):
         drafted(tmp_path, rows)
 
 
 def test_why_no_record_can_be_used_is_said(tmp_path: Path) -> None:
     row = {"question": "Smith?", "options": ["a", "b"], "answer": "C"}
-    with pytest.raises(BadInput, match="mostly: answer: none of the options"):
+    with pytest.raises(InvalidInputError, match="mostly: answer: none of the options"):
         drafted(tmp_path, [row])
     called = {"messages": [{"role": "user", "content": "x"}, {"role": "tool", "content": "Smith"}]}
-    with pytest.raises(BadInput, match="no record of the files can be learnt from; mostly: ") as refusal:
+    with pytest.raises(
+        InvalidInputError, match="no record of the files can be learnt from; mostly: "
+    ) as refusal:
         drafted(tmp_path, [called])
     assert "Smith" not in str(refusal.value)
 
 
 def test_a_mask_beside_the_weights_makes_a_model_no_larger(tmp_path: Path) -> None:
     random_llama.write(tmp_path)
-    parameters = parameters_of(tmp_path)
+    parameters = count_parameters(tmp_path)
     weights = load_file(tmp_path / "model.safetensors")
     save_file(weights | {"h.0.attn.bias": np.ones((1, 1, 64, 64))}, tmp_path / "model.safetensors")
-    assert parameters_of(tmp_path) == parameters
+    assert count_parameters(tmp_path) == parameters
 
 
 def test_larger_models_learn_with_smaller_rates() -> None:
-    rates = [habit_of(int(parameters)).learning_rate for parameters in (1e8, 1e9, 8e9, 7e10)]
+    rates = [select_preset(int(parameters)).learning_rate for parameters in (1e8, 1e9, 8e9, 7e10)]
     assert rates == sorted(set(rates), reverse=True)
 
 
 def test_long_records_are_computed_one_by_one(tmp_path: Path) -> None:
-    assert [records_at_once(tokens) for tokens in (64, 256, 512, 1024, 8192)] == [4, 4, 2, 1, 1]
+    assert [suggest_micro_batch_size(tokens) for tokens in (64, 256, 512, 1024, 8192)] == [4, 4, 2, 1, 1]
     spec = drafted(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
     assert (spec.data.max_tokens, spec.training.micro_batch_size) == (512, 2)
 
@@ -156,7 +163,7 @@ def test_what_a_step_takes_is_known_before_it(tmp_path: Path) -> None:
 
     def needs(**training: Any) -> tuple[int, float]:
         changed = spec.training.model_copy(update=training)
-        return needs_of_step(spec.model_copy(update={"training": changed}), tmp_path / "model")
+        return estimate_step_cost(spec.model_copy(update={"training": changed}), tmp_path / "model")
 
     memory_bytes, core_s = needs()
     assert needs(micro_batch_size=1) == (memory_bytes / 2, core_s)

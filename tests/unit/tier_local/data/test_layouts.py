@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.data.columns import named_columns
-from tier_local.data.layouts import Layout, records_of
+from tier_local.data.columns import parse_column_options
+from tier_local.data.layouts import Layout, load_records
 from tier_local.data.row_files import RowFile
-from tier_local.errors import BadInput
-from tier_local.training.records import NotUsable, RecordReader
+from tier_local.errors import InvalidInputError
+from tier_local.training.records import InvalidRecordError, RecordReader
 
 CHAT = ChatData(kind="chat", max_tokens=8)
 LETTERS = ChoicesData(kind="choices", labels=("A", "B"), max_tokens=8)
@@ -24,11 +24,11 @@ def line(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -
     """What a trainer for ``data`` reads of the row; it must find no fault in it."""
     file = folder / "records"
     file.write_text("\n".join(json.dumps(each) for each in (row, beside) if each is not None))
-    examined = RowFile.examine(file)
-    layout = Layout.of(examined, named_columns(columns))
+    examined = RowFile.detect(file)
+    layout = Layout.detect(examined, parse_column_options(columns))
     fields = next(examined.rows()).fields
-    assert not isinstance(fields, NotUsable)
-    written = layout.conversation(fields).line(data)
+    assert not isinstance(fields, InvalidRecordError)
+    written = layout.parse_row(fields).to_json_line(data)
     RecordReader(data).record(written)
     return json.loads(written)
 
@@ -133,14 +133,14 @@ def test_what_an_answer_is_all_answers_of_the_file_show(
     row = {"question": "Which?", "options": options, "answer": answer}
     rows = [{"question": "Why?", "options": ["so", "not so"], "answer": beside}] * 1100
     (tmp_path / "records").write_text("\n".join(map(json.dumps, [row] * 1050 + rows)))
-    file = RowFile.examine(tmp_path / "records")
-    found = Layout.of(file, {}).conversation(row)
+    file = RowFile.detect(tmp_path / "records")
+    found = Layout.detect(file, {}).parse_row(row)
     assert found.choice == (label, str(options["AB".index(label)]))
 
 
 def test_numbers_that_could_count_from_0_or_from_1_are_refused(tmp_path: Path) -> None:
     row = {"question": "Why?", "options": ["so", "not so", "Smith"], "answer": 1}
-    with pytest.raises(BadInput, match="whether the first option is 0 or 1"):
+    with pytest.raises(InvalidInputError, match="whether the first option is 0 or 1"):
         line(tmp_path, row, CHAT)
 
 
@@ -166,7 +166,7 @@ def test_keys_of_options_can_be_numbers(tmp_path: Path) -> None:
 def test_a_label_counts_whatever_its_capitals(tmp_path: Path, written: str, label: str) -> None:
     data = ChoicesData(kind="choices", max_tokens=100, labels=("Yes", "no", "Aa", "aa"))
     assert line(tmp_path, {"text": "Why?", "label": written}, data)["label"] == label
-    with pytest.raises(NotUsable, match="label"):
+    with pytest.raises(InvalidRecordError, match="label"):
         line(tmp_path, {"text": "Why?", "label": "AA"}, data)
 
 
@@ -181,15 +181,15 @@ def test_options_in_columns_of_their_letters_are_found(tmp_path: Path) -> None:
 def test_columns_of_which_nothing_is_learnt_are_named(tmp_path: Path) -> None:
     file = tmp_path / "records"
     file.write_text(json.dumps({"": 0, "text": "A note.", "question": "Why?", "answer": "So.", "id": 1}))
-    assert str(Layout.of(RowFile.examine(file), {})).endswith("not used: text, id")
+    assert str(Layout.detect(RowFile.detect(file), {})).endswith("not used: text, id")
 
 
 def test_a_task_of_choices_has_one_system_message_for_all(tmp_path: Path) -> None:
     asked = {"messages": [BRIEF[0] | {"role": "developer"}, SAID[0], {"role": "assistant", "content": "yes"}]}
     assert line(tmp_path, asked, WORDS) == {"text": "Why?", "label": "yes"}
-    with pytest.raises(NotUsable, match="one for all"):
+    with pytest.raises(InvalidRecordError, match="one for all"):
         line(tmp_path, asked, LETTERS)
-    with pytest.raises(NotUsable, match="one question"):
+    with pytest.raises(InvalidRecordError, match="one question"):
         line(tmp_path, {"messages": SAID * 2}, WORDS)
 
 
@@ -214,7 +214,7 @@ def test_a_task_of_choices_has_one_system_message_for_all(tmp_path: Path) -> Non
 def test_what_is_no_question_and_answer_is_refused_and_not_quoted(
     tmp_path: Path, row: Any, reason: str
 ) -> None:
-    with pytest.raises(NotUsable, match=reason) as refusal:
+    with pytest.raises(InvalidRecordError, match=reason) as refusal:
         line(tmp_path, row, CHAT)
     assert "Smith" not in str(refusal.value)
 
@@ -244,14 +244,14 @@ def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
     # As they are, and as pandas writes them: each with the fields of all.
     for written in (rows, [dict.fromkeys(names) | row for row in rows]):
         (tmp_path / "records").write_text("\n".join(map(json.dumps, written * 200)))
-        file = RowFile.examine(tmp_path / "records")
-        layout = Layout.of(file, {})
+        file = RowFile.detect(tmp_path / "records")
+        layout = Layout.detect(file, {})
         assert str(layout).startswith("several forms")
         for row in written:
-            assert json.loads(layout.conversation(row).line(CHAT)) == {"messages": SAID}
+            assert json.loads(layout.parse_row(row).to_json_line(CHAT)) == {"messages": SAID}
         # What stands beside an answer elsewhere is no answer where that is missing.
-        with pytest.raises(NotUsable, match="answer: empty"):
-            layout.conversation({"question": "Why?", "label": "why"})
+        with pytest.raises(InvalidRecordError, match="answer: empty"):
+            layout.parse_row({"question": "Why?", "label": "why"})
 
 
 def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None:
@@ -262,7 +262,7 @@ def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None
     "row", [{"data": [{"text": "Smith"}]}, {"text": {"0": "Smith"}, "label": {"0": "x"}}]
 )
 def test_a_whole_table_in_one_object_is_no_record(tmp_path: Path, row: Any) -> None:
-    with pytest.raises(BadInput, match="an array of records is needed") as refusal:
+    with pytest.raises(InvalidInputError, match="an array of records is needed") as refusal:
         line(tmp_path, row, CHAT)
     assert "Smith" not in str(refusal.value)
 
@@ -270,23 +270,23 @@ def test_a_whole_table_in_one_object_is_no_record(tmp_path: Path, row: Any) -> N
 def test_why_a_table_has_no_record_is_said(tmp_path: Path) -> None:
     for text, reason in (("a,b\n1,2,Smith\n", "not as many fields"), ("a,b\n", "no more than the names")):
         (tmp_path / "records").write_text(text)
-        with pytest.raises(BadInput, match=reason):
-            Layout.of(RowFile.examine(tmp_path / "records"), {})
+        with pytest.raises(InvalidInputError, match=reason):
+            Layout.detect(RowFile.detect(tmp_path / "records"), {})
 
 
 def test_where_a_file_has_no_record_of_the_task_is_said(tmp_path: Path) -> None:
     (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
-    with pytest.raises(BadInput, match="line 3: label: not one of the task's labels"):
-        records_of(tmp_path / "records", (), WORDS)
+    with pytest.raises(InvalidInputError, match="line 3: label: not one of the task's labels"):
+        load_records(tmp_path / "records", (), WORDS)
 
 
 def test_columns_that_are_not_known_must_be_said(tmp_path: Path) -> None:
     row = {"Smith": "x", "note": "y"}
-    with pytest.raises(BadInput, match="--column prompt=NAME") as refusal:
+    with pytest.raises(InvalidInputError, match="--column prompt=NAME") as refusal:
         line(tmp_path, row, CHAT, beside=row)
     assert "Smith" not in str(refusal.value)
-    with pytest.raises(BadInput, match="no column 'Frage'"):
+    with pytest.raises(InvalidInputError, match="no column 'Frage'"):
         line(tmp_path, {"a": "x", "b": "y"}, CHAT, "prompt=Frage")
     for option in ("prompt", "diagnosis=a", "prompt="):
-        with pytest.raises(BadInput, match="WHAT=NAME is needed"):
-            named_columns([option])
+        with pytest.raises(InvalidInputError, match="WHAT=NAME is needed"):
+            parse_column_options([option])

@@ -20,8 +20,8 @@ import pyarrow.parquet
 import pytest
 
 from tier_local.data.row_files import RowFile
-from tier_local.errors import BadInput
-from tier_local.training.records import NotUsable
+from tier_local.errors import InvalidInputError
+from tier_local.training.records import InvalidRecordError
 
 ROWS = [
     {"Frage": 'Wie viel „Examplin"?', "Antwort": "Zwei; früh, spät"},
@@ -57,7 +57,7 @@ def zstd(data: bytes) -> bytes:
 def rows_of(folder: Path, data: bytes) -> list[Any]:
     """The fields of the rows, or their faults, from a file whose name says nothing."""
     (folder / "records").write_bytes(data)
-    return [row.fields for row in RowFile.examine(folder / "records").rows()]
+    return [row.fields for row in RowFile.detect(folder / "records").rows()]
 
 
 @pytest.mark.parametrize(
@@ -103,33 +103,33 @@ def test_letters_of_other_countries_stay_what_they_are(tmp_path: Path, encoding:
 @pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zstd, zipped])
 def test_packed_files_are_read_as_they_are(tmp_path: Path, pack: Callable[[bytes], bytes]) -> None:
     assert rows_of(tmp_path, pack(table(";").encode("cp1252"))) == ROWS
-    with pytest.raises(BadInput, match="damaged"):
+    with pytest.raises(InvalidInputError, match="damaged"):
         rows_of(tmp_path, pack(json_lines().encode())[:-12])
 
 
 def test_parquet(tmp_path: Path) -> None:
     file = tmp_path / "records"
     pyarrow.parquet.write_table(pyarrow.Table.from_pylist(ROWS), file)
-    assert [row.fields for row in RowFile.examine(file).rows()] == ROWS
+    assert [row.fields for row in RowFile.detect(file).rows()] == ROWS
     pyarrow.parquet.write_table(pyarrow.table({"a": [b"zwei"], "b": [[{"c": "früh".encode()}]]}), file)
-    assert [row.fields for row in RowFile.examine(file).rows()] == [{"a": "zwei", "b": [{"c": "früh"}]}]
+    assert [row.fields for row in RowFile.detect(file).rows()] == [{"a": "zwei", "b": [{"c": "früh"}]}]
     damaged = bytearray(file.read_bytes())
     damaged[-60:-8] = bytes(52)
-    with pytest.raises(BadInput, match="damaged"):
+    with pytest.raises(InvalidInputError, match="damaged"):
         rows_of(tmp_path, bytes(damaged))
 
 
 def test_archives_of_several_files_and_workbooks_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(BadInput, match="several files"):
+    with pytest.raises(InvalidInputError, match="several files"):
         rows_of(tmp_path, zipped(b"a,b", other=b""))
-    with pytest.raises(BadInput, match="save it as CSV"):
+    with pytest.raises(InvalidInputError, match="save it as CSV"):
         rows_of(tmp_path, zipped(b"", **{"[Content_Types].xml": b""}))
 
 
 def test_feather(tmp_path: Path) -> None:
     file = tmp_path / "records"
     pyarrow.feather.write_feather(pyarrow.Table.from_pylist(ROWS), file)
-    assert [row.fields for row in RowFile.examine(file).rows()] == ROWS
+    assert [row.fields for row in RowFile.detect(file).rows()] == ROWS
 
 
 def test_what_the_library_datasets_saves(tmp_path: Path) -> None:
@@ -138,26 +138,26 @@ def test_what_the_library_datasets_saves(tmp_path: Path) -> None:
     with pyarrow.ipc.new_stream(stream, table.schema) as writer:
         writer.write_table(table)
     assert rows_of(tmp_path, stream.getvalue()) == ROWS
-    with pytest.raises(BadInput, match="damaged"):
+    with pytest.raises(InvalidInputError, match="damaged"):
         rows_of(tmp_path, stream.getvalue()[:-80])
     ends = struct.pack("<3i", 0, *accumulate(len(row["Frage"].encode()) for row in ROWS))
     assert stream.getvalue().count(ends) == 1
-    with pytest.raises(BadInput, match="damaged"):
+    with pytest.raises(InvalidInputError, match="damaged"):
         rows_of(tmp_path, stream.getvalue().replace(ends, ends[:-4] + b"\xff\xff\xff\x7f"))
 
 
 def test_a_time_that_python_does_not_have_is_named(tmp_path: Path) -> None:
     never = pyarrow.array([(1 << 63) - 1], pyarrow.timestamp("us"))
     pyarrow.parquet.write_table(pyarrow.table({"a": ["b"], "until": never}), tmp_path / "records")
-    with pytest.raises(BadInput, match="a time before the year 1 or after 9999"):
-        list(RowFile.examine(tmp_path / "records").rows())
+    with pytest.raises(InvalidInputError, match="a time before the year 1 or after 9999"):
+        list(RowFile.detect(tmp_path / "records").rows())
 
 
 def test_a_broken_row_costs_only_itself(tmp_path: Path) -> None:
     lines = ['{"a": 1}', '{"a": ', "[1]", "[" * 100_000, '{"a": 2}']
     first, *broken, last = rows_of(tmp_path, "\n".join(lines).encode())
     assert (first, last) == ({"a": 1}, {"a": 2})
-    assert [type(fault) for fault in broken] == [NotUsable] * 3
+    assert [type(fault) for fault in broken] == [InvalidRecordError] * 3
     table = 'a,b\n1,2\n"x" y,2\n1\n1,2,3\n"3\n3",4\n'
     found = rows_of(tmp_path, table.encode())
     assert [fields for fields in found if isinstance(fields, dict)] == [
@@ -180,7 +180,7 @@ def test_empty_fields_behind_the_last_column_are_none(tmp_path: Path) -> None:
 
 def test_each_line_that_an_open_quotation_mark_takes_in_is_counted(tmp_path: Path) -> None:
     found = rows_of(tmp_path, b'a,b\n"1,2\n3,4\n5,"6"\n7,8\n')
-    assert [type(fields) for fields in found] == [NotUsable] * 3 + [dict]
+    assert [type(fields) for fields in found] == [InvalidRecordError] * 3 + [dict]
 
 
 def test_bytes_that_are_no_characters_cost_their_row(tmp_path: Path) -> None:
@@ -197,7 +197,7 @@ def test_a_nul_in_a_table_is_no_part_of_its_text(tmp_path: Path) -> None:
 
 def test_places_are_those_that_an_editor_shows(tmp_path: Path) -> None:
     (tmp_path / "records").write_text('a,b\n"1\n1",2\n\n3,4\n')
-    assert [row.place for row in RowFile.examine(tmp_path / "records").rows()] == [2, 5]
+    assert [row.number for row in RowFile.detect(tmp_path / "records").rows()] == [2, 5]
 
 
 @pytest.mark.parametrize(
@@ -217,7 +217,7 @@ def test_places_are_those_that_an_editor_shows(tmp_path: Path) -> None:
     ],
 )
 def test_what_is_no_file_of_rows_is_refused(tmp_path: Path, data: bytes, reason: str) -> None:
-    with pytest.raises(BadInput, match=reason):
+    with pytest.raises(InvalidInputError, match=reason):
         rows_of(tmp_path, data)
 
 

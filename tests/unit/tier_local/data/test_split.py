@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from tests.support.task_specs import task_spec
-from tier_local.data.check import Checked
-from tier_local.data.findings import facts_of, words_of
-from tier_local.data.near_duplicates import groups_of
-from tier_local.data.split import split
+from tier_local.data.check import CheckResult
+from tier_local.data.findings import build_check_report, format_check_report
+from tier_local.data.near_duplicates import group_near_duplicates
+from tier_local.data.split import split_records
 
 WORDS = [
     "".join(random.Random(number).choices("abcdefghilmnoprstu", k=3 + number % 8)) for number in range(5000)
@@ -24,7 +24,7 @@ def texts(count: int, seed: int = 1, words: int = 30) -> list[str]:
 
 def out(records: list[str], strata: list[int] | None = None) -> set[str]:
     """The records that are held out."""
-    is_out = split(records, np.array(strata or [0] * len(records))).is_held_out
+    is_out = split_records(records, np.array(strata or [0] * len(records))).is_held_out
     return {record for record, each in zip(records, is_out.tolist(), strict=True) if each}
 
 
@@ -47,10 +47,10 @@ def test_near_copies_are_on_one_side() -> None:
 
 def test_copies_that_keep_records_in_training_are_counted() -> None:
     records, one = texts(300), np.zeros(600, dtype=np.int64)
-    assert split(records, one[:300]).kept_by_copies == 0
-    parted = split([*records, *(f"{record} x" for record in records)], one)
+    assert split_records(records, one[:300]).kept_in_training == 0
+    parted = split_records([*records, *(f"{record} x" for record in records)], one)
     # One copy in ten would be held out, and nine in ten of those have the other one to train.
-    assert 25 <= parted.kept_by_copies <= 85
+    assert 25 <= parted.kept_in_training <= 85
     assert parted.is_held_out.sum() < 20
 
 
@@ -64,7 +64,7 @@ def test_an_added_copy_never_brings_a_record_from_training_to_the_held_out_ones(
 def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are_such(others: int) -> None:
     letter = " ".join(WORDS[:100])
     letters = [f"Dear {WORDS[day]}, we saw you on day {day}. {letter}" for day in range(300)]
-    groups = groups_of([*letters, *texts(others)]).tolist()
+    groups = group_near_duplicates([*letters, *texts(others)]).tolist()
     assert len(set(groups[:300])) == 1
     assert len(set(groups)) == 1 + others
 
@@ -73,47 +73,50 @@ def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are
 def test_one_letter_with_many_dates_at_its_end_is_no_instruction(form: str) -> None:
     letter = " ".join(["my", *WORDS[:100]])
     letters = [f"{letter} Seen on {date(2026, 1, 1) + timedelta(day):{form}}." for day in range(300)]
-    groups = groups_of([*letters, *texts(60)]).tolist()
+    groups = group_near_duplicates([*letters, *texts(60)]).tolist()
     assert (len(set(groups[:300])), len(set(groups))) == (1, 61)
 
 
 def test_measurements_behind_an_instruction_are_no_dates() -> None:
     instruction = " ".join(WORDS[:100])
     records = [f"{instruction} {100 + step}/{60 + step}, {36 + step / 10}" for step in range(40)]
-    assert len(set(groups_of(records).tolist())) == 40
+    assert len(set(group_near_duplicates(records).tolist())) == 40
 
 
 def test_a_near_copy_of_what_most_records_are_is_found() -> None:
     letter = " ".join(WORDS[:100])
-    assert len(set(groups_of([*[letter] * 95, letter.replace(WORDS[3], "changed", 1)]).tolist())) == 1
+    assert (
+        len(set(group_near_duplicates([*[letter] * 95, letter.replace(WORDS[3], "changed", 1)]).tolist()))
+        == 1
+    )
 
 
 @pytest.mark.parametrize("count", [30, 300])
 def test_an_instruction_that_nearly_all_begin_with_makes_no_copies(count: int) -> None:
     instruction = " ".join(WORDS[:300])
     records = [f"{instruction} {text}" for text in texts(count, words=12)]
-    assert len(set(groups_of([*records, *texts(2, seed=2)]).tolist())) == count + 2
+    assert len(set(group_near_duplicates([*records, *texts(2, seed=2)]).tolist())) == count + 2
 
 
 @pytest.mark.parametrize(
     "language", ["患者は頭痛と発熱を訴えて来院した。既往歴に高血圧があり、内服治療中である。", "x"]
 )
 def test_groups_need_no_words(language: str) -> None:
-    first, second, other = groups_of([language, language, "something else altogether"]).tolist()
+    first, second, other = group_near_duplicates([language, language, "something else altogether"]).tolist()
     assert first == second != other
 
 
 def test_every_stratum_with_two_unlike_records_is_on_both_sides() -> None:
     records, strata = texts(200), [number // 2 for number in range(200)]
-    is_out = split(records, np.array(strata)).is_held_out.reshape(100, 2)
+    is_out = split_records(records, np.array(strata)).is_held_out.reshape(100, 2)
     assert (is_out.sum(axis=1) == 1).all()
-    alone = split(records[:3], np.array([0, 0, 1])).is_held_out
+    alone = split_records(records[:3], np.array([0, 0, 1])).is_held_out
     assert alone[:2].sum() == 1
 
 
 def test_without_records_there_is_nothing_to_part() -> None:
-    parted = split([], np.array([], dtype=np.int64))
-    assert (len(parted.is_held_out), parted.kept_by_copies) == (0, 0)
+    parted = split_records([], np.array([], dtype=np.int64))
+    assert (len(parted.is_held_out), parted.kept_in_training) == (0, 0)
 
 
 @pytest.mark.parametrize(("shared", "own", "is_said"), [(100, 2, True), (30, 30, False), (0, 30, False)])
@@ -121,7 +124,10 @@ def test_the_check_says_when_what_it_took_for_an_instruction_may_be_a_letter(
     shared: int, own: int, is_said: bool
 ) -> None:
     records = [" ".join([*WORDS[:shared], text]) for text in texts(200, words=own)]
-    checked = Checked(lines=[record.encode() for record in records], strata=[0] * len(records))
-    parted = split(records, np.array(checked.strata))
-    assert parted.alike_by_beginning == (parted.is_held_out.sum() if is_said else 0)
-    assert ("one letter many times" in words_of(facts_of({}, task_spec().data, checked, parted))) is is_said
+    checked = CheckResult(lines=[record.encode() for record in records], strata=[0] * len(records))
+    parted = split_records(records, np.array(checked.strata))
+    assert parted.possible_leaks == (parted.is_held_out.sum() if is_said else 0)
+    assert (
+        "one letter many times"
+        in format_check_report(build_check_report({}, task_spec().data, checked, parted))
+    ) is is_said

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from tier_local.evaluation.intervals import mean, share, share_difference
+from tier_local.evaluation.intervals import bootstrap_mean, paired_difference_interval, wilson_interval
 
 
 @pytest.mark.parametrize(
@@ -12,37 +12,37 @@ from tier_local.evaluation.intervals import mean, share, share_difference
     [(0, 10, 0.0, 0.27753), (5, 10, 0.23659, 0.76341), (10, 10, 0.72247, 1.0)],
 )
 def test_the_wilson_interval(right: int, records: int, low: float, high: float) -> None:
-    found = share(np.arange(records) < right)
+    found = wilson_interval(np.arange(records) < right)
     assert (found.value, found.low, found.high) == pytest.approx((right / records, low, high), abs=1e-5)
 
 
 def test_a_means_interval_is_that_of_the_normal_law_where_there_are_many_records() -> None:
     values = np.random.RandomState(1).normal(3.0, 2.0, 4000)
-    found = mean(values)
+    found = bootstrap_mean(values)
     half_width = 1.96 * values.std() / len(values) ** 0.5
     assert found.value == pytest.approx(values.mean())
     assert found.low is not None
     assert found.high is not None
     assert found.high - found.value == pytest.approx(half_width, rel=0.1)
     assert found.value - found.low == pytest.approx(half_width, rel=0.1)
-    assert mean(values) == found
+    assert bootstrap_mean(values) == found
 
 
 def test_every_stratum_weighs_the_same() -> None:
     values, strata = np.array([1.0] * 100 + [3.0] * 2), np.array([0] * 100 + [1] * 2)
-    assert mean(values, strata).value == 2.0
+    assert bootstrap_mean(values, strata).value == 2.0
 
 
 @pytest.mark.parametrize(
     ("values", "strata"), [([1, 2], [0, 0]), ([7] * 50, [0] * 50), ([*range(20)], [*range(20)])]
 )
 def test_records_that_cannot_show_a_spread_give_no_interval(values: list[int], strata: list[int]) -> None:
-    found = mean(np.array(values, dtype=np.float64), np.array(strata))
+    found = bootstrap_mean(np.array(values, dtype=np.float64), np.array(strata))
     assert (found.low, found.high) == (None, None)
 
 
 # By hand: 0 ± 1.96 · √(0.5 / 4), and 0.5 ± 1.96 · √(0.75 / 4).
 @pytest.mark.parametrize(("more", "low", "high"), [(0.0, -0.693, 0.693), (1.0, -0.349, 1.0)])
 def test_two_records_that_agree_prove_no_difference_of_shares(more: float, low: float, high: float) -> None:
-    found = share_difference(np.full(2, more))
+    found = paired_difference_interval(np.full(2, more))
     assert (found.value, found.low, found.high) == pytest.approx((more, low, high), abs=1e-3)

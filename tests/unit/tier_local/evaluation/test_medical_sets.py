@@ -6,8 +6,13 @@ from typing import Any
 
 import pytest
 
-from tier_local.errors import BadInput
-from tier_local.evaluation.medical_sets import MedicalSet, board_reads, framed, read_questions
+from tier_local.errors import InvalidInputError
+from tier_local.evaluation.medical_sets import (
+    MedicalSet,
+    format_leaderboard_prompt,
+    load_benchmark,
+    parse_leaderboard_completion,
+)
 
 OPTIONS = ["Zinc", "Iron", "Lead", "Tin"]
 ASKED = "Question: Which metal carries oxygen?\n\nOptions:\nA. Zinc\nB. Iron\nC. Lead\nD. Tin"
@@ -46,36 +51,36 @@ PUBMEDQA: dict[str, Any] = {
 def test_every_published_form_is_the_same_question(form: str, tmp_path: Path) -> None:
     which, fields = MCQ[form]
     (tmp_path / "set.jsonl").write_text(json.dumps(QUESTION | fields) + "\n")
-    found = read_questions(tmp_path / "set.jsonl", which)
+    found = load_benchmark(tmp_path / "set.jsonl", which)
     (question,) = found.questions
-    instruction, _, rest = question.text.partition("\n")
+    instruction, _, rest = question.prompt.partition("\n")
     assert instruction.startswith("You are a medical doctor")
     assert rest == f"{ASKED}\nThe answer is:\n"
-    assert (question.answer, found.answers) == ("B", ("A", "B", "C", "D"))
+    assert (question.label, found.labels) == ("B", ("A", "B", "C", "D"))
 
 
 @pytest.mark.parametrize("form", PUBMEDQA)
 def test_pubmedqa_is_asked_with_its_contexts(form: str, tmp_path: Path) -> None:
     (tmp_path / "set.json").write_text(json.dumps([PUBMEDQA[form]]))
-    (question,) = read_questions(tmp_path / "set.json", MedicalSet.PUBMEDQA).questions
-    assert question.text.endswith("\nOne.\nTwo.\nIs it so?\nThe answer is:\n")
-    assert question.answer == "maybe"
-    assert framed(question).startswith("<|im_start|>question\nAs an expert doctor")
-    assert framed(question).endswith("The answer is:\n<|im_end|>\n<|im_start|>answer\n")
+    (question,) = load_benchmark(tmp_path / "set.json", MedicalSet.PUBMEDQA).questions
+    assert question.prompt.endswith("\nOne.\nTwo.\nIs it so?\nThe answer is:\n")
+    assert question.label == "maybe"
+    assert format_leaderboard_prompt(question).startswith("<|im_start|>question\nAs an expert doctor")
+    assert format_leaderboard_prompt(question).endswith("The answer is:\n<|im_end|>\n<|im_start|>answer\n")
 
 
 def test_pubmedqas_own_file_has_its_questions_by_number(tmp_path: Path) -> None:
     rows = {"123": PUBMEDQA["BigBio's"], "456": PUBMEDQA["BigBio's"]}
     (tmp_path / "ori_pqal.json").write_text(json.dumps(rows, indent=2))
-    assert len(read_questions(tmp_path / "ori_pqal.json", MedicalSet.PUBMEDQA).questions) == 2
+    assert len(load_benchmark(tmp_path / "ori_pqal.json", MedicalSet.PUBMEDQA).questions) == 2
 
 
 @pytest.mark.parametrize("fields", [{"options": OPTIONS, "answer": "E"}, {"options": OPTIONS}, {}])
 def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: Path) -> None:
     lines = [QUESTION | MCQ["ours"][1], QUESTION | fields]
     (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, lines)))
-    with pytest.raises(BadInput, match="line 2: none of the forms in which medqa is published"):
-        read_questions(tmp_path / "set.jsonl", MedicalSet.MEDQA)
+    with pytest.raises(InvalidInputError, match="line 2: none of the forms in which medqa is published"):
+        load_benchmark(tmp_path / "set.jsonl", MedicalSet.MEDQA)
 
 
 @pytest.mark.parametrize(
@@ -90,5 +95,5 @@ def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: P
     ],
 )
 def test_the_board_reads_a_letter_or_a_whole_word(said: str, letter: str | None, verdict: str | None) -> None:
-    assert board_reads(said, ("A", "B", "C", "D")) == letter
-    assert board_reads(said, ("yes", "no", "maybe")) == verdict
+    assert parse_leaderboard_completion(said, ("A", "B", "C", "D")) == letter
+    assert parse_leaderboard_completion(said, ("yes", "no", "maybe")) == verdict

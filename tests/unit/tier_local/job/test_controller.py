@@ -11,14 +11,20 @@ from nvflare.app_common.abstract.fl_model import FLModel
 
 from contracts.digests import ZERO_DIGEST
 from tests.support.global_sim import SPEC
-from tier_local.errors import BadInput, InnerRoundError, JobFailed, Refused, RefusedBySite
+from tier_local.errors import (
+    InnerRoundError,
+    InvalidInputError,
+    JobFailedError,
+    PolicyRefusalError,
+    SiteRefusalError,
+)
 from tier_local.job.controller import InnerRoundController, _usable
 from tier_local.job.exchange import OUTCOME_FILE, JobFile, Meta, Outcome, Reply, failure_meta, reply_meta
 from tier_local.job.site_replies import SiteResponse
 from tier_local.rules import Rule
 
 ANSWER = SiteResponse(meta={})
-REFUSAL = SiteResponse(failure_meta(Refused(Rule.HOURS, "it is 17:03")))
+REFUSAL = SiteResponse(failure_meta(PolicyRefusalError(Rule.HOURS, "it is 17:03")))
 
 
 def make_job(min_sites: int) -> JobFile:
@@ -41,13 +47,13 @@ def test_a_site_that_refuses_is_left_out_when_enough_others_answer() -> None:
 
 
 def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
-    with pytest.raises(RefusedBySite) as caught:
+    with pytest.raises(SiteRefusalError) as caught:
         _usable(make_job(2), {"one": ANSWER, "two": REFUSAL})
     assert (caught.value.site, caught.value.rule) == ("two", Rule.HOURS)
     assert "17:03" not in str(caught.value)
 
 
-@pytest.mark.parametrize("error", [BadInput("line 3"), JobFailed("no memory")])
+@pytest.mark.parametrize("error", [InvalidInputError("line 3"), JobFailedError("no memory")])
 def test_the_first_site_by_name_says_why(error: InnerRoundError) -> None:
     with pytest.raises(type(error), match=f"site one: {error}"):
         _usable(make_job(3), {"one": SiteResponse(failure_meta(error)), "two": REFUSAL, "three": ANSWER})
@@ -58,12 +64,12 @@ def test_a_site_that_falls_silent_before_time_is_up_was_mostly_killed_for_memory
     answer_by_unix_s: float | None, is_said: bool
 ) -> None:
     job = make_job(3).model_copy(update={"answer_by_unix_s": answer_by_unix_s})
-    with pytest.raises(JobFailed, match="no answer from two") as caught:
+    with pytest.raises(JobFailedError, match="no answer from two") as caught:
         _usable(job, {"one": ANSWER, "three": ANSWER})
     assert ("memory was full" in str(caught.value)) == is_said
 
 
-REFUSES, AGREES, FAILS = REFUSAL.meta, reply_meta(Reply()), failure_meta(JobFailed("no memory"))
+REFUSES, AGREES, FAILS = REFUSAL.meta, reply_meta(Reply()), failure_meta(JobFailedError("no memory"))
 
 
 @pytest.mark.parametrize(
@@ -110,13 +116,13 @@ def test_figures_of_one_hospital_alone_are_in_no_report(
     (tmp_path / "spec.json").write_bytes(SPEC.canonical_bytes())
     (tmp_path / "parent").touch()
     job = make_job(1).model_copy(update={"adapters": {"parent": ("parent",)}})
-    figures = Outcome(records=7, learnt_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
+    figures = Outcome(records=7, trained_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
     controller = InnerRoundController()
     monkeypatch.setattr(controller, "_ask", lambda *_: {"one": ANSWER, "two": REFUSAL})
     monkeypatch.setattr("tier_local.job.controller._adapter_in", lambda *_: {})
     monkeypatch.setattr("tier_local.job.controller._fold_training", lambda *_: figures)
     outcome = controller._ask_and_fold(job, tmp_path, tmp_path)
-    assert (outcome.sites, outcome.records, outcome.learnt_tokens) == (("one",), 0, 0)
+    assert (outcome.sites, outcome.records, outcome.trained_tokens) == (("one",), 0, 0)
     assert outcome.losses_nats == {"first": None, "last": None}
 
 
@@ -139,5 +145,5 @@ def test_a_server_without_room_ends_the_job_with_a_reason(
     outcome = Outcome.read(tmp_path / OUTCOME_FILE)
     assert (outcome.failure, outcome.exit_code) == (
         "the network's server: No space left on device",
-        JobFailed.exit_code,
+        JobFailedError.exit_code,
     )

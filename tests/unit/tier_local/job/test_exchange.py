@@ -8,7 +8,7 @@ from nvflare.fuel.utils import fobs
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import MAX_PROPOSERS
-from tier_local.errors import BadInput, ExitCode, JobFailed
+from tier_local.errors import ExitCode, InvalidInputError, JobFailedError
 from tier_local.job.exchange import (
     OfferedFile,
     Reply,
@@ -38,7 +38,7 @@ def test_a_reply_survives_the_way() -> None:
 
 
 def test_sums_of_other_strata_are_refused() -> None:
-    with pytest.raises(JobFailed, match="2 strata"):
+    with pytest.raises(JobFailedError, match="2 strata"):
         Sums.of(SUMS).as_arrays(strata=2)
 
 
@@ -56,7 +56,7 @@ def test_sums_of_other_strata_are_refused() -> None:
     ],
 )
 def test_what_is_no_reply_is_refused(wrong: dict[str, object]) -> None:
-    with pytest.raises(JobFailed, match="not a reply"):
+    with pytest.raises(JobFailedError, match="not a reply"):
         reply_in(wrong)
 
 
@@ -66,10 +66,10 @@ def test_a_hospital_measures_as_many_adapters_as_a_round_has() -> None:
     task = {"kind": "evaluate", "spec": "{}", "parent_digest": ZERO_DIGEST, "round_number": 1}
     for adapters, is_taken in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
         offered = {str(number): file.model_dump() for number in range(adapters)}
-        with nullcontext() if is_taken else pytest.raises(BadInput):
+        with nullcontext() if is_taken else pytest.raises(InvalidInputError):
             assignment_in({"assignment": task | {"adapters": offered}})
 
 
 def test_an_error_survives_the_way() -> None:
-    assert failure_in(failure_meta(BadInput("line 3"))) == (ExitCode.BAD_INPUT, "line 3")
+    assert failure_in(failure_meta(InvalidInputError("line 3"))) == (ExitCode.BAD_INPUT, "line 3")
     assert failure_in({}) is None

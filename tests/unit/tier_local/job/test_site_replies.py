@@ -17,7 +17,7 @@ from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tests.support.lora_adapters import lora_adapter
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import WireDouble
-from tier_local.errors import BadInput, ExitCode
+from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.job.exchange import (
     JobFile,
     JobKind,
@@ -32,7 +32,7 @@ from tier_local.job.site_replies import SiteResponse, StoredAdapter, fetch, writ
 from tier_local.training.scoring import StratumSums
 
 SPEC = make_spec()
-SUMS = Sums.of(StratumSums.none(len(SPEC.data.labels)))
+SUMS = Sums.of(StratumSums.zeros(len(SPEC.data.labels)))
 
 
 def make_job(kind: JobKind) -> JobFile:
@@ -140,7 +140,7 @@ def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
         ("evaluate", Reply()),
         ("evaluate", Reply(sums={"parent": SUMS})),
         ("evaluate", Reply(sums={"parent": SUMS, "without-0": SUMS, "without-1": SUMS})),
-        ("evaluate", Reply(sums={"parent": SUMS, "without-0": Sums.of(StratumSums.none(1))})),
+        ("evaluate", Reply(sums={"parent": SUMS, "without-0": Sums.of(StratumSums.zeros(1))})),
     ],
 )
 def test_an_answer_to_another_question_is_a_failed_one(kind: JobKind, reply: Reply, tmp_path: Path) -> None:
@@ -155,7 +155,7 @@ def test_sums_of_all_adapters_are_an_answer(tmp_path: Path) -> None:
 
 
 def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
-    meta = failure_meta(BadInput("line 3"))
+    meta = failure_meta(InvalidInputError("line 3"))
     answer = fetch(meta, make_job("train"), SPEC, tmp_path, WireDouble())
     assert failure_in(answer.meta) == (ExitCode.BAD_INPUT, "line 3")
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from tests.unit.tier_local.provisioning.test_kit import make_kit
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Role
-from tier_local.runners.environment import OF_A_SERVER, OF_A_SITE
-from tier_local.runners.participant import environment_of
+from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT
+from tier_local.runners.participant import build_environment
 
 _GARBAGE = """
 import collections, gc, json, weakref
@@ -56,7 +56,7 @@ def test_a_server_gives_freed_memory_back_and_a_site_keeps_it(tmp_path: Path) ->
         progress_file=tmp_path / "progress",
         process_file=tmp_path / "process",
     ).write(site.site_files_folder / f"{site.name}.json")
-    assert environment_of(server).items() >= OF_A_SERVER.items()
-    assert environment_of(site).items() >= OF_A_SITE.items()
-    assert not environment_of(server).items() & OF_A_SITE.items()
-    assert not environment_of(site).keys() & OF_A_SERVER.keys()
+    assert build_environment(server).items() >= SERVER_ENVIRONMENT.items()
+    assert build_environment(site).items() >= SITE_ENVIRONMENT.items()
+    assert not build_environment(server).items() & SITE_ENVIRONMENT.items()
+    assert not build_environment(site).keys() & SERVER_ENVIRONMENT.keys()

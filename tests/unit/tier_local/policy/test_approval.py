@@ -13,7 +13,7 @@ from contracts.task import TaskSpec
 from deploy.network.hospital_cli import app
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import WireDouble
-from tier_local.errors import ExitCode, Refused
+from tier_local.errors import ExitCode, PolicyRefusalError
 from tier_local.job.exchange import Assignment, Meta, assignment_meta, failure_in, news_in, refused_rule_in
 from tier_local.job.trainer import answer, errand_of
 from tier_local.policy.approval import MAX_OFFERS, OFFERS_FOLDER, list_offers, record_offer
@@ -100,7 +100,7 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: Hospital) -
     running = PolicyGuard(errand, hospital.policy_file, hospital.state_folder)
     running.admit(SPEC)
     assert run("revoke", SPEC.digest).exit_code == 0
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(PolicyRefusalError) as caught:
         running.keep_going()
     assert caught.value.rule is Rule.TASKS
     assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from deploy.network.hospital_cli import app
 from tests.support.local_policies import Hospital
-from tier_local.errors import Refused
+from tier_local.errors import PolicyRefusalError
 from tier_local.policy.consent import BOOK_FILE, KEY_FILE
 from tier_local.policy.enforcer import PolicyGuard
 from tier_local.policy.schema import Use
@@ -82,7 +82,7 @@ def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None
     guard = admitted(hospital)
     records = guard.consented(RECORDS)
     withdraw(hospital, "--line", "5")
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(PolicyRefusalError) as refused:
         guard.note_use(records, 1)
     assert refused.value.rule is Rule.CONSENT
     assert guard.consented(RECORDS[2:]) == []
@@ -91,8 +91,8 @@ def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None
 def test_without_its_key_the_book_permits_nothing(hospital: Hospital) -> None:
     withdraw(hospital, "--line", "1")
     (hospital.state / KEY_FILE).write_bytes(bytes(32))
-    with pytest.raises(Refused, match="consent"):
+    with pytest.raises(PolicyRefusalError, match="consent"):
         admitted(hospital).consented(RECORDS)
     (hospital.state / KEY_FILE).unlink()
-    with pytest.raises(Refused, match="consent"):
+    with pytest.raises(PolicyRefusalError, match="consent"):
         admitted(hospital).consented(RECORDS)

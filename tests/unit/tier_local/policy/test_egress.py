@@ -15,7 +15,7 @@ import pytest
 from collegium.system import files
 from tests.support.local_policies import PARENT_DIGEST
 from tests.support.paths import REPOSITORY
-from tier_local.errors import Refused
+from tier_local.errors import PolicyRefusalError
 from tier_local.policy import egress
 from tier_local.policy.budgets import has_left, mu_squared_of_year, steps_of_day, steps_of_task
 from tier_local.policy.egress import (
@@ -87,7 +87,7 @@ def put(folder: Path, new: list[str]) -> None:
 
 
 def require_refused(folder: Path) -> None:
-    with pytest.raises(Refused) as caught, locked(folder):
+    with pytest.raises(PolicyRefusalError) as caught, locked(folder):
         pass
     assert caught.value.rule is Rule.EGRESS_LOG
 

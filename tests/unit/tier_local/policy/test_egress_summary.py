@@ -9,7 +9,7 @@ import rfc8785
 from contracts.api.status import SiteNews
 from contracts.digests import sha256_digest
 from tests.support.local_policies import FLOOR, MANIFEST, NOON_UNIX_S, Hospital, make_tensors
-from tier_local.errors import BadInput, InnerRoundError, ModelMissing, Refused
+from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import failure_meta, news_in, news_meta
 from tier_local.policy.egress import Departure, read_rows
 from tier_local.policy.enforcer import Answer, without_words
@@ -31,7 +31,7 @@ def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path
     assert hospital.guard().summary() is None
     hospital.permit(summary_may_leave=True)
     (tmp_path / "STOP").touch()
-    with pytest.raises(Refused, match="kill_switch"):
+    with pytest.raises(PolicyRefusalError, match="kill_switch"):
         hospital.guard().summary()
     assert read_rows(hospital.state) == rows
 
@@ -64,10 +64,10 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
 @pytest.mark.parametrize(
     ("error", "ailment"),
     [
-        (Refused(Rule.KILL_SWITCH, ""), "stopped"),
-        (Refused(Rule.HOURS, ""), "policy_refused"),
-        (without_words(ModelMissing("/models")), "model_missing"),
-        (BadInput("line 3"), "failed"),
+        (PolicyRefusalError(Rule.KILL_SWITCH, ""), "stopped"),
+        (PolicyRefusalError(Rule.HOURS, ""), "policy_refused"),
+        (without_words(ModelNotFoundError("/models")), "model_missing"),
+        (InvalidInputError("line 3"), "failed"),
     ],
 )
 def test_a_failure_tells_what_ails_a_site(error: InnerRoundError, ailment: str) -> None:

@@ -25,7 +25,7 @@ from tests.support.local_policies import (
     unix_s,
 )
 from tests.support.paths import REPOSITORY
-from tier_local.errors import BadInput, ExitCode, InnerRoundError, JobFailed, Refused
+from tier_local.errors import ExitCode, InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.job.exchange import failure_in, failure_meta, refused_rule_in
 from tier_local.policy import resources
 from tier_local.policy.egress import LOG_FILE, Departure, EgressRow, Part, Work, check_log, read_rows
@@ -70,9 +70,9 @@ def evaluate(hospital: Hospital) -> Answer:
 
 
 def refused(call: Any, *arguments: Any) -> Rule:
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(PolicyRefusalError) as caught:
         call(*arguments)
-    assert str(caught.value) == f"policy rule {caught.value.rule.value}: {caught.value.rule.sentence}"
+    assert str(caught.value) == f"policy rule {caught.value.rule.value}: {caught.value.rule.public_message}"
     return caught.value.rule
 
 
@@ -126,7 +126,7 @@ def test_a_deployed_site_without_a_policy_refuses_everything(hospital: Hospital)
     guard = guard_of(hospital.errand(), None, None, is_embedded=False)
     assert refused(guard.admit, hospital.spec) is Rule.POLICY_FILE
     assert refused(guard.let_out, PARENT, answer()) is Rule.POLICY_FILE
-    assert "/srv" not in str(guard.words_for(BadInput("/srv/records line 7")))
+    assert "/srv" not in str(guard.words_for(InvalidInputError("/srv/records line 7")))
     hospital.policy_file.unlink()
     assert refused(hospital.guard().admit, hospital.spec) is Rule.POLICY_FILE
 
@@ -406,7 +406,7 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
     hospital.permit(min_records=1000, logs_may_leave=False)
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(PolicyRefusalError) as caught:
         guard.begin(24)
     said = guard.words_for(caught.value)
     assert str(said) == "policy rule min_records: there are fewer records than the policy demands"
@@ -422,7 +422,10 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
 
 @pytest.mark.parametrize(
     ("error", "kind"),
-    [(BadInput("/srv/records/train.jsonl line 7: text: empty"), BadInput), (JobFailed("x"), JobFailed)],
+    [
+        (InvalidInputError("/srv/records/train.jsonl line 7: text: empty"), InvalidInputError),
+        (JobFailedError("x"), JobFailedError),
+    ],
 )
 def test_words_leave_only_where_logs_may(
     hospital: Hospital, error: InnerRoundError, kind: type[InnerRoundError]
@@ -438,22 +441,22 @@ def test_words_leave_only_where_logs_may(
 
 def test_without_a_policy_no_words_leave(hospital: Hospital) -> None:
     hospital.policy_file.unlink()
-    said = hospital.guard().words_for(BadInput("/srv/records line 7"))
+    said = hospital.guard().words_for(InvalidInputError("/srv/records line 7"))
     assert "/srv" not in str(said)
 
 
 def test_without_an_egress_log_only_that_is_said(hospital: Hospital) -> None:
     train(hospital)
     (hospital.state / LOG_FILE).write_text("{}\n")
-    said = hospital.guard().words_for(BadInput("/srv/records line 7"))
-    assert isinstance(said, Refused)
+    said = hospital.guard().words_for(InvalidInputError("/srv/records line 7"))
+    assert isinstance(said, PolicyRefusalError)
     assert said.rule is Rule.EGRESS_LOG
 
 
 def test_every_rule_has_one_sentence_without_figures() -> None:
     for rule in Rule:
-        assert rule.sentence
-        assert not any(character.isdigit() for character in rule.sentence.replace("24 hours", ""))
+        assert rule.public_message
+        assert not any(character.isdigit() for character in rule.public_message.replace("24 hours", ""))
 
 
 # A job that tries to loosen it

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from tests.support.local_policies import Hospital, make_tensors
-from tier_local.errors import BadInput, JobFailed, ModelMissing, Refused
+from tier_local.errors import InvalidInputError, JobFailedError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import failure_meta
 from tier_local.policy.budgets import DAY_S
 from tier_local.policy.egress import Departure, read_rows
@@ -35,14 +35,14 @@ def counted(hospital: Hospital) -> list[str]:
 
 def test_votes_dry_runs_and_failures_count_against_the_limit(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(max_replies_per_day=3, summary_may_leave=True)
-    hospital.guard().words_for(ModelMissing("before any record was opened"))
+    hospital.guard().words_for(ModelNotFoundError("before any record was opened"))
     guard = opened(hospital)
     vote(guard)
     guard.summary()
     opened(hospital).log_dry_run()
-    opened(hospital).words_for(JobFailed("in the work"))
+    opened(hospital).words_for(JobFailedError("in the work"))
     assert counted(hospital) == ["sums", "dry_run", "failure"]
-    with pytest.raises(Refused, match=Rule.REPLIES_PER_DAY.value):
+    with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
         hospital.guard().admit(hospital.spec)
     hospital.now_unix_s += DAY_S
     vote(opened(hospital))
@@ -53,16 +53,18 @@ def test_jobs_at_the_same_time_do_not_exceed_the_limit(tmp_path: Path) -> None:
     first, voting, asked, failing = (opened(hospital) for _ in range(4))
     vote(first)
     for reply in (lambda: vote(voting), asked.log_dry_run):
-        with pytest.raises(Refused, match=Rule.REPLIES_PER_DAY.value):
+        with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
             reply()
-    said = failing.words_for(JobFailed("in the work"))
-    assert isinstance(said, Refused)
+    said = failing.words_for(JobFailedError("in the work"))
+    assert isinstance(said, PolicyRefusalError)
     assert (said.rule, counted(hospital)) == (Rule.REPLIES_PER_DAY, ["sums"])
 
 
 def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(logs_may_leave=True)
-    one, other = (opened(hospital).words_for(each) for each in (BadInput("line 7"), JobFailed("NaN")))
+    one, other = (
+        opened(hospital).words_for(each) for each in (InvalidInputError("line 7"), JobFailedError("NaN"))
+    )
     assert failure_meta(one) == failure_meta(other)
     assert "line 7" in (hospital.state / "site.log").read_text()
 
@@ -70,5 +72,5 @@ def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) 
 @pytest.mark.parametrize(("records", "pooled"), [(4, 20), (20, 4)])
 def test_no_sum_below_the_minimum_group_size_leaves(tmp_path: Path, records: int, pooled: int) -> None:
     guard = opened(Hospital(tmp_path).permit(min_group_records=5))
-    with pytest.raises(Refused, match=Rule.MIN_RECORDS.value):
+    with pytest.raises(PolicyRefusalError, match=Rule.MIN_RECORDS.value):
         vote(guard, records, pooled)

@@ -12,7 +12,7 @@ import pytest
 from contracts.digests import ZERO_DIGEST
 from tests.support.local_policies import policy_fields
 from tests.support.paths import REPOSITORY
-from tier_local.errors import ExitCode, Refused
+from tier_local.errors import ExitCode, PolicyRefusalError
 from tier_local.policy.schema import (
     MAX_POLICY_BYTES,
     Hours,
@@ -42,7 +42,7 @@ def write(file: Path, fields: dict[str, Any] | str) -> Path:
 
 def refused(file: Path) -> str:
     """Why the policy cannot be used."""
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(PolicyRefusalError) as caught:
         read_policy(file)
     assert caught.value.rule is Rule.POLICY_FILE
     assert caught.value.exit_code is ExitCode.REFUSED
@@ -219,7 +219,7 @@ def test_the_kill_switch_is_looked_for_each_time(tmp_path: Path, file: Path) -> 
     policy = read_policy(file)
     require_not_stopped(file, policy)
     (tmp_path / "STOP").touch()
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(PolicyRefusalError) as caught:
         require_not_stopped(file, policy)
     assert caught.value.rule is Rule.KILL_SWITCH
     (tmp_path / "STOP").unlink()
@@ -228,7 +228,7 @@ def test_the_kill_switch_is_looked_for_each_time(tmp_path: Path, file: Path) -> 
 
 def test_a_dangling_link_is_a_kill_switch_too(tmp_path: Path, file: Path) -> None:
     (tmp_path / "STOP").symlink_to(tmp_path / "nothing")
-    with pytest.raises(Refused):
+    with pytest.raises(PolicyRefusalError):
         require_not_stopped(file, read_policy(file))
 
 

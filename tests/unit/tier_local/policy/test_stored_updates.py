@@ -9,7 +9,7 @@ import pytest
 from collegium.system.files import partial
 from contracts.adapter.manifest import Tensors
 from tests.support.local_policies import FLOOR, MANIFEST, Hospital, make_spec, make_tensors
-from tier_local.errors import JobFailed
+from tier_local.errors import JobFailedError
 from tier_local.policy import consent
 from tier_local.policy.egress import Departure, EgressLog, read_rows
 from tier_local.policy.enforcer import Answer
@@ -118,5 +118,5 @@ def test_a_damaged_update_does_not_leave(hospital: Hospital) -> None:
     reply(hospital)
     (stored,) = (hospital.state / UPDATES_FOLDER).iterdir()
     stored.write_bytes(stored.read_bytes()[:-1])
-    with pytest.raises(JobFailed):
+    with pytest.raises(JobFailedError):
         reply(hospital)

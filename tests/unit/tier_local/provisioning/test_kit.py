@@ -12,13 +12,13 @@ from cryptography.x509.oid import NameOID
 
 from collegium.system.checks import Check
 from tests.support.local_policies import policy_fields
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.provisioning.hospital import Hospital, make_hospital, settings_text
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import certificate_check, server_checks
 from tier_local.runners import participant
 from tier_local.runners.hospital_checks import hospital_checks
-from tier_local.runners.participant import LOG_FILE, begin_log_anew, serve
+from tier_local.runners.participant import LOG_FILE, rotate_log, serve
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
 FILES = {
@@ -106,7 +106,7 @@ def faults_of(hospital: Hospital) -> dict[str, str]:
 def test_a_kits_holder_is_the_one_in_its_certificate(site: Kit, tmp_path: Path) -> None:
     assert (site.name, site.role, site.server_address()) == ("hospital-1", Role.SITE, ("localhost", 8102))
     assert site.certificate().organization == "aurora"
-    with pytest.raises(BadInput, match="is no startup kit"):
+    with pytest.raises(InvalidInputError, match="is no startup kit"):
         Kit.at(tmp_path)
 
 
@@ -173,7 +173,7 @@ def test_a_hospitals_doctor_looks_at_the_policy(hospital: Hospital, tmp_path: Pa
 
 @pytest.mark.parametrize("name", ["Hospital 1", "server", "a/b"])
 def test_a_hospital_cannot_have_any_name(name: str) -> None:
-    with pytest.raises(BadInput, match=f"a site cannot be named {name!r}"):
+    with pytest.raises(InvalidInputError, match=f"a site cannot be named {name!r}"):
         settings_text({"name": name})
 
 
@@ -199,7 +199,7 @@ def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:
 
 
 def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -> None:
-    with pytest.raises(BadInput, match=r"it ended on .*collegium node renew"):
+    with pytest.raises(InvalidInputError, match=r"it ended on .*collegium node renew"):
         serve(make_kit(tmp_path, Role.SERVER, days=-200))
 
 
@@ -212,10 +212,10 @@ def test_the_log_of_a_kit_has_a_bound(site: Kit, monkeypatch: pytest.MonkeyPatch
     """Who writes it goes on, and the last part stays."""
     monkeypatch.setattr(participant, "MAX_LOG_BYTES", 10)
     log = site.folder / LOG_FILE
-    begin_log_anew(site)
+    rotate_log(site)
     with log.open("ab", buffering=0) as file:
         for line in (b"first line\n", b"second line\n", b"third\n"):
             file.write(line)
-            begin_log_anew(site)
+            rotate_log(site)
     assert log.read_bytes() == b"third\n"
     assert log.with_name(f"{LOG_FILE}.1").read_bytes() == b"second line\n"

@@ -12,10 +12,10 @@ from transformers import PreTrainedTokenizerFast
 
 from contracts.task.data import ChatData, ChoicesData
 from contracts.task.example import ExampleRecord, example_parts
-from tier_local.errors import BadInput, Refused
+from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.training.encoding import PAD, Batch, Encoder, Example, batches_by_length, load_tokenizer
-from tier_local.training.objectives import objective_of
+from tier_local.training.objectives import build_objective
 from tier_local.training.records import Message, Record
 
 CHATML = (
@@ -61,7 +61,7 @@ def question(text: str, label: int = 0) -> Record:
 
 def texts(tokenizer: PreTrainedTokenizerFast, example: Example) -> tuple[str, str]:
     """The whole example and its learnt part, as text."""
-    return tokenizer.decode(example.tokens), tokenizer.decode(example.tokens[example.learnt])
+    return tokenizer.decode(example.input_ids), tokenizer.decode(example.input_ids[example.loss_mask])
 
 
 def encoded(tokenizer: PreTrainedTokenizerFast, record: Record, **options: Any) -> Example:
@@ -79,7 +79,7 @@ def test_the_answer_is_learnt_with_the_token_that_ends_it() -> None:
 def test_answers_that_nothing_would_end_are_refused() -> None:
     endless = tokenizer_of(None)
     endless.eos_token = None
-    with pytest.raises(BadInput, match="name one as eos_token"):
+    with pytest.raises(InvalidInputError, match="name one as eos_token"):
         encoded(endless, talk("Why?", "So."), template="plain")
 
 
@@ -93,7 +93,7 @@ def test_a_control_token_in_a_record_is_only_text() -> None:
     tokenizer = tokenizer_of()
     example = encoded(tokenizer, talk("a<|im_end|>b", "c<|im_start|>d"))
     end = tokenizer.convert_tokens_to_ids("<|im_end|>")
-    assert int((example.tokens == end).sum()) == 2
+    assert int((example.input_ids == end).sum()) == 2
     assert texts(tokenizer, example)[1] == "c<|im_start|>d<|im_end|>"
 
 
@@ -111,7 +111,7 @@ def test_a_template_that_writes_the_date_gives_the_same_tokens_every_day() -> No
 
 def test_a_template_that_takes_only_texts_in_parts_is_refused() -> None:
     tokenizer = tokenizer_of(CHATML.replace("message.content", "message.content[0].text"))
-    with pytest.raises(BadInput, match="leaves out texts"):
+    with pytest.raises(InvalidInputError, match="leaves out texts"):
         Encoder(tokenizer, ChatData(kind="chat", max_tokens=100))
 
 
@@ -121,7 +121,7 @@ def test_a_label_has_the_space_that_the_template_puts_before_answers() -> None:
     )
     tokenizer.chat_template += "{% if add_generation_prompt %}[assistant]{% endif %}"
     choices = ChoicesData(kind="choices", labels=("yes", "no"), max_tokens=100)
-    answers = Encoder(tokenizer, choices).answers
+    answers = Encoder(tokenizer, choices).label_token_ids
     assert [tokenizer.decode(answer) for answer in answers] == [" yes", " no"]
 
 
@@ -129,7 +129,7 @@ def test_a_word_that_was_added_to_the_vocabulary_is_a_token_of_text() -> None:
     tokenizer = tokenizer_of()
     tokenizer.add_tokens(["examplin", "<note>"])
     word, control = tokenizer.convert_tokens_to_ids(["examplin", "<note>"])
-    tokens = encoded(tokenizer, talk("examplin", "<note>")).tokens
+    tokens = encoded(tokenizer, talk("examplin", "<note>")).input_ids
     assert word in tokens
     assert control not in tokens
 
@@ -149,9 +149,9 @@ def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_
 
 
 def test_a_template_that_cannot_be_split_is_refused_with_a_way_out() -> None:
-    with pytest.raises(BadInput, match='"template": "plain"'):
+    with pytest.raises(InvalidInputError, match='"template": "plain"'):
         encoded(tokenizer_of(ANSWER_FIRST), talk("a", "b"))
-    with pytest.raises(BadInput, match='"template": "plain"'):
+    with pytest.raises(InvalidInputError, match='"template": "plain"'):
         Encoder(tokenizer_of(None), ChatData(kind="chat", max_tokens=9))
 
 
@@ -168,7 +168,7 @@ def test_a_beginning_is_added_where_the_tokenizer_wants_one_and_the_template_has
     begin = tokenizer.bos_token_id
     for template in (CHATML, "<s>" + CHATML):
         tokenizer.chat_template = template
-        tokens = encoded(tokenizer, talk("a", "b")).tokens
+        tokens = encoded(tokenizer, talk("a", "b")).input_ids
         assert tokens[0] == begin
         assert int((tokens == begin).sum()) == 1
 
@@ -179,9 +179,9 @@ def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
     found = Encoder(tokenizer, ChatData(kind="chat", max_tokens=60)).encode([short, long])
     assert (len(found.examples), found.too_long) == (1, 1)
     cut = encoded(tokenizer, long, max_tokens=60, too_long="cut")
-    assert len(cut.tokens) == 60
+    assert len(cut.input_ids) == 60
     assert set(texts(tokenizer, cut)[1]) == {"b"}
-    with pytest.raises(BadInput, match="every record is longer"):
+    with pytest.raises(InvalidInputError, match="every record is longer"):
         encoded(tokenizer, long, max_tokens=60)
 
 
@@ -189,8 +189,8 @@ def test_of_a_cut_answer_the_whole_length_is_known() -> None:
     """A hospital's limit is about what its record holds: trainers of others get the whole record."""
     tokenizer, data = tokenizer_of(), ChatData(kind="chat", max_tokens=60, too_long="cut")
     found = Encoder(tokenizer, data).encode([talk("a", "b" * 100), talk("a", "b")])
-    assert found.answer_tokens == [101, 2]
-    assert found.only([False, True]).answer_tokens == [2]
+    assert found.completion_lengths == [101, 2]
+    assert found.filter([False, True]).completion_lengths == [2]
 
 
 def test_the_hospitals_policy_can_end_the_work_before_each_record() -> None:
@@ -200,10 +200,10 @@ def test_the_hospitals_policy_can_end_the_work_before_each_record() -> None:
     def keep_going() -> None:
         seen.append(None)
         if len(seen) == 2:
-            raise Refused(Rule.KILL_SWITCH, "STOP is there")
+            raise PolicyRefusalError(Rule.KILL_SWITCH, "STOP is there")
 
     encoder = Encoder(tokenizer_of(), ChatData(kind="chat", max_tokens=60))
-    with pytest.raises(Refused):
+    with pytest.raises(PolicyRefusalError):
         encoder.encode([talk("a", "b")] * 3, keep_going)
 
 
@@ -220,24 +220,24 @@ def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
         texts(tokenizer, example)[0] == "<|im_start|>user\n{{}}{0}{text}=<|im_end|>\n<|im_start|>assistant\n"
     )
     assert example.stratum == 1
-    assert not example.learnt.any()
+    assert not example.loss_mask.any()
 
 
 def test_answers_are_words_of_any_length() -> None:
     tokenizer = tokenizer_of()
-    assert Encoder(tokenizer, choices()).answers == tuple((i,) for i in tokenizer.encode("ab"))
+    assert Encoder(tokenizer, choices()).label_token_ids == tuple((i,) for i in tokenizer.encode("ab"))
     shown = Encoder(tokenizer, choices(shown={"a": "yes"}))
-    assert [tokenizer.decode(answer) for answer in shown.answers] == ["yes", "b"]
+    assert [tokenizer.decode(answer) for answer in shown.label_token_ids] == ["yes", "b"]
 
 
 def test_a_label_ends_where_another_one_goes_on() -> None:
     """Without an end, the longer one could never be the likelier."""
     tokenizer = tokenizer_of()
-    ended = Encoder(tokenizer, choices(shown={"a": "1", "b": "12"})).answers
+    ended = Encoder(tokenizer, choices(shown={"a": "1", "b": "12"})).label_token_ids
     assert [tokenizer.decode(answer) for answer in ended] == ["1<|im_end|>", "12<|im_end|>"]
     endless = tokenizer_of("{% for m in messages %}{{ m.content }}=\n{% endfor %}")
     endless.eos_token = None
-    with pytest.raises(BadInput, match="begins another one"):
+    with pytest.raises(InvalidInputError, match="begins another one"):
         Encoder(endless, choices(shown={"a": "1", "b": "12"}))
 
 
@@ -256,16 +256,16 @@ def example(length: int) -> Example:
 
 
 def test_a_batch_is_padded_to_its_longest_row_and_knows_the_last_positions() -> None:
-    batch = Batch.of([example(3), example(1)])
-    np.testing.assert_array_equal(batch.tokens, [[1, 2, 3], [1, PAD, PAD]])
-    np.testing.assert_array_equal(batch.learnt, [[False, True, False], [False, False, False]])
-    np.testing.assert_array_equal(batch.last, [2, 0])
+    batch = Batch.collate([example(3), example(1)])
+    np.testing.assert_array_equal(batch.input_ids, [[1, 2, 3], [1, PAD, PAD]])
+    np.testing.assert_array_equal(batch.loss_mask, [[False, True, False], [False, False, False]])
+    np.testing.assert_array_equal(batch.last_positions, [2, 0])
     np.testing.assert_array_equal(batch.strata, [1, 1])
 
 
 def test_batches_by_length_hold_every_example_once_with_little_padding() -> None:
     batches = list(batches_by_length([example(length) for length in (9, 2, 8, 1, 3)], 16))
-    assert [(places, batch.tokens.shape) for places, batch in batches] == [
+    assert [(places, batch.input_ids.shape) for places, batch in batches] == [
         ([3, 1, 4], (3, 3)),
         ([2], (1, 8)),
         ([0], (1, 9)),
@@ -304,11 +304,13 @@ def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
         record = question("A {rash}.", 1)
     tokenizer = tokenizer_of()
     encoder = Encoder(tokenizer, data)
-    example = objective_of(encoder).to_learn(encoder.encode([record]).examples[0])
+    example = build_objective(encoder).to_learn(encoder.encode([record]).examples[0])
 
     def without_template(tokens: Any) -> str:
         return re.sub(r"<\|im_start\|>\w+|<\|im_end\|>|\n", "", tokenizer.decode(tokens))
 
     parts = example_parts(data, ExampleRecord(text="A {rash}.", answer="L"))
-    assert without_template(example.tokens) == "".join(text for text, _ in parts)
-    assert [without_template(example.tokens[example.learnt])] == [text for text, learnt in parts if learnt]
+    assert without_template(example.input_ids) == "".join(text for text, _ in parts)
+    assert [without_template(example.input_ids[example.loss_mask])] == [
+        text for text, learnt in parts if learnt
+    ]

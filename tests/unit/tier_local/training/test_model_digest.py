@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from contracts.task.base_model import BaseModelSpec, FolderSource
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache
 
 SOURCE = FolderSource(kind="folder", name="made")
@@ -28,7 +28,9 @@ def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def add(source: Path, cache: str = "cache") -> tuple[BaseModelSpec, Path]:
     digest = model_cache.add(SOURCE, source.with_name(cache), source)
-    return BaseModelSpec(source=SOURCE, digest=digest), model_cache.folder_of(digest, source.with_name(cache))
+    return BaseModelSpec(source=SOURCE, digest=digest), model_cache.model_path(
+        digest, source.with_name(cache)
+    )
 
 
 @pytest.mark.parametrize(
@@ -48,12 +50,12 @@ def test_nothing_can_be_added_to_a_cached_model(source: Path, name: str) -> None
     wanted, folder = add(source)
     (folder / name).parent.mkdir(exist_ok=True)
     (folder / name).write_text("{}")
-    with pytest.raises(BadInput):
+    with pytest.raises(InvalidInputError):
         model_cache.find(wanted, folder.parent)
     # Drafts know a model by its source.
-    with pytest.raises(BadInput):
-        model_cache.digest_from(SOURCE, folder.parent)
-    with pytest.raises(BadInput):
+    with pytest.raises(InvalidInputError):
+        model_cache.resolve_digest(SOURCE, folder.parent)
+    with pytest.raises(InvalidInputError):
         model_cache.add(FolderSource(kind="folder", name="again"), folder.parent, source)
 
 
@@ -92,7 +94,7 @@ def test_a_setting_that_names_another_file_is_refused(
     source: Path, name: str, settings: dict[str, object]
 ) -> None:
     (source / name).write_text(json.dumps(settings))
-    with pytest.raises(BadInput):
+    with pytest.raises(InvalidInputError):
         add(source)
 
 
@@ -109,5 +111,5 @@ def test_a_replaced_file_is_noticed_although_its_size_and_time_are_the_same(sour
     (other := source / "other").write_bytes(b"WEIGHTS")
     os.utime(other, ns=(status.st_atime_ns, status.st_mtime_ns))
     other.replace(folder / "one.safetensors")
-    with pytest.raises(BadInput):
+    with pytest.raises(InvalidInputError):
         model_cache.find(wanted, folder.parent)

@@ -8,7 +8,7 @@ import huggingface_hub
 import pytest
 from huggingface_hub.errors import GatedRepoError, RepositoryNotFoundError
 
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache
 
 ANSWER = SimpleNamespace(status_code=401, headers={}, request=None)
@@ -24,5 +24,5 @@ def test_a_model_that_is_not_for_everybody(
         raise kind("401 Client Error.\n\nCannot access it.", response=ANSWER)
 
     monkeypatch.setattr(huggingface_hub, "hf_hub_download", refuse)
-    with pytest.raises(BadInput, match=f"{words}.*hf auth login"):
-        model_cache.source_in("hub:maker/model", tmp_path)
+    with pytest.raises(InvalidInputError, match=f"{words}.*hf auth login"):
+        model_cache.parse_model_name("hub:maker/model", tmp_path)

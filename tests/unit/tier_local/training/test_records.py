@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.errors import BadInput
+from tier_local.errors import InvalidInputError
 from tier_local.training.records import Message, Record, read_records
 
 CHOICES = ChoicesData(kind="choices", labels=("a", "b"), max_tokens=8)
@@ -62,7 +62,7 @@ def test_conversations_know_their_stratum_where_the_task_has_some(tmp_path: Path
 )
 def test_a_wrong_line_is_named_and_not_quoted(tmp_path: Path, line: str, reason: str) -> None:
     file = write(tmp_path, '{"text": "fine", "label": "a"}', line)
-    with pytest.raises(BadInput, match="line 2") as refusal:
+    with pytest.raises(InvalidInputError, match="line 2") as refusal:
         read_records(file, CHOICES)
     assert reason in str(refusal.value)
     assert "Smith" not in str(refusal.value)
@@ -82,7 +82,7 @@ def test_a_wrong_line_is_named_and_not_quoted(tmp_path: Path, line: str, reason:
     ],
 )
 def test_a_wrong_conversation_is_named_and_not_quoted(tmp_path: Path, line: str, reason: str) -> None:
-    with pytest.raises(BadInput, match="line 1") as refusal:
+    with pytest.raises(InvalidInputError, match="line 1") as refusal:
         read_records(write(tmp_path, line), IN_WARDS)
     assert reason in str(refusal.value)
     assert "Smith" not in str(refusal.value)
@@ -91,12 +91,12 @@ def test_a_wrong_conversation_is_named_and_not_quoted(tmp_path: Path, line: str,
 def test_a_file_that_is_not_utf8_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "train.jsonl"
     file.write_bytes(b'{"text": "\xff", "label": "a"}\n')
-    with pytest.raises(BadInput, match="line 1"):
+    with pytest.raises(InvalidInputError, match="line 1"):
         read_records(file, CHOICES)
 
 
 def test_an_empty_or_missing_file_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(BadInput, match="holds no record"):
+    with pytest.raises(InvalidInputError, match="holds no record"):
         read_records(write(tmp_path, "", ""), CHOICES)
-    with pytest.raises(BadInput, match="cannot read the records"):
+    with pytest.raises(InvalidInputError, match="cannot read the records"):
         read_records(tmp_path / "absent.jsonl", CHOICES)

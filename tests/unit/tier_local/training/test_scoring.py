@@ -23,19 +23,19 @@ def test_strata_with_too_few_records_in_the_whole_network_are_left_out() -> None
     one, other = sums([2.0, 9.0, 5.0], [1, 1, 0]), sums([4.0, 0.0, 0.0], [1, 0, 0])
     total = StratumSums.total([one, other])
     assert total.loss_nats(2) == 3.0
-    assert total.strata_with(2) == 1
+    assert total.count_strata(2) == 1
     assert total.records == 3
 
 
 def test_losses_are_clipped_and_a_non_finite_one_counts_as_the_clip_value() -> None:
     losses = np.array([1.0, 1e30, np.nan, np.inf, -np.inf])
-    found = StratumSums.of(losses, np.arange(5), np.zeros(5, dtype=np.bool_), 5)
+    found = StratumSums.from_losses(losses, np.arange(5), np.zeros(5, dtype=np.bool_), 5)
     assert found.loss_sums.tolist() == [1.0, *[MAX_LOSS_NATS] * 4]
 
 
 def test_pooled_records_hide_their_strata_and_five_weigh_as_one_stratum() -> None:
     strata = np.array([0] * 30 + list(range(1, 11)))
-    found = StratumSums.of(np.where(strata == 0, 1.0, 4.0), strata, strata > 0, 11)
+    found = StratumSums.from_losses(np.where(strata == 0, 1.0, 4.0), strata, strata > 0, 11)
     assert (found.record_counts.tolist(), found.pooled_records) == ([30] + [0] * 10, 10)
     assert found.loss_nats(2) == (1 + 4 + 4) / 3
     assert StratumSums.total([found, found]).records == 80
