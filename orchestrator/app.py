@@ -37,8 +37,8 @@ from orchestrator.governance.council import routes as council
 from orchestrator.governance.council import task_routes as task_orders
 from orchestrator.governance.drafts import routes as drafts
 from orchestrator.governance.enrolment import routes as enrolment
-from orchestrator.governance.members import declaration_routes as declarations
 from orchestrator.governance.members import routes as nodes
+from orchestrator.governance.members import status_routes as declarations
 from orchestrator.governance.members import withdrawal_routes as withdrawals
 from orchestrator.identity import people_routes as people
 from orchestrator.identity import session_routes as sessions

@@ -21,7 +21,7 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.governance.council.service import OrderService
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.enrolment.service import EnrolmentService
-from orchestrator.governance.members.declarations import DeclarationService
+from orchestrator.governance.members.policies import DeclarationService
 from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.node_sign_in import NodeSignInService

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Literal, Self
 
 from contracts.api.base import Answer
+from contracts.api.confidence_intervals import newcombe
 from contracts.api.models import AccuracyResponse, ResultsResponse
-from contracts.api.proportions import newcombe
 
 Basis = Literal["same_test_set", "different_test_sets", "not_evaluated"]
 

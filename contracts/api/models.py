@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, computed_field
 
 from contracts.api.base import Answer, Name
-from contracts.api.proportions import wilson
+from contracts.api.confidence_intervals import wilson
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
 _Loss = Annotated[float, Field(allow_inf_nan=False)] | None

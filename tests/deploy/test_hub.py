@@ -15,7 +15,7 @@ from contracts.protocol.deployment import Deployment
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.consortium import WAIT_S, Consortium, consortium
 from tests.deploy.pages import Page, commands_in
-from tests.integration.orchestrator.test_enrolment import ACCOUNT, statement
+from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
 from tests.support.flower_rig import until
 
 pytestmark = pytest.mark.timeout(1800)

@@ -17,7 +17,7 @@ from contracts.task import TaskSpec
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.governance.council.service import OrderService
-from orchestrator.governance.drafts.drafting import offer_of
+from orchestrator.governance.drafts.rules import offer_of
 from orchestrator.governance.enrolment.service import EnrolmentService, invite_digest
 from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService

@@ -7,7 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 from pydantic import BaseModel, ConfigDict
 
-from contracts.api.proportions import wilson
+from contracts.api.confidence_intervals import wilson
 
 _NORMAL_QUANTILE_95 = 1.959963984540054
 _MIN_RECORDS = 10

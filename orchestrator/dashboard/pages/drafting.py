@@ -13,7 +13,7 @@ from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import order_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.governance.drafts.drafting import InvalidDraft, draft_in_form
+from orchestrator.governance.drafts.rules import InvalidDraft, draft_in_form
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
 

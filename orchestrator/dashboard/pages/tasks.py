@@ -26,7 +26,7 @@ from orchestrator.governance.members.withdrawals import withdrawals_touching
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing import processing_record
+from orchestrator.reports.compliance.processing_record import processing_record
 from orchestrator.reports.compliance.routes import download
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.rounds.absences.responses import absences, notes_of_rounds

@@ -22,7 +22,7 @@ from orchestrator.common.errors import Conflict, NotFound, TooLarge, Unavailable
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import OrderRepository
 from orchestrator.governance.council.service import OrderService
-from orchestrator.governance.drafts.drafting import (
+from orchestrator.governance.drafts.rules import (
     InvalidDraft,
     asked_of,
     draft_of,

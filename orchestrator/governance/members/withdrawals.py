@@ -18,7 +18,7 @@ from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.governance.members.declarations import require_operator
+from orchestrator.governance.members.policies import require_operator
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.principal import Principal

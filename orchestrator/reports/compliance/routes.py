@@ -5,14 +5,14 @@ from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
-from contracts.api.processing import ProcessingRecordResponse
+from contracts.api.processing_record import ProcessingRecordResponse
 from contracts.audit import evidence
 from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.audit import export
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing import processing_record
+from orchestrator.reports.compliance.processing_record import processing_record
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream

@@ -20,7 +20,7 @@ from tests.deploy.containers.podman import TOOLS, Shell
 from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
 from tests.deploy.machines import ROOT
 from tests.deploy.pages import commands_in
-from tests.integration.orchestrator.test_enrolment import ACCOUNT, statement
+from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
 from tests.support.s3 import running_s3
 
 pytestmark = pytest.mark.timeout(3600)

@@ -15,7 +15,7 @@ from contracts.protocol.messages import Rotation
 from contracts.protocol.sign_in import SignIn
 from orchestrator.identity.challenges import Challenge, new_nonce
 from orchestrator.identity.node_sign_in import CHALLENGE_S, TOKEN_S
-from tests.integration.orchestrator.test_membership import NEW_KEY, header, signed
+from tests.integration.orchestrator.governance.test_membership import NEW_KEY, header, signed
 from tests.support.databases import Databases, all_rows
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig, confirm_link
 from tests.support.orchestrator_rig import NETWORKS

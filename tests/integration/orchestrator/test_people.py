@@ -12,7 +12,7 @@ from orchestrator.audit.tables import AuditEpoch
 from orchestrator.identity import people
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tables import PasskeyRecord
-from tests.integration.orchestrator.test_enrolment import enrol, invite, statement
+from tests.integration.orchestrator.governance.test_enrolment import enrol, invite, statement
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import DEPLOYMENT, NETWORKS

@@ -26,7 +26,7 @@ from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey, WebhookService
 from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.housekeeping import forget_what_is_old
-from tests.integration.orchestrator.test_membership import NEW_KEY, header, signed
+from tests.integration.orchestrator.governance.test_membership import NEW_KEY, header, signed
 from tests.integration.orchestrator.test_node_sign_in import KEY, challenge, redeem
 from tests.integration.orchestrator.test_stored_bounds import ReceiversDouble
 from tests.support.databases import Databases

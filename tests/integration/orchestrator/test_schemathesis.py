@@ -39,7 +39,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.principal import ROLES, Principal
 from orchestrator.webhooks.http import HttpReceivers
 from orchestrator.webhooks.service import WebhookKey
-from tests.integration.orchestrator.test_enrolment import enrol, invite, statement
+from tests.integration.orchestrator.governance.test_enrolment import enrol, invite, statement
 from tests.support.api_description import DESCRIPTION
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import GENESIS, NETWORKS

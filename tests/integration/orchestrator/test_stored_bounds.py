@@ -12,7 +12,7 @@ from orchestrator.audit import usage
 from orchestrator.common.errors import UnprocessableError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.governance.members import declarations
+from orchestrator.governance.members import policies
 from orchestrator.identity import tokens
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.identity.tokens import TokenService
@@ -129,7 +129,7 @@ def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyP
 
 
 def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(declarations, "MAX_POLICY_VERSIONS", FEW)
+    monkeypatch.setattr(policies, "MAX_POLICY_VERSIONS", FEW)
     for number in range(FEW + 2):
         declare(rig, NODE, number)
     kept = rig.get(f"/v1/nodes/{NODE}/policy/versions")["items"]

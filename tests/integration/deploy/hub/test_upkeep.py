@@ -22,7 +22,7 @@ from orchestrator.common.clock import DAY_S, SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
-from tests.integration.orchestrator.test_enrolment import ACCOUNT, FLOWER_KEY, invite, statement
+from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, FLOWER_KEY, invite, statement
 from tests.support.databases import all_rows
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS

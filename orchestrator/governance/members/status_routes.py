@@ -9,7 +9,7 @@ from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgres
 from contracts.api.status import EgressSummary, NetworkStatus
 from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.common.pages import Page
-from orchestrator.governance.members.declarations import DeclarationService
+from orchestrator.governance.members.policies import DeclarationService
 from orchestrator.governance.members.status import NEVER_HEARD, StatusService, egress_of, statuses
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller

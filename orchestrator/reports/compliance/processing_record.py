@@ -4,7 +4,7 @@ from collections import Counter
 from typing import get_args
 
 from contracts.api.models import NetworkResponse
-from contracts.api.processing import (
+from contracts.api.processing_record import (
     Measure,
     ParticipantResponse,
     ProcessingRecordResponse,

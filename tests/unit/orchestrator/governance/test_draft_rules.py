@@ -8,7 +8,7 @@ from contracts.adapter.manifest import Manifest
 from contracts.api.drafts import TaskDraft
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from orchestrator.governance.drafts.drafting import (
+from orchestrator.governance.drafts.rules import (
     InvalidDraft,
     asked_of,
     draft_in_form,

@@ -3,8 +3,8 @@
 import pytest
 
 from contracts.api.comparison import ComparisonResponse
+from contracts.api.confidence_intervals import newcombe, wilson
 from contracts.api.models import ResultsResponse
-from contracts.api.proportions import newcombe, wilson
 
 
 @pytest.mark.parametrize(

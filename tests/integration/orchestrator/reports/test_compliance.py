@@ -24,7 +24,7 @@ from orchestrator.cli.main import app
 from orchestrator.models.service import model_card, newest_models
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing import processing_record
+from orchestrator.reports.compliance.processing_record import processing_record
 from orchestrator.web.deadlines import DeadlineMiddleware
 from tests.integration.orchestrator.test_statements import repeat_first_round
 from tests.support.databases import Databases, statements

@@ -27,7 +27,7 @@ from orchestrator.web.access.throttle import STRANGERS_ADDRESSES, Limits, Thrott
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.evm import YES_WALLET
 from tests.chain.wallets import HOSTILE, Answer, deploy_wallet
-from tests.integration.orchestrator.test_membership import header, rotation, signed
+from tests.integration.orchestrator.governance.test_membership import header, rotation, signed
 from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, ContractSignersDouble, Rig
 from tests.support.orchestrator_rig import NETWORKS, Network, task_terms
 
