@@ -24,7 +24,7 @@ class Rule(Enum):
     BASE_MODELS = "base_models"
     PRECISIONS = "precisions"
     TRAINERS = "trainers"
-    DATA_SETS = "data_sets"
+    DATASETS = "datasets"
     STEPS_PER_ROUND = "steps_per_round"
     EPOCHS_PER_ROUND = "epochs_per_round"
     STEPS_PER_DAY = "steps_per_day"
@@ -47,7 +47,7 @@ class Rule(Enum):
 _PUBLIC_MESSAGES = {
     Rule.POLICY_FILE: "the hospital's policy is missing, unsafe or not valid, so nothing is permitted",
     Rule.SITE: "the policy is another hospital's",
-    Rule.APPROVED: "the policy is no longer the one that the network approved the task with",
+    Rule.POLICY_CHANGED: "the policy is no longer the one that the network approved the task with",
     Rule.KILL_SWITCH: "the hospital has stopped all work",
     Rule.CLOCK: "the hospital's clock went back, so its budgets cannot be counted",
     Rule.HOURS: "the policy permits no work at this time",
@@ -55,7 +55,7 @@ _PUBLIC_MESSAGES = {
     Rule.BASE_MODELS: "the policy does not permit this base model",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this training code",
-    Rule.DATA_SETS: "the policy does not permit this use of these records",
+    Rule.DATASETS: "the policy does not permit this use of these records",
     Rule.STEPS_PER_ROUND: "the task asks for more steps in a round than the policy permits",
     Rule.EPOCHS_PER_ROUND: "the task would go through the records more often than the policy permits",
     Rule.STEPS_PER_DAY: "the steps that the policy permits in 24 hours are used up",
@@ -64,7 +64,7 @@ _PUBLIC_MESSAGES = {
     Rule.REPLIES_PER_DAY: "the replies about records that the policy permits in 24 hours are used up",
     Rule.MEMORY: f"the work needs more memory than the hospital has for it; {REDUCE_MEMORY_HINT}",
     Rule.GPU: f"the work needs more GPU memory than the hospital has for it; {REDUCE_MEMORY_HINT}",
-    Rule.FIGURES: "the policy lets no figures about records out, and this work is nothing else",
+    Rule.METRICS: "the policy lets no figures about records out, and this work is nothing else",
     Rule.PRIVACY_BUDGET: "the privacy budget of the year is used up",
     Rule.EGRESS_LOG: "the hospital cannot keep its egress log",
     Rule.CONSENT: "records of this work were withdrawn, or the hospital cannot tell which ones were",

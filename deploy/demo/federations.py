@@ -14,7 +14,7 @@ from deploy.demo.system import BIN, READY_TIMEOUT_S
 from deploy.network.machine import Failure, as_failures
 from deploy.network.node_setup import AUTHORITY, SERVER, certify
 from tier_local.provisioning import provision
-from tier_local.provisioning.hospital import make_hospital, ready_kit, settings_text
+from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit
 
 _LET_IN = "New client {}@"
@@ -38,7 +38,7 @@ def start_hospitals(
                 _make_site(layout, name, hospital, model_cache)
     except Failure as failure:
         raise LauncherError(failure.words) from failure
-    servers = {name: Kit.at(layout.network(name) / SERVER) for name in network_names}
+    servers = {name: Kit.load(layout.network(name) / SERVER) for name in network_names}
     # Servers first: a hospital that finds none tries again only ten seconds later.
     supervisor.wait_for(
         lambda: all(
@@ -68,14 +68,14 @@ def _make_site(layout: Layout, network: str, name: str, model_cache: Path) -> No
     values = {
         "name": name,
         "network": network,
-        "authority": provision.authority_fingerprint(layout.network(network) / AUTHORITY),
+        "authority": provision.read_ca_fingerprint(layout.network(network) / AUTHORITY),
         "data_folder": layout.data / network / name,
         "model_cache": model_cache,
         "kit": layout.federation(network) / name,
         "threads": THREADS_PER_HOSPITAL,
     }
-    hospital = make_hospital(file, settings_text(values))
+    hospital = init_hospital(file, render_settings(values))
     key = provision.read_request(hospital.request_file).public_key_sha256
     answer, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
     hospital.answer_file(file).write_bytes(answer)
-    ready_kit(hospital, file)
+    prepare_kit(hospital, file)

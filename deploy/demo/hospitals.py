@@ -9,7 +9,7 @@ from pathlib import Path
 from deploy.demo.layout import Layout
 from deploy.demo.profile import HOSPITALS_PER_NETWORK
 from tier_local.policy.approval import approve_task
-from tier_local.provisioning.hospital import first_policy, write_policy
+from tier_local.provisioning.hospital import default_policy, write_policy
 
 HOSPITALS = tuple(f"hospital-{number}" for number in range(1, HOSPITALS_PER_NETWORK + 1))
 """The names within every network."""
@@ -34,8 +34,8 @@ def write_policies(layout: Layout, network: str, task_digest: str, *, has_few_re
         has_few_records: The hospitals hold too few records for groups, so the policies demand none.
     """
     for hospital in HOSPITALS:
-        policy = first_policy(hospital, layout.data / network / hospital)
-        told = {"tasks": [task_digest], "logs_may_leave": True, "summary_may_leave": True}
+        policy = default_policy(hospital, layout.data / network / hospital)
+        told = {"tasks": [task_digest], "share_error_messages": True, "share_egress_summary": True}
         if has_few_records:
             policy["min_group_records"] = 1
         write_policy(policy_file(layout, network, hospital), policy | told)

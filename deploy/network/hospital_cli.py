@@ -17,9 +17,9 @@ from tier_local.errors import ExitCode
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
-    from tier_local.policy.consent import Finding
+    from tier_local.policy.consent import RecordUse
     from tier_local.policy.schema import Policy
-    from tier_local.provisioning.hospital import Hospital
+    from tier_local.provisioning.hospital import HospitalSettings
 
 app = typer.Typer(
     help="A hospital's site: make it, try it, run it.", add_completion=False, no_args_is_help=True
@@ -82,7 +82,7 @@ def init(
         if not file.exists():
             records = Path(asked(data_folder, "--data-folder", "the folder of the records")).absolute()
             real = records.resolve()
-            text = hospitals.settings_text(
+            text = hospitals.render_settings(
                 {
                     "name": asked(name, "--name", "the hospital's name, as its network lists it"),
                     "network": asked(network, "--network", "the network's name"),
@@ -96,7 +96,7 @@ def init(
                 }
             )
         make_folder(home, user or ("collegium-hospital" if is_of_system else None))
-        made = by_owner_of(home, hospitals.Hospital, lambda: hospitals.make_hospital(file, text))
+        made = by_owner_of(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
         texts = units.hospital_units(file, made)
         if is_of_system:
             units.write_units(texts, SYSTEM_UNITS)
@@ -151,12 +151,12 @@ def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOp
 def start(config: ConfigOption = None) -> None:
     """Take the network's answer if one has come, and run the site until it is stopped."""
     from deploy.network.machine import telling
-    from tier_local.provisioning.hospital import ready_kit
+    from tier_local.provisioning.hospital import prepare_kit
     from tier_local.runners.participant import LOG_FILE, serve
 
     with telling(as_json=False):
         hospital, file = _settings(config)
-        kit = ready_kit(hospital, file)
+        kit = prepare_kit(hospital, file)
         host, port = kit.server_address()
         typer.echo(f"{kit.name} connects to {host}:{port}; its log is {kit.folder / LOG_FILE}", err=True)
         serve(kit)
@@ -235,13 +235,13 @@ def revoke(
 def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the tasks that the network offered, newest first, and those that you approved."""
     from deploy.network.machine import telling
-    from tier_local.policy.approval import list_offers
+    from tier_local.policy.approval import list_offered_tasks
     from tier_local.policy.description import ANY_TASK_WARNING
 
     with telling(as_json):
         hospital, _ = _settings(config)
         policy = _read_policy(hospital)
-        names = {spec.digest: spec.name for spec in list_offers(hospital.state_folder)}
+        names = {spec.digest: spec.name for spec in list_offered_tasks(hospital.state_folder)}
     is_any = policy.tasks == "any"
     rows = [
         {
@@ -290,12 +290,12 @@ def fetch_model(
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Make a new key and its request. The site works with the old one until the answer has come."""
     from deploy.network.machine import telling
-    from tier_local.provisioning.hospital import new_request
+    from tier_local.provisioning.hospital import create_signing_request
     from tier_local.provisioning.provision import read_request
 
     with telling(as_json):
         hospital, file = _settings(config)
-        new_request(hospital)
+        create_signing_request(hospital)
         key = read_request(hospital.request_file).public_key_sha256
     lines = ["Next:", *_way_of_request(hospital, file, key), "  Start the site again."]
     finish(_facts_of_request(hospital, file, key), "\n".join(lines), as_json)
@@ -332,7 +332,7 @@ def withdraw(
                 raise Failure(f"{hospital.data_folder / name} has no record in line {min(missing)}")
             named += [there[number] for number in numbers]
         try:
-            with consent.opened(hospital.state_folder) as book:
+            with consent.open_ledger(hospital.state_folder) as book:
                 hashes = book.hashes(named)
                 if not dry_run:
                     book.withdraw(hashes, int(time.time()))
@@ -343,7 +343,7 @@ def withdraw(
     commands = [
         f"collegium node withdraw --task {each.occasion.task_digest} "
         f"--round {each.occasion.parent_digest} --records {len(each.hashes)}"
-        for each in consent.first_trainings(found)
+        for each in consent.first_training_uses(found)
     ]
     facts = {
         "records": len(hashes),
@@ -360,12 +360,12 @@ def withdraw(
     finish(facts, "\n".join(lines), as_json)
 
 
-def _rounds_in_words(found: "Sequence[Finding]", unused: int, commands: Sequence[str]) -> Iterator[str]:
-    from tier_local.job.exchange import WORK_OF
+def _rounds_in_words(found: "Sequence[RecordUse]", unused: int, commands: Sequence[str]) -> Iterator[str]:
+    from tier_local.job.exchange import JOB_KIND_LABELS
 
     for each in found:
         at, day = each.occasion, time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
-        yield f"  {day}  {at.task_name}, round {at.round}: {len(each.hashes)} for {WORK_OF[at.use]}"
+        yield f"  {day}  {at.task_name}, round {at.round}: {len(each.hashes)} for {JOB_KIND_LABELS[at.use]}"
     if found:
         yield "A round counts all records that it could draw from. Aborted rounds have no number here."
     if unused:
@@ -377,24 +377,24 @@ def _rounds_in_words(found: "Sequence[Finding]", unused: int, commands: Sequence
         yield "None was trained on, so there is nothing to tell your network."
 
 
-def _settings(config: Path | None) -> "tuple[Hospital, Path]":
+def _settings(config: Path | None) -> "tuple[HospitalSettings, Path]":
     from collegium.system.privileges import become_owner_of
     from collegium.system.settings_file import find_settings
-    from tier_local.provisioning.hospital import Hospital
+    from tier_local.provisioning.hospital import HospitalSettings
 
     file = find_settings("hospital", config)
     become_owner_of(file)
-    return Hospital.read(file), file
+    return HospitalSettings.read(file), file
 
 
-def _opened(config: Path | None, task: Path | None) -> "tuple[Hospital, Path, TaskSpec | None]":
-    from tier_local.policy.approval import list_offers
+def _opened(config: Path | None, task: Path | None) -> "tuple[HospitalSettings, Path, TaskSpec | None]":
+    from tier_local.policy.approval import list_offered_tasks
     from tier_local.runners.commands import read_spec
 
     # First: it is the caller's file, and root becomes the site's user.
     spec = None if task is None else read_spec(task)
     hospital, file = _settings(config)
-    return hospital, file, spec or next(iter(list_offers(hospital.state_folder)), None)
+    return hospital, file, spec or next(iter(list_offered_tasks(hospital.state_folder)), None)
 
 
 def _parse_digest(text: str) -> str:
@@ -407,7 +407,7 @@ def _parse_digest(text: str) -> str:
     return digest
 
 
-def _read_policy(hospital: "Hospital") -> "Policy":
+def _read_policy(hospital: "HospitalSettings") -> "Policy":
     from deploy.network.machine import Failure
     from tier_local.errors import PolicyRefusalError
     from tier_local.policy.schema import read_policy
@@ -418,12 +418,12 @@ def _read_policy(hospital: "Hospital") -> "Policy":
         raise Failure(error.detail) from error
 
 
-def _find_offer(hospital: "Hospital", digest: str | None, policy: "Policy") -> "TaskSpec":
+def _find_offer(hospital: "HospitalSettings", digest: str | None, policy: "Policy") -> "TaskSpec":
     """Return the offered spec with this digest; without a digest, the newest one that is not approved."""
     from deploy.network.machine import Failure
-    from tier_local.policy.approval import list_offers
+    from tier_local.policy.approval import list_offered_tasks
 
-    for spec in list_offers(hospital.state_folder):
+    for spec in list_offered_tasks(hospital.state_folder):
         if spec.digest == digest or (digest is None and not policy.approves(spec.digest)):
             return spec
     what = "no task that is pending approval" if digest is None else f"no task with the digest {digest}"
@@ -433,7 +433,7 @@ def _find_offer(hospital: "Hospital", digest: str | None, policy: "Policy") -> "
     )
 
 
-def _restart_hint(hospital: "Hospital") -> str:
+def _restart_hint(hospital: "HospitalSettings") -> str:
     from tier_local.runners.sandbox_profiles import has_dedicated_folder
 
     if has_dedicated_folder(hospital.site_file(), hospital.policy_file):
@@ -441,7 +441,7 @@ def _restart_hint(hospital: "Hospital") -> str:
     return " The policy lies among other files, so restart the site: until then it refuses all work."
 
 
-def _way_of_request(hospital: "Hospital", file: Path, key: str) -> list[str]:
+def _way_of_request(hospital: "HospitalSettings", file: Path, key: str) -> list[str]:
     return [
         f"  Send {hospital.request_file} to your network; it holds no secret.",
         f"  Tell it by telephone the fingerprint of your key: {key}",
@@ -449,7 +449,7 @@ def _way_of_request(hospital: "Hospital", file: Path, key: str) -> list[str]:
     ]
 
 
-def _facts_of_request(hospital: "Hospital", file: Path, key: str) -> dict[str, str]:
+def _facts_of_request(hospital: "HospitalSettings", file: Path, key: str) -> dict[str, str]:
     return {
         "request": str(hospital.request_file),
         "fingerprint": key,

@@ -139,14 +139,14 @@ def certify(
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
     from deploy.network.machine import by_owner_of, telling
-    from tier_local.provisioning.provision import ANSWER_SUFFIX
+    from tier_local.provisioning.provision import SIGNED_SUFFIX
 
     with telling(as_json):
         file, asked = find_settings("node", config), request.read_bytes()
         answer, authority = by_owner_of(
             file.parent, tuple[bytes, str], lambda: node_setup.certify(file, hospital, asked, fingerprint)
         )
-        out = request.with_name(hospital + ANSWER_SUFFIX)
+        out = request.with_name(hospital + SIGNED_SUFFIX)
         atomic_write(out, answer)
     finish(
         {"answer": str(out), "authority": authority},

@@ -108,9 +108,7 @@ def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: S
             signer=read_key(config.key_file, config.wallet).address,
             council=council,
             deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
-            authority=provision.authority_fingerprint(authority)
-            if authority and authority.exists()
-            else None,
+            authority=provision.read_ca_fingerprint(authority) if authority and authority.exists() else None,
             server_kit=config.server_kit,
             authority_folder=authority,
         )
@@ -136,8 +134,8 @@ def renew(settings_file: Path) -> datetime:
         require_root_only(kit, recursive=True)
 
     def ask() -> tuple[str, bytes, str]:
-        old = Kit.at(kit)
-        file = provision.request(
+        old = Kit.load(kit)
+        file = provision.create_request(
             kit / provision.REQUEST_FOLDER, network.name, old.name, old.role, old.server_address()[1]
         )
         return old.name, file.read_bytes(), provision.read_request(file).public_key_sha256
@@ -145,13 +143,15 @@ def renew(settings_file: Path) -> datetime:
     def vouch() -> tuple[bytes, str]:
         authority = _authority(settings_file)
         if network.admin_kit is not None:
-            provision.issue(authority, network.name, provision.admin_name(network.name), network.admin_kit)
+            provision.issue_kit(
+                authority, network.name, provision.admin_name(network.name), network.admin_kit
+            )
         return _answer(authority, *asked)
 
     def take() -> datetime:
-        file = kit / provision.REQUEST_FOLDER / provision.ANSWER_FILE
+        file = kit / provision.REQUEST_FOLDER / provision.SIGNED_FILE
         file.write_bytes(answer)
-        return provision.install(file.parent, file, fingerprint, kit).certificate().valid_until
+        return provision.install_kit(file.parent, file, fingerprint, kit).certificate().valid_until
 
     asked = by_owner_of(kit, tuple[str, bytes, str], ask)
     answer, fingerprint = by_owner_of(settings_file.parent, tuple[bytes, str], vouch)
@@ -160,13 +160,13 @@ def renew(settings_file: Path) -> datetime:
 
 def _answer(authority: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
     with tempfile.TemporaryDirectory() as folder:
-        asked, answer = Path(folder, "request.zip"), Path(folder, provision.ANSWER_FILE)
+        asked, answer = Path(folder, "request.zip"), Path(folder, provision.SIGNED_FILE)
         asked.write_bytes(request)
         try:
-            provision.approve(authority, asked, name, fingerprint, answer)
+            provision.sign_request(authority, asked, name, fingerprint, answer)
         except InvalidInputError as error:
             raise Failure(str(error).replace(str(asked), "the request")) from error
-        return answer.read_bytes(), provision.authority_fingerprint(authority)
+        return answer.read_bytes(), provision.read_ca_fingerprint(authority)
 
 
 def _authority(settings_file: Path) -> Path:
@@ -233,15 +233,15 @@ def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
     authority.parent.mkdir(exist_ok=True)
     authority.parent.chmod(0o711)
     if not authority.exists():
-        provision.create_authority(authority, network, host, port)
-    if (said := provision.server_of(authority)) != (host, port):
+        provision.create_ca(authority, network, host, port)
+    if (said := provision.read_server_address(authority)) != (host, port):
         raise Failure(
             f"{authority} was made for the server {said[0]}:{said[1]}: say that, or remove {authority.parent}"
         )
     for name, kit in ((host, SERVER), (provision.admin_name(network), ADMIN)):
         (folder / kit).mkdir(mode=0o700, exist_ok=True)
         if not (folder / kit / "startup").exists():
-            provision.issue(authority, network, name, folder / kit)
+            provision.issue_kit(authority, network, name, folder / kit)
 
 
 def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None:
@@ -260,7 +260,7 @@ def _server_fingerprint(config: NodeConfig) -> str:
     if config.server_kit is None:
         return ZERO_DIGEST
     require_root_only(config.server_kit, recursive=True)
-    return sha256_digest(ssl.PEM_cert_to_DER_cert(Kit.at(config.server_kit).certificate_file.read_text()))
+    return sha256_digest(ssl.PEM_cert_to_DER_cert(Kit.load(config.server_kit).certificate_file.read_text()))
 
 
 @contextmanager

@@ -5,7 +5,7 @@ import sys
 from collegium.system.settings_file import reference
 from tier_global.node.config import NodeConfig
 from tier_local.network import Network
-from tier_local.provisioning.hospital import Hospital
+from tier_local.provisioning.hospital import HospitalSettings
 
 
 def page() -> str:
@@ -24,7 +24,7 @@ Relative paths start at the file's folder.
 {reference(Network)}
 ## hospital.toml
 
-{reference(Hospital)}"""
+{reference(HospitalSettings)}"""
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from collegium.system.files import atomic_write
 from collegium.system.privileges import create_folders, find_owner, require_delegated
 from deploy.network.machine import owner_of
 from deploy.system import WITHOUT_GPU, paths_line, service_unit
-from tier_local.provisioning.hospital import Hospital
+from tier_local.provisioning.hospital import HospitalSettings
 
 _COLLEGIUM = Path(sys.executable).with_name("collegium")
 
@@ -37,7 +37,7 @@ def node_units(settings_file: Path, server_kit: Path | None, authority: Path | N
     return units
 
 
-def hospital_units(settings_file: Path, hospital: Hospital) -> dict[str, str]:
+def hospital_units(settings_file: Path, hospital: HospitalSettings) -> dict[str, str]:
     """By its file's name."""
     start = [_COLLEGIUM, "hospital", "start", "--config", settings_file]
     home, policy = settings_file.parent, hospital.policy_file

@@ -13,8 +13,8 @@ from nvflare.apis.fl_context import FLContext
 
 from contracts.task import TaskSpec
 from tier_local.job import trainer
-from tier_local.job.exchange import PARENT, Meta, Reply, SiteFile, assignment_in, reply_meta
-from tier_local.job.transfers import Wire, fetch_adapter, offer_adapter
+from tier_local.job.exchange import PARENT, Meta, Reply, SiteFile, decode_assignment, encode_reply
+from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapter
 from tier_local.nvflare_patches import job_process
 from tier_local.nvflare_patches.launchers import SiteJobLauncher
 
@@ -31,9 +31,9 @@ class Launcher(SiteJobLauncher):
         )
 
 
-def _answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
+def _answer(site: SiteFile, task: Mapping[str, Any], wire: FileTransport) -> Meta:
     """The parent's shapes with numbers of the site's own."""
-    assignment = assignment_in(task)
+    assignment = decode_assignment(task)
     manifest = TaskSpec.parse(assignment.spec.encode()).manifest
     random = np.random.default_rng(sum(site.site.encode()))
     adapter = {
@@ -42,11 +42,11 @@ def _answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
             wire, manifest, assignment.adapters[PARENT], site.progress_file.parent
         ).items()
     }
-    offered = offer_adapter(wire, manifest, adapter, site.progress_file.parent)
-    return reply_meta(Reply(adapter=offered, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
+    offered = publish_adapter(wire, manifest, adapter, site.progress_file.parent)
+    return encode_reply(Reply(adapter=offered, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
 
 
 if __name__ == "__main__":
-    trainer.answer = _answer
-    job_process._begin_to_load = lambda site: None
+    trainer.handle_assignment = _answer
+    job_process._preload_learner = lambda site: None
     sys.exit(job_process.main())

@@ -20,7 +20,7 @@ from tier_local.data.task_files import read_draft
 from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
 from tier_local.network import Network
 from tier_local.policy.schema import read_policy
-from tier_local.provisioning.hospital import Hospital, first_policy, settings_text
+from tier_local.provisioning.hospital import HospitalSettings, default_policy, render_settings
 from tier_local.training import model_cache
 
 HOSPITAL = {"name": "nord", "network": "aurora", "authority": "00" * 32, "data_folder": 'Befunde "Süd"\\'}
@@ -30,9 +30,9 @@ DRAFT = REPOSITORY / "deploy/demo/tiny_task.json"
 FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
     "node.toml": (NODE, NodeConfig.load),
     "network.toml": (NODE, Network.read),
-    "hospital.toml": (settings_text(HOSPITAL), Hospital.read),
+    "hospital.toml": (render_settings(HOSPITAL), HospitalSettings.read),
     "policy.json": (
-        json.dumps(first_policy("nord", Path("/Süd")), indent=2, ensure_ascii=False),
+        json.dumps(default_policy("nord", Path("/Süd")), indent=2, ensure_ascii=False),
         read_policy,
     ),
     "draft.json": (DRAFT.read_text(), read_draft),
@@ -75,9 +75,9 @@ def test_a_wrong_line_of_the_settings_is_named(tmp_path: Path) -> None:
         ("thread = 4", "thread: Extra"),
         ("threads = 0", "threads"),
     ):
-        file.write_text(f"{settings_text(HOSPITAL)}{line}\n")
+        file.write_text(f"{render_settings(HOSPITAL)}{line}\n")
         with pytest.raises(InvalidInputError, match=words):
-            Hospital.read(file)
+            HospitalSettings.read(file)
 
 
 def test_a_model_cache_that_cannot_be_written_gives_what_it_has(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
     """
     network, job = _running_job(copy)
     federation = copy.layout.federation(network)
-    own, victim = another_kit(federation, network, _ITSELF), Kit.at(federation / HOSPITALS[0])
+    own, victim = another_kit(federation, network, _ITSELF), Kit.load(federation / HOSPITALS[0])
     done = subprocess.run(
         [
             *(sys.executable, "-m", "tests.support.hostile_hospital", own.folder, victim.name),
@@ -49,7 +49,7 @@ def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
 
 def _running_job(copy: RunningCopy) -> tuple[str, str]:
     """A network that is at work on a round, and the number of its job."""
-    kits = {name: Kit.at(copy.layout.network(name) / ADMIN) for name in NETWORK_NAMES}
+    kits = {name: Kit.load(copy.layout.network(name) / ADMIN) for name in NETWORK_NAMES}
     sessions = {name: new_secure_session(kit.name, str(kit.folder)) for name, kit in kits.items()}
     give_up_s = time.monotonic() + _WORK_S
     try:

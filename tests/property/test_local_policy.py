@@ -17,10 +17,10 @@ from contracts.adapter.manifest import FloatArray
 from tests.support.local_policies import FLOOR, NOON_UNIX_S, Hospital, make_tensors
 from tier_local.errors import PolicyRefusalError
 from tier_local.policy.budgets import DAY_S, YEAR_S
-from tier_local.policy.egress import Departure, EgressRow, Work, check_log, read_rows
-from tier_local.policy.enforcer import Answer
-from tier_local.policy.privacy import clipped_and_noised, epsilon_of
-from tier_local.policy.schema import Hours, Policy, PrivacyFloor, Wish, refusals
+from tier_local.policy.egress import EgressEvent, EgressRow, TrainingEvent, read_rows, verify_log
+from tier_local.policy.enforcer import SiteResult
+from tier_local.policy.privacy import clip_and_add_noise, compute_epsilon
+from tier_local.policy.schema import AllowedHours, Policy, PrivacySettings, WorkRequest, find_refusals
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)
@@ -49,22 +49,22 @@ policies = st.builds(
         "base_models": base_models,
         "precisions": precisions,
         "trainers": trainers,
-        "max_answer_tokens": None,
-        "data_sets": [{"folder": "/records", "uses": uses}],
+        "max_completion_tokens": None,
+        "datasets": [{"folder": "/records", "uses": uses}],
         "work": {
             "max_steps_per_round": steps,
             "max_epochs_per_round": None,
             "max_steps_per_day": None,
             "max_steps_per_task": None,
         },
-        "resources": {"max_memory_bytes": None, "gpu_memory_share": None},
+        "resources": {"max_memory_bytes": None, "gpu_memory_fraction": None},
         "hours": hours,
         "min_records": 1,
         "min_group_records": 1,
         "max_replies_per_day": None,
         "privacy": None,
-        "logs_may_leave": False,
-        "summary_may_leave": False,
+        "share_error_messages": False,
+        "share_egress_summary": False,
         "kill_switch_file": "STOP",
     },
     any_or_some(DIGESTS),
@@ -79,7 +79,7 @@ policies = st.builds(
     ),
 )
 wishes = st.builds(
-    Wish,
+    WorkRequest,
     use=st.sampled_from(["train", "evaluate"]),
     task_digest=st.sampled_from(DIGESTS),
     base_model_digest=st.sampled_from(DIGESTS),
@@ -95,8 +95,8 @@ def read(fields: dict[str, Any]) -> Policy:
     return Policy.model_validate_json(json.dumps(fields))
 
 
-def refused_by(policy: Policy, wish: Wish, now_unix_s: float) -> set[str]:
-    return {refusal.rule.value for refusal in refusals(policy, wish, now_unix_s)}
+def refused_by(policy: Policy, wish: WorkRequest, now_unix_s: float) -> set[str]:
+    return {refusal.rule.value for refusal in find_refusals(policy, wish, now_unix_s)}
 
 
 LISTS = {"tasks": DIGESTS, "base_models": DIGESTS, "precisions": PRECISIONS, "trainers": TRAINERS}
@@ -108,8 +108,8 @@ def tightened(fields: dict[str, Any], how: str) -> dict[str, Any]:
         listed, choices = fields[how], LISTS[how]
         return fields | {how: choices[:1] if listed == "any" else listed[:1]}
     if how == "uses":
-        uses = fields["data_sets"][0]["uses"][:1]
-        return fields | {"data_sets": [{"folder": "/records", "uses": uses}]}
+        uses = fields["datasets"][0]["uses"][:1]
+        return fields | {"datasets": [{"folder": "/records", "uses": uses}]}
     if how == "steps":
         steps = fields["work"]["max_steps_per_round"]
         return fields | {"work": fields["work"] | {"max_steps_per_round": max(1, (steps or 100) // 2)}}
@@ -121,7 +121,7 @@ def tightened(fields: dict[str, Any], how: str) -> dict[str, Any]:
 @settings(deadline=None)
 @given(policies, wishes, moments, st.sampled_from([*LISTS, "uses", "steps", "hours"]))
 def test_a_tighter_policy_never_permits_more(
-    fields: dict[str, Any], wish: Wish, now_unix_s: float, how: str
+    fields: dict[str, Any], wish: WorkRequest, now_unix_s: float, how: str
 ) -> None:
     looser, tighter = read(fields), read(tightened(fields, how))
     assert refused_by(looser, wish, now_unix_s) <= refused_by(tighter, wish, now_unix_s)
@@ -130,7 +130,7 @@ def test_a_tighter_policy_never_permits_more(
 @settings(deadline=None)
 @given(policies, wishes, moments)
 def test_asking_for_less_is_never_refused_for_more(
-    fields: dict[str, Any], wish: Wish, now_unix_s: float
+    fields: dict[str, Any], wish: WorkRequest, now_unix_s: float
 ) -> None:
     policy = read(fields)
     less = replace(wish, steps=wish.steps // 2)
@@ -150,7 +150,7 @@ def minutes_of(window: dict[str, Any]) -> set[int]:
 
 @given(st.lists(windows, min_size=1, max_size=4), st.integers(0, 7 * 1440 - 1))
 def test_hours_are_the_minutes_that_their_windows_cover(all_of: list[dict[str, Any]], minute: int) -> None:
-    hours = Hours.model_validate_json(json.dumps({"time_zone": "UTC", "windows": all_of}))
+    hours = AllowedHours.model_validate_json(json.dumps({"time_zone": "UTC", "windows": all_of}))
     moment = (MONDAY + timedelta(minutes=minute)).timestamp()
     assert hours.permit(moment) is (minute in set().union(*map(minutes_of, all_of)))
 
@@ -159,15 +159,15 @@ def test_hours_are_the_minutes_that_their_windows_cover(all_of: list[dict[str, A
 def test_an_update_never_leaves_longer_than_the_clip_norm(seed: int, scale: float, clip_norm: float) -> None:
     trained: dict[str, FloatArray] = {"w": make_tensors(seed)["layer.a"] * np.float32(scale)}
     parent: dict[str, FloatArray] = {"w": np.zeros((3, 5), dtype=np.float32)}
-    floor = PrivacyFloor.model_validate(FLOOR | {"clip_norm": clip_norm, "noise_multiplier": 0.01})
-    left = clipped_and_noised(parent, trained, floor)["w"].astype(float)
+    floor = PrivacySettings.model_validate(FLOOR | {"clip_norm": clip_norm, "noise_multiplier": 0.01})
+    left = clip_and_add_noise(parent, trained, floor)["w"].astype(float)
     # 15 numbers of noise, a hundredth of the clip norm each, are never 20 of their deviations long.
     assert math.sqrt(float(np.square(left).sum())) <= clip_norm * (1 + 0.2 + 1e-6)
 
 
 @given(st.lists(st.floats(0.0, 100.0), max_size=20), st.floats(1e-12, 1e-3))
 def test_epsilon_grows_with_what_was_spent(costs: list[float], delta: float) -> None:
-    spent = [epsilon_of(math.fsum(costs[:count]), delta) for count in range(len(costs) + 1)]
+    spent = [compute_epsilon(math.fsum(costs[:count]), delta) for count in range(len(costs) + 1)]
     assert spent == sorted(spent)
 
 
@@ -222,7 +222,7 @@ def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
         if what == "dies before the door":
             return
         adapter = None if what == "evaluates" else make_tensors(0 if what == "leaves again" else seed + 1)
-        answer = guard.let_out(make_tensors(99), Answer(adapter=adapter, figures={"records": 24}))
+        answer = guard.release_result(make_tensors(99), SiteResult(adapter=adapter, figures={"records": 24}))
         if answer.adapter is not None:
             left.append(hospital.spec.manifest.encode(answer.adapter))
     except PolicyRefusalError:
@@ -230,7 +230,7 @@ def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
 
 
 def _require_within_budgets(hospital: Hospital, rows: Sequence[EgressRow], left: Sequence[bytes]) -> None:
-    assert check_log(hospital.state, rows) == ()
+    assert verify_log(hospital.state, rows) == ()
     times = [row.entry.time_unix_s for row in rows]
     assert times == sorted(times)
     for row in rows:
@@ -238,23 +238,24 @@ def _require_within_budgets(hospital: Hospital, rows: Sequence[EgressRow], left:
         steps = [
             other.entry.steps
             for other in rows
-            if isinstance(other.entry, Work) and now_unix_s - DAY_S < other.entry.time_unix_s <= now_unix_s
+            if isinstance(other.entry, TrainingEvent)
+            and now_unix_s - DAY_S < other.entry.time_unix_s <= now_unix_s
         ]
         assert sum(steps) <= MAX_STEPS_PER_DAY
         releases = [
             other.entry.release
             for other in rows
-            if isinstance(other.entry, Departure)
+            if isinstance(other.entry, EgressEvent)
             and other.entry.release is not None
             and now_unix_s - YEAR_S < other.entry.time_unix_s <= now_unix_s
         ]
         spent = math.fsum(release.mu_squared for release in releases)
-        assert epsilon_of(spent, 1e-6) <= BUDGET
+        assert compute_epsilon(spent, 1e-6) <= BUDGET
     # Every different adapter that left was paid for at least once.
     paid = [
         row.entry
         for row in rows
-        if isinstance(row.entry, Departure)
+        if isinstance(row.entry, EgressEvent)
         and row.entry.release is not None
         and row.entry.release.mu_squared > 0
     ]

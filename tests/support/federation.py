@@ -19,10 +19,10 @@ from tests.support.flower_rig import free_port
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tier_local.job.exchange import SiteFile
-from tier_local.provisioning.admin_session import connected_sites
-from tier_local.provisioning.hospital import Hospital
+from tier_local.provisioning.admin_session import list_connected_sites
+from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.provision import authority_fingerprint, issue, make_all
+from tier_local.provisioning.provision import issue_kit, provision_locally, read_ca_fingerprint
 from tier_local.report import Progress
 from tier_local.runners.participant import LOG_FILE
 
@@ -69,7 +69,7 @@ class Federation:
 
     def site_file(self, site: str) -> SiteFile:
         """What the hospital works with."""
-        return SiteFile.at(self.kits[site].site_files_folder, site)
+        return SiteFile.load(self.kits[site].site_files_folder, site)
 
     @contextmanager
     def session(self) -> Iterator[Any]:
@@ -119,7 +119,7 @@ class Federation:
 
     def connected_sites(self) -> list[str]:
         """The sites that are connected with the server now."""
-        return list(connected_sites(self.admin))
+        return list(list_connected_sites(self.admin))
 
     def progress_of(self, site: str) -> Progress | None:
         """How far a hospital's last job is; None before its first."""
@@ -178,7 +178,7 @@ def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     records = {"folder": str(world.hospital(_number(site))), "uses": ["train", "evaluate"]}
     file = folder / "policy.json"
-    file.write_text(json.dumps(policy_fields(folder, site=site, data_sets=[records]) | changes))
+    file.write_text(json.dumps(policy_fields(folder, site=site, datasets=[records]) | changes))
     file.chmod(0o600)
     return file
 
@@ -191,13 +191,13 @@ def provision(
 ) -> Federation:
     """Make all kits on this machine, and tell each hospital's where its things are."""
     folder = world.folder / "federation"
-    make_all(folder, NETWORK, server_host, free_port(), sites)
-    kits = {name: Kit.at(folder / name) for name in ("server", *sites, "admin")}
+    provision_locally(folder, NETWORK, server_host, free_port(), sites)
+    kits = {name: Kit.load(folder / name) for name in ("server", *sites, "admin")}
     for site in sites:
-        hospital = Hospital(
+        hospital = HospitalSettings(
             name=site,
             network=NETWORK,
-            authority=authority_fingerprint(folder / "authority"),
+            authority=read_ca_fingerprint(folder / "authority"),
             data_folder=world.hospital(_number(site)),
             model_cache=world.model_cache,
             policy_file=write_policy(world, site),
@@ -205,7 +205,7 @@ def provision(
             kit=folder / site,
             threads=threads,
         )
-        kits[site].set_up_site(hospital.site_file())
+        kits[site].write_site_file(hospital.site_file())
     return Federation(world, kits, {}, sites)
 
 
@@ -235,7 +235,7 @@ def allow_code_at_the_server(server: Kit) -> None:
 
 def another_kit(folder: Path, network: str, site: str) -> Kit:
     """One more hospital's kit, by the authority of the federation that was provisioned in ``folder``."""
-    return issue(folder / "authority", network, site, folder / site)
+    return issue_kit(folder / "authority", network, site, folder / site)
 
 
 def own_listener(kit: Kit) -> int:

@@ -44,7 +44,7 @@ from nvflare.private.fed.client.client_req_processors import ClientRequestProces
 from nvflare.private.fed.server.server_commands import ServerCommands
 from nvflare.private.fed.utils.fed_utils import fobs_initialize
 
-from tier_local.nvflare_patches.message_rules import MESSAGES, STREAM, STREAM_DATA, Party, may_send
+from tier_local.nvflare_patches.message_rules import MESSAGE_RULES, STREAM, STREAM_DATA, Party, may_send
 from tier_local.provisioning.kit import Kit
 
 _FORGED = "forged"
@@ -75,7 +75,7 @@ def known_messages() -> set[tuple[str, str]]:
         "_net_manager": [value for name, value in vars(net_agent).items() if name.startswith("_TOPIC")],
     }
     return {
-        *((message.channel, message.topic) for message in MESSAGES),
+        *((message.channel, message.topic) for message in MESSAGE_RULES),
         *((channel, topic) for channel, of_channel in topics.items() for topic in of_channel),
     }
 
@@ -253,7 +253,7 @@ def _forge(request: Message) -> None:
 def main(kit: str, victim: str, port: str) -> None:
     """Try everything."""
     fobs_initialize()
-    hostile = Hostile(Kit.at(Path(kit)), victim)
+    hostile = Hostile(Kit.load(Path(kit)), victim)
     job = sys.stdin.readline().strip()
     hostile.take_aim(job)
     with ThreadPoolExecutor(_AT_A_TIME) as pool:

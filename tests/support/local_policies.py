@@ -11,8 +11,8 @@ import numpy as np
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.task import TaskSpec
 from tests.support.task_specs import task_spec
-from tier_local.policy.enforcer import Errand, PolicyGuard
-from tier_local.policy.schema import Use
+from tier_local.policy.enforcer import JobContext, PolicyEnforcer
+from tier_local.policy.schema import DataUse
 
 NOON_UNIX_S = 1_780_000_000
 PARENT_DIGEST = "0x" + "22" * 32
@@ -46,22 +46,22 @@ def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
         "base_models": "any",
         "precisions": "any",
         "trainers": "any",
-        "max_answer_tokens": None,
-        "data_sets": [{"folder": str(folder / "records"), "uses": ["train", "evaluate"]}],
+        "max_completion_tokens": None,
+        "datasets": [{"folder": str(folder / "records"), "uses": ["train", "evaluate"]}],
         "work": {
             "max_steps_per_round": None,
             "max_epochs_per_round": None,
             "max_steps_per_day": None,
             "max_steps_per_task": None,
         },
-        "resources": {"max_memory_bytes": None, "gpu_memory_share": None},
+        "resources": {"max_memory_bytes": None, "gpu_memory_fraction": None},
         "hours": None,
         "min_records": 1,
         "min_group_records": 1,
         "max_replies_per_day": None,
         "privacy": None,
-        "logs_may_leave": True,
-        "summary_may_leave": False,
+        "share_error_messages": True,
+        "share_egress_summary": False,
         "kill_switch_file": "STOP",
     } | changes
 
@@ -88,9 +88,9 @@ class Hospital:
         self.policy_file.chmod(0o600)
         return self
 
-    def errand(self, use: Use = "train", **changes: Any) -> Errand:
+    def errand(self, use: DataUse = "train", **changes: Any) -> JobContext:
         """What a job's process is sent for."""
-        errand = Errand(
+        errand = JobContext(
             site="hospital-1",
             use=use,
             parent_digest=PARENT_DIGEST,
@@ -100,10 +100,10 @@ class Hospital:
         )
         return replace(errand, **changes)
 
-    def guard(self, use: Use = "train", **changes: Any) -> PolicyGuard:
+    def guard(self, use: DataUse = "train", **changes: Any) -> PolicyEnforcer:
         """A guard as a new job's process has it."""
         errand = self.errand(use, **changes)
-        return PolicyGuard(errand, self.policy_file, self.state, now_unix_s=lambda: self.now_unix_s)
+        return PolicyEnforcer(errand, self.policy_file, self.state, now_unix_s=lambda: self.now_unix_s)
 
 
 def make_tensors(seed: int, scale: float = 1.0) -> dict[str, FloatArray]:

@@ -13,7 +13,7 @@ from nvflare.fuel.utils.fobs import fobs, lobs
 from nvflare.fuel.utils.fobs.decomposer import Internalizer
 from nvflare.private.fed.server.client_manager import ClientManager
 
-from tier_local.nvflare_patches.listener import UnreadConnection
+from tier_local.nvflare_patches.listener import QueuedConnection
 
 _CHANGED = (
     *((cell_module, name) for name in ("CoreCell", "_is_server_job_cell")),
@@ -28,7 +28,7 @@ _CHANGED = (
     (cell_module.Adapter, "call"),
     *((Auditor, name) for name in ("add_event", "add_job_event")),
     (cell_module.Cell, "_register_request_cb"),
-    (UnreadConnection, "server"),
+    (QueuedConnection, "server"),
     (ClientManager, "_set_client_props"),
     (HistPool, "record_value"),
     (CounterPool, "increment"),

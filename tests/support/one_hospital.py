@@ -13,19 +13,19 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft
-from tests.support.transport_double import WireDouble
+from tests.support.transport_double import TransportDouble
 from tier_local.job.exchange import (
     PARENT,
     Assignment,
     JobKind,
     Meta,
     SiteFile,
-    assignment_meta,
-    failure_in,
-    reply_in,
+    decode_failure,
+    decode_reply,
+    encode_assignment,
 )
-from tier_local.job.trainer import answer
-from tier_local.job.transfers import offer_adapter
+from tier_local.job.trainer import handle_assignment
+from tier_local.job.transfers import publish_adapter
 from tier_local.runners import commands
 from tier_local.training.model_cache import add
 
@@ -67,8 +67,8 @@ def ask(
     site: SiteFile, spec: TaskSpec, kind: JobKind, parent: bytes, parent_digest: str | None = None
 ) -> Meta:
     """What the hospital answers when it is to train or evaluate this adapter, and is told its digest."""
-    wire = WireDouble()
-    offered = offer_adapter(wire, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
+    wire = TransportDouble()
+    offered = publish_adapter(wire, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
     assignment = Assignment(
         kind=kind,
         spec=spec.canonical_bytes().decode(),
@@ -76,7 +76,7 @@ def ask(
         round_number=1,
         adapters={PARENT: offered},
     )
-    return answer(site, assignment_meta(assignment), wire)
+    return handle_assignment(site, encode_assignment(assignment), wire)
 
 
 def main(folder: Path, trainer: str) -> None:
@@ -86,9 +86,9 @@ def main(folder: Path, trainer: str) -> None:
     kinds: tuple[JobKind, ...] = ("train", "evaluate")
     for kind in kinds:
         said = ask(site, spec, kind, genesis)
-        if (failure := failure_in(said)) is not None:
+        if (failure := decode_failure(said)) is not None:
             sys.exit(failure[1])
-        sys.stdout.write(reply_in(said).model_dump_json() + "\n")
+        sys.stdout.write(decode_reply(said).model_dump_json() + "\n")
 
 
 if __name__ == "__main__":

@@ -3,23 +3,23 @@
 from typing import BinaryIO
 
 from tier_local.errors import JobFailedError
-from tier_local.job.exchange import OfferedFile
+from tier_local.job.exchange import FileReference
 
 
-class WireDouble:
+class TransportDouble:
     """A ``Wire`` in memory, the same for all processes of a job."""
 
     def __init__(self) -> None:
         self._offered: dict[str, bytes] = {}
 
-    def offer(self, file: BinaryIO) -> OfferedFile:
+    def offer(self, file: BinaryIO) -> FileReference:
         """As in ``Wire``."""
         file.seek(0)
         reference = f"R{len(self._offered)}"
         self._offered[reference] = file.read()
-        return OfferedFile(holder="double", reference=reference)
+        return FileReference(holder="double", reference=reference)
 
-    def fetch(self, offered: OfferedFile, into: BinaryIO, size_bytes: int) -> None:
+    def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
         """As in ``Wire``."""
         data = self._offered.get(offered.reference)
         if data is None or len(data) != size_bytes:

@@ -48,7 +48,7 @@ from nvflare.private.scheduler_constants import ShareableHeader
 
 from tests.support.federation import NETWORK
 from tests.support.hostile_hospital import Hostile, repeated_cookie, written_as_a_data_class
-from tier_local.nvflare_patches.message_rules import STREAM, STREAM_RECEIPT
+from tier_local.nvflare_patches.message_rules import STREAM, STREAM_ACK
 from tier_local.provisioning.kit import Kit
 
 FORGED = "[E:forged]"
@@ -269,7 +269,7 @@ def _no_answer_to_the_first_task(hospital: Willing) -> None:
 def _no_receipts(hospital: Willing) -> None:
     """For answers; NVFlare keeps each for a second try, with room for much more."""
     hospital.job.core_cell.add_outgoing_request_filter(
-        STREAM, STREAM_RECEIPT, lambda _receipt: make_reply(CellReturnCode.INVALID_REQUEST)
+        STREAM, STREAM_ACK, lambda _receipt: make_reply(CellReturnCode.INVALID_REQUEST)
     )
 
     def ask(_: int) -> None:
@@ -321,7 +321,7 @@ def take_part(hospital: Willing, attack: str) -> None:
 def main(kit: str, attack: str) -> None:
     """Attack until the standard input ends."""
     fobs_initialize()
-    hospital = Willing(Kit.at(Path(kit)), *ANSWERS.get(attack, (None, lambda *_: None)))
+    hospital = Willing(Kit.load(Path(kit)), *ANSWERS.get(attack, (None, lambda *_: None)))
     threading.Thread(target=take_part, args=(hospital, attack), daemon=True).start()
     sys.stdin.read()
     sys.stdout.write(json.dumps(hospital.told))

@@ -298,7 +298,7 @@ def _serve(options: argparse.Namespace) -> None:
         become_owner_of(options.kit)
     except (NotForThisUser, UnsafePath) as error:
         raise InvalidInputError(str(error)) from error
-    serve(Kit.at(options.kit), options.exit_with_parent)
+    serve(Kit.load(options.kit), options.exit_with_parent)
 
 
 def _network_policy(options: argparse.Namespace) -> None:

@@ -39,10 +39,10 @@ def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = F
 @policy_app.command()
 def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
     """Say in words what a policy permits, and, with --spec, why it would refuse the task."""
-    from tier_local.policy.description import words_of
+    from tier_local.policy.description import describe_policy
 
     policy = _policy(file, as_json)
-    words = words_of(policy)
+    words = describe_policy(policy)
     if not as_json:
         typer.echo("\n".join(words))
     _require_permitted(file, policy, spec, as_json)
@@ -63,11 +63,11 @@ def show(folder: StateArgument, as_json: JsonOption = False) -> None:
 @egress_app.command()
 def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
     """Find rows that were edited, dropped, inserted or reordered; exit code 1 when there are any."""
-    from tier_local.policy.egress import check_log
+    from tier_local.policy.egress import verify_log
 
     rows = _rows(folder, as_json)
     try:
-        found = check_log(folder, rows)
+        found = verify_log(folder, rows)
     except (OSError, ValueError) as error:
         fail(ExitCode.FAILED, f"{folder}: {error}", as_json)
     if found:
@@ -113,17 +113,17 @@ def _refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "
     from contracts.errors import ProtocolError
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
     from tier_local.errors import PolicyRefusalError
-    from tier_local.policy.schema import Refusal, Wish, refusals, require_not_stopped
+    from tier_local.policy.schema import Refusal, WorkRequest, find_refusals, require_kill_switch_off
 
     try:
         spec = TaskSpec.parse(read_text(spec_file, MAX_SPEC_BYTES).encode())
     except (OSError, ProtocolError) as error:
         fail(ExitCode.BAD_INPUT, f"{spec_file}: {error}", as_json)
     try:
-        require_not_stopped(file, policy)
+        require_kill_switch_off(file, policy)
     except PolicyRefusalError as error:
         yield Refusal(error.rule, error.detail)
-    yield from refusals(policy, Wish.of(spec, "train", data_folder=None), time.time())
+    yield from find_refusals(policy, WorkRequest.from_spec(spec, "train", data_folder=None), time.time())
 
 
 def _rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
@@ -139,14 +139,14 @@ def _rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
 
 
 def _line(row: "EgressRow") -> str:
-    from tier_local.policy.egress import Work
+    from tier_local.policy.egress import TrainingEvent
 
     entry = row.entry
     stamp = datetime.fromtimestamp(entry.time_unix_s, tz=UTC).strftime("%Y-%m-%d %H:%M:%S")
     where = f"{row.number}  {stamp}  task {entry.task_digest[:10]}"
-    if isinstance(entry, Work):
+    if isinstance(entry, TrainingEvent):
         return f"{where}  began {entry.steps} steps"
     parts = ", ".join(f"{part.what} of {part.size_bytes} bytes {part.digest}" for part in entry.parts)
     release = entry.release
-    spent = "" if release is None else f", ε of the year {release.epsilon_of_year:.2f} at δ {release.delta:g}"
+    spent = "" if release is None else f", ε of the year {release.annual_epsilon:.2f} at δ {release.delta:g}"
     return f"{where}  to {entry.recipient}: {parts}{spent}"

@@ -39,35 +39,35 @@ from tier_local.errors import (
 from tier_local.files import mmap_chunks
 from tier_local.job.exchange import (
     JOB_FILE,
+    JOB_KIND_LABELS,
     OUTCOME_FILE,
     PARENT,
     RESULT_FILE,
-    WORK_OF,
     Assignment,
+    DryRunFailure,
+    FileReference,
     JobFile,
-    Objection,
-    OfferedFile,
     Outcome,
-    assignment_meta,
-    failure_in,
+    decode_failure,
+    decode_heartbeat,
+    decode_refusal_rule,
+    encode_assignment,
     is_failure,
-    news_in,
-    refused_rule_in,
 )
-from tier_local.job.job_folder import CONFIG_FOLDER, MEASURE_TASK, TRAIN_TASK
-from tier_local.job.site_replies import SiteResponse, fetch, write_mean
-from tier_local.job.transfers import CellWire, Wire, offer_adapter
+from tier_local.job.job_folder import CONFIG_FOLDER, EVALUATE_TASK, TRAIN_TASK
+from tier_local.job.site_replies import FetchedReply, fetch_reply, write_mean
+from tier_local.job.transfers import CellTransport, FileTransport, publish_adapter
 from tier_local.report import ExclusionReason, finite_or_none
 from tier_local.training.scoring import StratumSums
 
 WORK_FOLDER = "work"
 """In the folder of a job that asks and folds: the adapters on their way, as files without names."""
 
-_NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": MEASURE_TASK}
+_NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK}
 _TASK_CHECK_SECONDS = 0.1
-_FETCHES_AT_A_TIME = 4
-_LOOK_SECONDS = 0.1
-_REQUEST_SECONDS = 5.0
+_MAX_CONCURRENT_FETCHES = 4
+_POLL_SECONDS = 0.1
+_CHUNK_TIMEOUT_SECONDS = 5.0
 """How long a site may take for one piece of its adapter."""
 
 
@@ -103,20 +103,20 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
     def _ask_and_fold(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
         spec = TaskSpec.parse((inputs / job.spec_file).read_bytes())
-        if job.rehearses:
+        if job.is_dry_run:
             return Outcome(objections=tuple(self._objections(job, spec)))
         work = results / WORK_FOLDER
         work.mkdir()
-        usable = _usable(job, self._ask(job, spec, inputs, work))
+        usable = _select_replies(job, self._ask(job, spec, inputs, work))
         in_order = [usable.answers[site] for site in sorted(usable.answers)]
         if job.kind == "train":
-            parent = _adapter_in(job.adapters[PARENT], spec, inputs, work)
-            outcome = _fold_training(results / RESULT_FILE, spec, in_order, parent)
+            parent = _load_adapter(job.adapters[PARENT], spec, inputs, work)
+            outcome = _aggregate_training(results / RESULT_FILE, spec, in_order, parent)
             if len(in_order) == 1 and usable.left_out:
                 # All figures would be that one hospital's.
                 outcome = Outcome(losses_nats=dict.fromkeys(outcome.losses_nats))
         else:
-            outcome = _fold_losses(spec, in_order)
+            outcome = _aggregate_losses(spec, in_order)
         # What lies here at the end is packed up and sent to whoever asked, who has the rest.
         shutil.rmtree(work, ignore_errors=True)
         for files in job.adapters.values():
@@ -126,40 +126,44 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             update={"sites": tuple(sorted(usable.answers)), "sites_left_out": usable.left_out}
         )
 
-    def _objections(self, job: JobFile, spec: TaskSpec) -> Iterator[Objection]:
+    def _objections(self, job: JobFile, spec: TaskSpec) -> Iterator[DryRunFailure]:
         """What would keep each site from training, and from voting."""
         stop = Signal(parent=self.abort_signal)
-        with _triggering(stop, job.answer_by_unix_s):
-            for kind in WORK_OF:
+        with _trigger_at(stop, job.reply_deadline_unix_s):
+            for kind in JOB_KIND_LABELS:
                 asked = job.model_copy(update={"kind": kind})
-                answers = self._announced(asked, _task(asked, spec, {}, only_asks=True), job.sites, stop)
-                said = {_site_of(answer): answer.meta for answer in answers}
+                answers = self._announced(
+                    asked, _build_task(asked, spec, {}, is_precheck=True), job.sites, stop
+                )
+                said = {_site_name(answer): answer.meta for answer in answers}
                 self.cancel_all_tasks(fl_ctx=self.fl_ctx)
                 for site in job.sites:
                     if site not in said:
-                        yield Objection(site=site, kind=kind, message=f"no answer: {PROCESS_KILLED_MESSAGE}")
-                    elif (failure := failure_in(said[site])) is not None:
-                        rule = refused_rule_in(said[site])
-                        yield Objection(site=site, kind=kind, message=shown(failure[1]), rule=rule)
+                        yield DryRunFailure(
+                            site=site, kind=kind, message=f"no answer: {PROCESS_KILLED_MESSAGE}"
+                        )
+                    elif (failure := decode_failure(said[site])) is not None:
+                        rule = decode_refusal_rule(said[site])
+                        yield DryRunFailure(site=site, kind=kind, message=shown(failure[1]), rule=rule)
 
-    def _ask(self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path) -> dict[str, SiteResponse]:
+    def _ask(self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path) -> dict[str, FetchedReply]:
         """The answers that are here, whole, by the time until which sites may answer."""
         stop = Signal(parent=self.abort_signal)
         cell = self.engine.get_cell()
-        wire = CellWire(cell, stop, _REQUEST_SECONDS)
-        fetches: dict[str, Future[SiteResponse]] = {}
+        wire = CellTransport(cell, stop, _CHUNK_TIMEOUT_SECONDS)
+        fetches: dict[str, Future[FetchedReply]] = {}
         # Waits for nobody at the end: a fetch from a site that froze in the middle of its answer is given up.
-        pool = ThreadPoolExecutor(_FETCHES_AT_A_TIME)
+        pool = ThreadPoolExecutor(_MAX_CONCURRENT_FETCHES)
         try:
-            with _triggering(stop, job.answer_by_unix_s):
+            with _trigger_at(stop, job.reply_deadline_unix_s):
                 could_answer = len(job.sites)
                 for answer in self._answers(job, spec, inputs, work, wire, stop):
-                    fetches[_site_of(answer)] = pool.submit(fetch, answer.meta, job, spec, work, wire)
+                    fetches[_site_name(answer)] = pool.submit(fetch_reply, answer.meta, job, spec, work, wire)
                     could_answer -= is_failure(answer.meta)
                     if could_answer < job.min_sites:
                         # Whoever asked for the job can ask again soon.
                         break
-                while wait(fetches.values(), _LOOK_SECONDS).not_done and not stop.triggered:
+                while wait(fetches.values(), _POLL_SECONDS).not_done and not stop.triggered:
                     pass
         finally:
             stop.trigger(True)
@@ -171,13 +175,13 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         return {site: f.result() for site, f in fetches.items() if _succeeded(f)}
 
     def _answers(
-        self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: Wire, stop: Signal
+        self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: FileTransport, stop: Signal
     ) -> Iterator[FLModel]:
         """What the sites say: no, before any of them works, or what came of the work."""
         willing, unwilling = 0, set()
-        for answer in self._announced(job, _task(job, spec, {}, only_asks=True), job.sites, stop):
+        for answer in self._announced(job, _build_task(job, spec, {}, is_precheck=True), job.sites, stop):
             if is_failure(answer.meta):
-                unwilling.add(_site_of(answer))
+                unwilling.add(_site_name(answer))
                 yield answer
             else:
                 willing += 1
@@ -187,7 +191,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             return
         # Who answers only the next task would have NVFlare forget the first one twice, and then no other.
         self.cancel_all_tasks(fl_ctx=self.fl_ctx)
-        task = _task(job, spec, _offered(job, spec, inputs, work, wire))
+        task = _build_task(job, spec, _publish_adapters(job, spec, inputs, work, wire))
         yield from self._announced(job, task, set(job.sites) - unwilling, stop)
 
     def _announced(
@@ -203,7 +207,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             # Looked at before the queue: what came just before the end still counts.
             nobody_left = not self.get_num_standing_tasks()
             try:
-                answer = announced.get(timeout=_LOOK_SECONDS)
+                answer = announced.get(timeout=_POLL_SECONDS)
             except queue.Empty:
                 if nobody_left:
                     return
@@ -213,32 +217,34 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 yield answer
 
     def _hear(self, answer: FLModel) -> None:
-        site = _site_of(answer)
+        site = _site_name(answer)
         earlier = self._news.get(site)
-        news = news_in(site, answer.meta).after(earlier)
+        news = decode_heartbeat(site, answer.meta).after(earlier)
         # In a rehearsal, a yes to voting does not take back a no to training.
         self._news[site] = news.model_copy(update={"ailment": news.ailment or (earlier and earlier.ailment)})
 
 
-def _offered(job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: Wire) -> dict[str, OfferedFile]:
+def _publish_adapters(
+    job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: FileTransport
+) -> dict[str, FileReference]:
     """The job's adapters, for the sites to fetch, each as the canonical file of the task's manifest."""
     return {
-        name: offer_adapter(wire, spec.manifest, _adapter_in(files, spec, inputs, work), work)
+        name: publish_adapter(wire, spec.manifest, _load_adapter(files, spec, inputs, work), work)
         for name, files in sorted(job.adapters.items())
     }
 
 
-def _adapter_in(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
+def _load_adapter(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
     """One of the job's adapters, whose artifact came in these pieces; mapped, not read."""
     return adapter_of(spec, mmap_chunks(((inputs / file).read_bytes() for file in files), work))
 
 
-def _site_of(answer: FLModel) -> str:
+def _site_name(answer: FLModel) -> str:
     return str(answer.meta["client_name"])
 
 
-def _task(
-    job: JobFile, spec: TaskSpec, adapters: Mapping[str, OfferedFile], *, only_asks: bool = False
+def _build_task(
+    job: JobFile, spec: TaskSpec, adapters: Mapping[str, FileReference], *, is_precheck: bool = False
 ) -> FLModel:
     """What all sites are sent."""
     assignment = Assignment(
@@ -248,29 +254,29 @@ def _task(
         round_number=job.round_number,
         adapters=dict(adapters),
         approved_policy_digests=job.approved_policy_digests,
-        only_asks=only_asks,
-        rehearses=job.rehearses,
+        is_precheck=is_precheck,
+        is_dry_run=job.is_dry_run,
     )
     # NVFlare wants parameters or metrics in every message.
-    return FLModel(metrics={}, meta=assignment_meta(assignment))
+    return FLModel(metrics={}, meta=encode_assignment(assignment))
 
 
 @dataclass(frozen=True)
-class _Usable:
+class _SelectedReplies:
     """The answers that count, by site, and why the other sites have none."""
 
-    answers: Mapping[str, SiteResponse]
+    answers: Mapping[str, FetchedReply]
     left_out: Mapping[str, ExclusionReason]
 
 
-def _usable(job: JobFile, by_site: Mapping[str, SiteResponse]) -> _Usable:
+def _select_replies(job: JobFile, by_site: Mapping[str, FetchedReply]) -> _SelectedReplies:
     """Part the answers.
 
     Raises:
         InnerRoundError: fewer sites than are needed answered; the first site that failed says why.
             SiteRefusalError, where its policy refuses.
     """
-    failures = {site: failure_in(answer.meta) for site, answer in by_site.items()}
+    failures = {site: decode_failure(answer.meta) for site, answer in by_site.items()}
     answers = {site: answer for site, answer in by_site.items() if failures[site] is None}
     left_out: dict[str, ExclusionReason] = {
         site: "failed" if site in by_site else "no answer" for site in sorted(set(job.sites) - answers.keys())
@@ -279,21 +285,21 @@ def _usable(job: JobFile, by_site: Mapping[str, SiteResponse]) -> _Usable:
         for site in left_out:
             if (failure := failures.get(site)) is not None:
                 exit_code, message = failure
-                if (rule := refused_rule_in(by_site[site].meta)) is not None:
+                if (rule := decode_refusal_rule(by_site[site].meta)) is not None:
                     raise SiteRefusalError(site, rule)
                 error = InvalidInputError if exit_code is ExitCode.BAD_INPUT else JobFailedError
                 raise error(f"site {site}: {message}")
-        is_time_up = job.answer_by_unix_s is not None and time.time() >= job.answer_by_unix_s
+        is_time_up = job.reply_deadline_unix_s is not None and time.time() >= job.reply_deadline_unix_s
         why = "" if is_time_up else f": {PROCESS_KILLED_MESSAGE}"
         silent = ", ".join(left_out)
         raise JobFailedError(
             f"{len(answers)} sites answered, {job.min_sites} must; no answer from {silent}{why}"
         )
-    return _Usable(answers, left_out)
+    return _SelectedReplies(answers, left_out)
 
 
 @contextlib.contextmanager
-def _triggering(stop: Signal, at_unix_s: float | None) -> Iterator[None]:
+def _trigger_at(stop: Signal, at_unix_s: float | None) -> Iterator[None]:
     """Trigger ``stop`` at this time, if there is one and the block has not been left before."""
     if at_unix_s is None:
         yield
@@ -307,12 +313,12 @@ def _triggering(stop: Signal, at_unix_s: float | None) -> Iterator[None]:
         timer.cancel()
 
 
-def _succeeded(fetched: "Future[SiteResponse]") -> bool:
+def _succeeded(fetched: "Future[FetchedReply]") -> bool:
     return fetched.done() and not fetched.cancelled() and fetched.exception() is None
 
 
-def _fold_training(
-    result_file: Path, spec: TaskSpec, answers: Sequence[SiteResponse], parent: Tensors
+def _aggregate_training(
+    result_file: Path, spec: TaskSpec, answers: Sequence[FetchedReply], parent: Tensors
 ) -> Outcome:
     adapters = [answer.adapter for answer in answers if answer.adapter is not None]
     with result_file.open("wb") as file:
@@ -336,7 +342,7 @@ def _mean_loss_nats(of_sites: Sequence[float | None]) -> float | None:
     return finite_or_none(float(np.mean(losses))) if len(losses) == len(of_sites) else None
 
 
-def _fold_losses(spec: TaskSpec, answers: Sequence[SiteResponse]) -> Outcome:
+def _aggregate_losses(spec: TaskSpec, answers: Sequence[FetchedReply]) -> Outcome:
     names = sorted(answers[0].sums)
     totals = {name: StratumSums.total([answer.sums[name] for answer in answers]) for name in names}
     least = spec.data.min_stratum_records

@@ -16,21 +16,21 @@ from collegium.system.checks import Check, failed, note, ok
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError
-from tier_local.job.exchange import WORK_OF, Assignment, JobKind, SiteFile
-from tier_local.job.trainer import check_records, errand_of
-from tier_local.policy.enforcer import PolicyGuard
-from tier_local.policy.resources import limit_to_free_memory, refusal_of
+from tier_local.job.exchange import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
+from tier_local.job.trainer import build_job_context, check_records
+from tier_local.policy.enforcer import PolicyEnforcer
+from tier_local.policy.resources import limit_to_free_memory, to_memory_refusal
 from tier_local.training import model_cache
 
 if TYPE_CHECKING:
     from tier_local.training.encoding import Example
 
 
-def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
+def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
     assert site.policy_file is not None
     assert site.state_folder is not None
     examples: dict[JobKind, Sequence[Example]] = {}
-    for kind, work in WORK_OF.items():
+    for kind, work in JOB_KIND_LABELS.items():
         assignment = Assignment(
             kind=kind,
             spec=spec.canonical_bytes().decode(),
@@ -39,7 +39,9 @@ def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             adapters={},
         )
         # The hospital's own people ask, and so the hours do not count.
-        guard = PolicyGuard(errand_of(site, assignment), site.policy_file, site.state_folder, any_hour=True)
+        guard = PolicyEnforcer(
+            build_job_context(site, assignment), site.policy_file, site.state_folder, ignore_hours=True
+        )
         try:
             encoded = check_records(site, assignment, guard)
         except ModelNotFoundError:
@@ -54,7 +56,7 @@ def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         else:
             examples[kind] = encoded.examples
             yield ok(work, f"{len(encoded.examples)} records fit the task, {encoded.too_long} are too long")
-    if len(examples) < len(WORK_OF):
+    if len(examples) < len(JOB_KIND_LABELS):
         return
     least = spec.data.min_stratum_records
     if max(Counter(each.stratum for each in examples["evaluate"]).values()) < least:
@@ -67,14 +69,14 @@ def _checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
     guard.limit_gpu()
     try:
-        yield ok("small round", _compute(site, spec, examples["train"], examples["evaluate"]))
+        yield ok("small round", _run_trial_round(site, spec, examples["train"], examples["evaluate"]))
     except (MemoryError, RuntimeError) as error:
-        if (refusal := refusal_of(error)) is None:
+        if (refusal := to_memory_refusal(error)) is None:
             raise
         yield failed("small round", f"{refusal.detail}: {refusal}")
 
 
-def _compute(
+def _run_trial_round(
     site: SiteFile, spec: TaskSpec, to_learn: "Sequence[Example]", to_measure: "Sequence[Example]"
 ) -> str:
     from tier_local.training.encoding import Encoder, load_tokenizer
@@ -100,7 +102,7 @@ def _main(folder: Path) -> None:
     site, spec = SiteFile.read(folder / "site.json"), TaskSpec.parse((folder / "task.json").read_bytes())
     # Line by line: what was found stays when the machine kills this process.
     with (folder / "checks.jsonl").open("wb", buffering=0) as file:
-        for check in _checks(site, spec):
+        for check in _run_checks(site, spec):
             file.write(check.model_dump_json().encode() + b"\n")
 
 

@@ -33,24 +33,24 @@ from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
 
 JobKind = Literal["train", "evaluate"]
-WORK_OF: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
+JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
 PARENT = "parent"
 """The parent's name among the adapters of an evaluate job."""
 
 _FAILURE = "failure"
 _ASSIGNMENT = "assignment"
 _REPLY = "reply"
-_NEWS = "news"
+_HEARTBEAT = "news"
 
 Meta = dict[str, Any]
 Count = Annotated[int, Field(ge=0, le=2**53)]
 
 
-class _Part(BaseModel):
+class _StrictModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-class _File(_Part):
+class _JsonFile(_StrictModel):
     @classmethod
     def read(cls, path: Path) -> Self:
         """The description in the file at ``path``."""
@@ -61,7 +61,7 @@ class _File(_Part):
         path.write_text(self.model_dump_json(indent=2))
 
 
-class JobFile(_File):
+class JobFile(_JsonFile):
     """What the server of an inner job needs to know; files are named as they lie beside this one."""
 
     kind: JobKind
@@ -71,24 +71,24 @@ class JobFile(_File):
     sites: tuple[SiteName, ...]
     min_sites: int
     """The job succeeds when so many sites answer."""
-    answer_by_unix_s: float | None
+    reply_deadline_unix_s: float | None
     """Sites that have not answered by then are left out; None: the server waits for all of them."""
     adapters: dict[str, tuple[str, ...]]
     """``parent`` and, in an evaluate job, the candidates: name → the pieces of the canonical file."""
     approved_policy_digests: dict[SiteName, Digest] = {}
     """The policies that the network approved the task with, of the sites for which it says one."""
-    rehearses: bool = False
+    is_dry_run: bool = False
     """Whether the sites only say what would keep them from training and from voting."""
 
 
-class OfferedFile(_Part):
+class FileReference(_StrictModel):
     """Where a file can be fetched: in which process of the job, and under which reference there."""
 
     holder: str
     reference: str
 
 
-class Assignment(_Part):
+class Assignment(_StrictModel):
     """What the server asks of every hospital."""
 
     kind: JobKind
@@ -97,17 +97,17 @@ class Assignment(_Part):
     parent_digest: Digest
     round_number: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """The round of the task, by which its learning rate goes."""
-    adapters: Annotated[dict[str, OfferedFile], Field(max_length=MAX_CONTRIBUTIONS + 1)]
+    adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
     """By the names that they have in the ``JobFile``: canonical files of the task's manifest."""
     approved_policy_digests: dict[SiteName, Digest] = {}
     """As in the ``JobFile``; every hospital compares its own with the policy that it has."""
-    only_asks: bool = False
+    is_precheck: bool = False
     """Whether the hospital is to say no more than whether it would do this; it then has no adapters yet."""
-    rehearses: bool = False
+    is_dry_run: bool = False
     """Whether it is to check its base model and tokenizer too, before it says so."""
 
 
-class Sums(_Part):
+class LossSums(_StrictModel):
     """``StratumSums`` as they travel: a number for each stratum, in the order of the task's labels."""
 
     loss_sums_nats: tuple[float, ...]
@@ -126,7 +126,7 @@ class Sums(_Part):
             pooled_records=sums.pooled_records,
         )
 
-    def as_arrays(self, strata: int) -> StratumSums:
+    def to_stratum_sums(self, strata: int) -> StratumSums:
         """The same numbers.
 
         Raises:
@@ -142,10 +142,10 @@ class Sums(_Part):
         )
 
 
-class Reply(_Part):
+class Reply(_StrictModel):
     """What a hospital answers that could do its part; figures withheld are 0 records and no losses."""
 
-    adapter: OfferedFile | None = None
+    adapter: FileReference | None = None
     """In a train job."""
     records: Count = 0
     records_too_long: Count = 0
@@ -153,11 +153,11 @@ class Reply(_Part):
     on_gpu: bool = False
     first_loss_nats: float | None = None
     last_loss_nats: float | None = None
-    sums: dict[str, Sums] = {}
+    sums: dict[str, LossSums] = {}
     """Per adapter, in an evaluate job."""
 
 
-class SiteFile(_File):
+class SiteFile(_JsonFile):
     """What one hospital works with; no other hospital and no job has a say in it."""
 
     site: SiteName
@@ -169,7 +169,7 @@ class SiteFile(_File):
     """Here the hospital's process writes its id, so that its death is noticed."""
     recipient: str = "the network's server"
     """To whom the answer goes, for the hospital's egress log."""
-    is_embedded: bool = False
+    is_simulated: bool = False
     """Whether the whole network is this machine; any other site refuses everything while it has no policy."""
     policy_file: Path | None = None
     """The hospital's own policy."""
@@ -202,7 +202,7 @@ OUTCOME_FILE = "outcome.json"
 RESULT_FILE = "adapter.safetensors"
 
 
-class Objection(_Part):
+class DryRunFailure(_StrictModel):
     """Why a hospital would not do a kind of work; ``rule`` is its policy's, where that refuses."""
 
     site: SiteName
@@ -211,7 +211,7 @@ class Objection(_Part):
     rule: Rule | None = None
 
 
-class Outcome(_File):
+class Outcome(_JsonFile):
     """What the server leaves behind: the network's figures, or why there are none."""
 
     failure: str | None = None
@@ -230,13 +230,13 @@ class Outcome(_File):
     sites: tuple[SiteName, ...] = ()
     """Those whose answers are in it."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}
-    objections: tuple[Objection, ...] = ()
+    objections: tuple[DryRunFailure, ...] = ()
     """In a rehearsal."""
     news: tuple[SiteNews, ...] = ()
     """Of those that said anything, also where the job failed."""
 
 
-def site_file_of(site: str) -> SiteFile:
+def load_site_file(site: str) -> SiteFile:
     """The file of the hospital that this process works for.
 
     Raises:
@@ -245,15 +245,15 @@ def site_file_of(site: str) -> SiteFile:
     folder = os.environ.get(SITE_FILES_VARIABLE)
     if folder is None:
         raise InvalidInputError(f"the site was started without {SITE_FILES_VARIABLE}")
-    return SiteFile.at(Path(folder), site)
+    return SiteFile.load(Path(folder), site)
 
 
-def assignment_meta(assignment: Assignment) -> Meta:
+def encode_assignment(assignment: Assignment) -> Meta:
     """The assignment as a message's metadata."""
     return {_ASSIGNMENT: assignment.model_dump(mode="json")}
 
 
-def assignment_in(meta: Mapping[str, Any]) -> Assignment:
+def decode_assignment(meta: Mapping[str, Any]) -> Assignment:
     """The assignment in a message's metadata.
 
     Raises:
@@ -265,12 +265,12 @@ def assignment_in(meta: Mapping[str, Any]) -> Assignment:
         raise InvalidInputError("the server's task is not an assignment of this version") from error
 
 
-def reply_meta(reply: Reply) -> Meta:
+def encode_reply(reply: Reply) -> Meta:
     """The reply as a message's metadata."""
     return {_REPLY: reply.model_dump(mode="json")}
 
 
-def reply_in(meta: Mapping[str, Any]) -> Reply:
+def decode_reply(meta: Mapping[str, Any]) -> Reply:
     """The reply in a message's metadata.
 
     Raises:
@@ -282,7 +282,7 @@ def reply_in(meta: Mapping[str, Any]) -> Reply:
         raise JobFailedError("the answer is not a reply of this version") from error
 
 
-def failure_meta(error: InnerRoundError) -> Meta:
+def encode_failure(error: InnerRoundError) -> Meta:
     """The error as a message's metadata."""
     failure: Meta = {"exit_code": int(error.exit_code), "message": str(error)}
     if isinstance(error, PolicyRefusalError):
@@ -297,7 +297,7 @@ def is_failure(meta: Mapping[str, Any]) -> bool:
     return meta.get(_FAILURE) is not None
 
 
-def failure_in(meta: Mapping[str, Any]) -> tuple[ExitCode, str] | None:
+def decode_failure(meta: Mapping[str, Any]) -> tuple[ExitCode, str] | None:
     """The error in a message's metadata, if there is one.
 
     Raises:
@@ -310,7 +310,7 @@ def failure_in(meta: Mapping[str, Any]) -> tuple[ExitCode, str] | None:
         raise JobFailedError("the failure is none of this version") from error
 
 
-def refused_rule_in(meta: Mapping[str, Any]) -> Rule | None:
+def decode_refusal_rule(meta: Mapping[str, Any]) -> Rule | None:
     """The rule in a message's metadata by which a hospital's policy refuses, if one does.
 
     Raises:
@@ -323,21 +323,21 @@ def refused_rule_in(meta: Mapping[str, Any]) -> Rule | None:
         raise JobFailedError("the rule of a refusal is none of this version") from error
 
 
-def news_meta(news: SiteNews) -> Meta:
+def encode_heartbeat(news: SiteNews) -> Meta:
     """What a site says of itself, to go with the metadata of an answer."""
-    return {_NEWS: news.model_dump_json(exclude_defaults=True)}
+    return {_HEARTBEAT: news.model_dump_json(exclude_defaults=True)}
 
 
-def news_in(site: str, meta: Mapping[str, Any]) -> SiteNews:
+def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteNews:
     """What an answer tells of its site. News that make no sense are not heard: no job fails of them."""
     try:
-        said = SiteNews.model_validate_json(meta[_NEWS])
+        said = SiteNews.model_validate_json(meta[_HEARTBEAT])
     except (KeyError, ValidationError):
         said = SiteNews(name=site)
-    return said.model_copy(update={"name": site, "ailment": _ailment_in(meta)})
+    return said.model_copy(update={"name": site, "ailment": _decode_site_issue(meta)})
 
 
-def _ailment_in(meta: Mapping[str, Any]) -> Ailment | None:
+def _decode_site_issue(meta: Mapping[str, Any]) -> Ailment | None:
     match meta.get(_FAILURE):
         case None:
             return None

@@ -13,11 +13,11 @@ from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 
 from tier_local.errors import InvalidInputError
 from tier_local.job import trainer
-from tier_local.job.exchange import Meta, failure_meta, site_file_of
-from tier_local.job.transfers import CellWire
-from tier_local.policy.enforcer import without_words
+from tier_local.job.exchange import Meta, encode_failure, load_site_file
+from tier_local.job.transfers import CellTransport
+from tier_local.policy.enforcer import strip_error_details
 
-_REQUEST_SECONDS = 30.0
+_CHUNK_TIMEOUT_SECONDS = 30.0
 """How long the server may take for one piece of an adapter; it has other sites to serve."""
 
 
@@ -26,12 +26,12 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
 
     def __init__(self) -> None:
         super().__init__()
-        self._wires: list[CellWire] = []
+        self._wires: list[CellTransport] = []
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
         """Say which process works for the site, as soon as it does; offer nothing any more at the end."""
         if event_type == EventType.START_RUN:
-            site = site_file_of(fl_ctx.get_identity_name())
+            site = load_site_file(fl_ctx.get_identity_name())
             site.process_file.write_text(str(os.getpid()))
         elif event_type == EventType.END_RUN:
             for wire in self._wires:
@@ -40,16 +40,18 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
     def execute(self, task_name: str, shareable: Any, fl_ctx: Any, abort_signal: Any) -> Any:
         """The hospital's answer; what goes wrong at the hospital is an answer too."""
         try:
-            site = site_file_of(fl_ctx.get_identity_name())
+            site = load_site_file(fl_ctx.get_identity_name())
         except InvalidInputError as error:
             # The words name the hospital's folders, and without its file nothing permits them to leave.
             self.log_error(fl_ctx, str(error))
-            return _message(failure_meta(without_words(error)))
-        wire = CellWire(fl_ctx.get_engine().get_cell(), abort_signal, _REQUEST_SECONDS)
+            return _to_shareable(encode_failure(strip_error_details(error)))
+        wire = CellTransport(fl_ctx.get_engine().get_cell(), abort_signal, _CHUNK_TIMEOUT_SECONDS)
         self._wires.append(wire)
-        return _message(trainer.answer(site, FLModelUtils.from_shareable(shareable).meta, wire))
+        return _to_shareable(
+            trainer.handle_assignment(site, FLModelUtils.from_shareable(shareable).meta, wire)
+        )
 
 
-def _message(meta: Meta) -> Any:
+def _to_shareable(meta: Meta) -> Any:
     # NVFlare wants parameters or metrics in every message.
     return FLModelUtils.to_shareable(FLModel(metrics={}, meta=meta))

@@ -17,11 +17,11 @@ CONTROLLER_CLASS = "tier_local.job.controller.InnerRoundController"
 EXECUTOR_CLASS = "tier_local.job.executor.HospitalExecutor"
 CONFIG_FOLDER = "config"
 TASK_REQUEST_SECONDS = 0.2
-TRAIN_TASK, MEASURE_TASK = "train", "measure"
+TRAIN_TASK, EVALUATE_TASK = "train", "measure"
 
 SITE_CONFIG_FILE = "config_fed_client.json"
 
-_PIECE_BYTES = 8 << 20
+_CHUNK_BYTES = 8 << 20
 """NVFlare takes no larger file than 10 MiB in a job with a submit token."""
 _SERVER_APP, _SITE_APP = "server", "site"
 _NVFLARE_SERVER_NAME = "server"
@@ -62,13 +62,13 @@ def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[
     (server / job.spec_file).write_bytes(spec)
     for name, files in job.adapters.items():
         for number, file in enumerate(files):
-            (server / file).write_bytes(adapters[name][number * _PIECE_BYTES : (number + 1) * _PIECE_BYTES])
+            (server / file).write_bytes(adapters[name][number * _CHUNK_BYTES : (number + 1) * _CHUNK_BYTES])
     return folder
 
 
-def piece_names(prefix: str, data: Buffer) -> tuple[str, ...]:
+def chunk_file_names(prefix: str, data: Buffer) -> tuple[str, ...]:
     """The files that hold an adapter in a job's folder, in their order."""
-    return tuple(f"{prefix}-{number}" for number in range(math.ceil(len(data) / _PIECE_BYTES)))
+    return tuple(f"{prefix}-{number}" for number in range(math.ceil(len(data) / _CHUNK_BYTES)))
 
 
 def _write_json(path: Path, value: object) -> None:
@@ -83,7 +83,7 @@ SITE_CONFIG = _json(
     {
         "format_version": 2,
         "executors": [
-            {"tasks": [TRAIN_TASK, MEASURE_TASK], "executor": {"path": EXECUTOR_CLASS, "args": {}}}
+            {"tasks": [TRAIN_TASK, EVALUATE_TASK], "executor": {"path": EXECUTOR_CLASS, "args": {}}}
         ],
         "components": [],
     }

@@ -12,7 +12,7 @@ from pathlib import Path
 from contracts.adapter.manifest import Buffer
 from tier_local.errors import DeadlineExceededError
 from tier_local.job.exchange import JobFile, JobKind
-from tier_local.job.job_folder import piece_names, write_job_folder
+from tier_local.job.job_folder import chunk_file_names, write_job_folder
 from tier_local.network import Network
 
 LOG_FILE = "job.log"
@@ -39,7 +39,7 @@ class JobRequest:
     exit_with_parent: int | None
     purpose: str
     """What the job is for, in the words of who asks; who asks again in the same words gets the same job."""
-    rehearses: bool = False
+    is_dry_run: bool = False
     """As in the ``JobFile``; there are no adapters then."""
 
     def check_deadline(self) -> None:
@@ -48,7 +48,7 @@ class JobRequest:
             raise DeadlineExceededError("the deadline passed before the job was done")
 
     @property
-    def answer_by_unix_s(self) -> float | None:
+    def reply_deadline_unix_s(self) -> float | None:
         """Sites that have not answered by then are left out; None: nothing but the deadline counts."""
         if self.network.reply_timeout_seconds is None:
             return None
@@ -58,7 +58,7 @@ class JobRequest:
         """Write the job's folder below ``parent``."""
         network = self.network
         files = {
-            name: piece_names(f"adapter-{number}", self.adapters[name])
+            name: chunk_file_names(f"adapter-{number}", self.adapters[name])
             for number, name in enumerate(sorted(self.adapters))
         }
         job = JobFile(
@@ -69,9 +69,9 @@ class JobRequest:
             sites=tuple(sorted(site.name for site in network.sites)),
             min_sites=network.required_sites,
             # A job whose asker died before he could abort it is nobody's, and others wait behind it.
-            answer_by_unix_s=self.answer_by_unix_s or self.deadline_unix_s + _ABANDONED_SECONDS,
+            reply_deadline_unix_s=self.reply_deadline_unix_s or self.deadline_unix_s + _ABANDONED_SECONDS,
             adapters=files,
             approved_policy_digests=network.approved_policy_digests,
-            rehearses=self.rehearses,
+            is_dry_run=self.is_dry_run,
         )
         return write_job_folder(parent, job, self.spec, self.adapters)

@@ -19,8 +19,15 @@ from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import strata_of
 from tier_local.errors import JobFailedError
-from tier_local.job.exchange import JobFile, Reply, failure_in, failure_meta, refused_rule_in, reply_in
-from tier_local.job.transfers import Wire
+from tier_local.job.exchange import (
+    JobFile,
+    Reply,
+    decode_failure,
+    decode_refusal_rule,
+    decode_reply,
+    encode_failure,
+)
+from tier_local.job.transfers import FileTransport
 from tier_local.training.scoring import StratumSums
 
 
@@ -60,7 +67,7 @@ class StoredAdapter(Mapping[str, FloatArray]):
 
 
 @dataclass(frozen=True)
-class SiteResponse:
+class FetchedReply:
     """What a site answered, its adapter from the server's disk; ``meta`` may say why it could not."""
 
     meta: Mapping[str, Any]
@@ -69,7 +76,9 @@ class SiteResponse:
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
 
 
-def fetch(announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, wire: Wire) -> SiteResponse:
+def fetch_reply(
+    announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, wire: FileTransport
+) -> FetchedReply:
     """The whole answer to a message with this metadata.
 
     An adapter lies in the folder ``work``, without a name. A site whose answer is not what the job asks for,
@@ -79,25 +88,25 @@ def fetch(announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path
         OSError: this server's disk has no room.
     """
     try:
-        if failure_in(announced) is not None:
-            refused_rule_in(announced)
-            return SiteResponse(announced)
-        reply = reply_in(announced)
+        if decode_failure(announced) is not None:
+            decode_refusal_rule(announced)
+            return FetchedReply(announced)
+        reply = decode_reply(announced)
         if job.kind == "evaluate":
-            return SiteResponse(announced, reply, sums=_sums_in(reply, job, spec))
+            return FetchedReply(announced, reply, sums=_validated_sums(reply, job, spec))
         if reply.adapter is None:
             raise JobFailedError("there is no adapter in the answer")
         file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # the adapter's
         wire.fetch(reply.adapter, file, spec.manifest.file_bytes)
-        return SiteResponse(announced, reply, adapter=StoredAdapter(file, spec.manifest))
+        return FetchedReply(announced, reply, adapter=StoredAdapter(file, spec.manifest))
     except (JobFailedError, ProtocolError) as error:
-        return SiteResponse(failure_meta(JobFailedError(str(error))))
+        return FetchedReply(encode_failure(JobFailedError(str(error))))
 
 
-def _sums_in(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
+def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
     if reply.sums.keys() != job.adapters.keys():
         raise JobFailedError("the answer does not have the sums of the job's adapters")
-    return {name: sums.as_arrays(len(strata_of(spec.data))) for name, sums in reply.sums.items()}
+    return {name: sums.to_stratum_sums(len(strata_of(spec.data))) for name, sums in reply.sums.items()}
 
 
 def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, into: BinaryIO) -> None:

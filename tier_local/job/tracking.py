@@ -21,14 +21,16 @@ from contracts.task import TaskSpec
 from tier_local.network import Network
 from tier_local.report import EvaluateReport, TrainReport
 
-_MAX_SECONDS = 10.0
-_REFUSED = (httpx.HTTPError, httpx.InvalidURL, ImportError, KeyError, OSError, TypeError, ValueError)
+_TIMEOUT_SECONDS = 10.0
+_TRACKER_ERRORS = (httpx.HTTPError, httpx.InvalidURL, ImportError, KeyError, OSError, TypeError, ValueError)
 _TASK_TAG = "collegium.task"
 
 _log = logging.getLogger(__name__)
 
 
-def track(network: Network, spec: TaskSpec, round_number: int, report: TrainReport | EvaluateReport) -> None:
+def log_round_metrics(
+    network: Network, spec: TaskSpec, round_number: int, report: TrainReport | EvaluateReport
+) -> None:
     """Send the report's figures to where the network's file says, if anywhere; what fails is only logged.
 
     Where only one of several hospitals answered, they are that hospital's, and go nowhere.
@@ -37,24 +39,24 @@ def track(network: Network, spec: TaskSpec, round_number: int, report: TrainRepo
         return
     kind, _, place = network.tracking.partition(":")
     send = _to_mlflow if kind == "mlflow" else _to_tensorboard
-    figures = _figures(report)
+    figures = _collect_metrics(report)
 
     def work() -> None:
         try:
             send(place, network.name, spec, round_number, figures)
-        except _REFUSED as error:
+        except _TRACKER_ERRORS as error:
             # Without the address, which may hold a password.
             _log.warning("the round's figures did not reach %s: %s", kind, type(error).__name__)
 
     # A thread of its own, since neither a server's slow answer nor a hanging disk has another bound.
     thread = threading.Thread(target=work, name="tracking", daemon=True)
     thread.start()
-    thread.join(_MAX_SECONDS)
+    thread.join(_TIMEOUT_SECONDS)
     if thread.is_alive():
-        _log.warning("the round's figures did not reach %s within %.0f s", kind, _MAX_SECONDS)
+        _log.warning("the round's figures did not reach %s within %.0f s", kind, _TIMEOUT_SECONDS)
 
 
-def _figures(report: TrainReport | EvaluateReport) -> dict[str, float]:
+def _collect_metrics(report: TrainReport | EvaluateReport) -> dict[str, float]:
     found: dict[str, float | None]
     if isinstance(report, TrainReport):
         found = {
@@ -87,7 +89,7 @@ def _to_mlflow(
     """The task is an experiment, and the network's part in it one run, whichever process sends."""
     now_unix_ms = int(time.time() * 1000)
     api = f"{url.rstrip('/')}/api/2.0/mlflow/"
-    with open_client(api, timeout_s=_MAX_SECONDS / 2) as client:
+    with open_client(api, timeout_s=_TIMEOUT_SECONDS / 2) as client:
 
         def post(path: str, **fields: Any) -> Any:
             return client.post(path, json=fields).raise_for_status().json()

@@ -1,6 +1,6 @@
 """What runs at a hospital: trains or measures on the hospital's records.
 
-It is installed at the hospital; a job only says what to do (``executor`` is NVFlare's side of it, ``Wire``
+It is installed at the hospital; a job only says what to do (``executor`` is NVFlare's side of it, ``FileTransport``
 the way of adapters). The records never leave this process; what does is an adapter, or sums of losses.
 Errors, refusals and dry runs must not depend on what one record says (ADR 0069): all that can fail without
 records is done before they are read, and records that do not fit the task are skipped and logged locally.
@@ -25,20 +25,20 @@ from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError
 from tier_local.job.exchange import (
     PARENT,
     Assignment,
+    LossSums,
     Meta,
     Reply,
     SiteFile,
-    Sums,
-    assignment_in,
-    failure_meta,
+    decode_assignment,
+    encode_failure,
+    encode_heartbeat,
+    encode_reply,
     is_failure,
-    news_meta,
-    reply_meta,
 )
-from tier_local.job.transfers import Wire, fetch_adapter, offer_adapter
-from tier_local.policy.approval import record_offer
-from tier_local.policy.enforcer import Answer, Errand, Guard, guard_of
-from tier_local.policy.resources import limit_to_free_memory, refusal_of, uses_gpu
+from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapter
+from tier_local.policy.approval import store_offered_task
+from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer
+from tier_local.policy.resources import limit_to_free_memory, to_memory_refusal, uses_gpu
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
 from tier_local.training import model_cache
@@ -59,7 +59,7 @@ _log = logging.getLogger(__name__)
 class _ProgressFile:
     """Rewrites a site's progress file, but not more often than someone could look; lets the guard look."""
 
-    def __init__(self, path: Path, stage: Stage, unit: Literal["steps", "records"], guard: Guard) -> None:
+    def __init__(self, path: Path, stage: Stage, unit: Literal["steps", "records"], guard: Enforcer) -> None:
         self._path, self._stage, self._unit, self._guard = path, stage, unit, guard
         self._next_unix_s = 0.0
 
@@ -71,20 +71,20 @@ class _ProgressFile:
         Progress(stage=self._stage, done=done, total=total, unit=self._unit).write(self._path)
 
 
-class _Hospital:
+class _SiteJob:
     """One site at one assignment: its records as examples, and the model.
 
     ``guard`` has the hospital's policy applied before the records are opened and before anything leaves.
     """
 
-    def __init__(self, site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) -> None:
+    def __init__(self, site: SiteFile, assignment: Assignment, guard: Enforcer, wire: FileTransport) -> None:
         self._site, self._assignment, self._guard, self._wire = site, assignment, guard, wire
-        self._spec = _admitted_spec(assignment, guard)
+        self._spec = _admit_task(assignment, guard)
         self._work_folder = site.progress_file.parent
         self._trainers_folder = self._work_folder / f"trainer-{site.site}"
         # What a trainer left that was killed: it may hold records.
         shutil.rmtree(self._trainers_folder, ignore_errors=True)
-        digests = {PARENT: _digest_of_parent(assignment, self._spec)}
+        digests = {PARENT: _expected_parent_digest(assignment, self._spec)}
         self._adapters = {
             name: fetch_adapter(wire, self._spec.manifest, offered, self._work_folder, digests.get(name))
             for name, offered in assignment.adapters.items()
@@ -99,7 +99,7 @@ class _Hospital:
     def answer(self) -> Reply:
         """The answer to the server's task."""
         parent = self._adapters[PARENT]
-        if self._assignment.kind == "train" and self._guard.withholds_figures():
+        if self._assignment.kind == "train" and self._guard.withholds_metrics():
             answer, records = self._train_or_keep_parent(parent)
         else:
             encoded = self._encode_records()
@@ -110,15 +110,15 @@ class _Hospital:
             else:
                 selected = self._guard.select_for_vote(records)
                 answer, records = self._measure(encoded, selected), [records[index] for index in selected]
-        self._guard.note_use(records, self._assignment.round_number)
-        return self._reply(self._guard.let_out(parent, answer))
+        self._guard.log_record_use(records, self._assignment.round_number)
+        return self._reply(self._guard.release_result(parent, answer))
 
     def _encode_records(self) -> "EncodedDataset":
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
         strict = self._site.policy_file is None
         return _encode(self._site, self._assignment, self._spec, self._encoder, self._guard, strict=strict)
 
-    def _train_or_keep_parent(self, parent: Tensors) -> tuple[Answer, list[Record]]:
+    def _train_or_keep_parent(self, parent: Tensors) -> tuple[SiteResult, list[Record]]:
         """Train, and count every outcome that a record could cause as a zero update; also the records used.
 
         An error or a refusal carries no noise, so it would answer the server's question outside of ε.
@@ -138,13 +138,13 @@ class _Hospital:
         except (InnerRoundError, ProtocolError) as error:
             cause = str(error)
         except Exception as error:  # Libraries raise what they like, and their words may quote a record.
-            cause = str(refusal_of(error) or redact_error("the work", error))
+            cause = str(to_memory_refusal(error) or redact_error("the work", error))
         else:
             return answer, encoded.records
         self._guard.note(f"nothing was learnt, and the update is noise alone: {cause}")
-        return Answer(adapter=parent), []
+        return SiteResult(adapter=parent), []
 
-    def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset") -> Answer:
+    def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset") -> SiteResult:
         from tier_local.training.learner import batch_seed
 
         trainer = self._spec.training.trainer
@@ -163,7 +163,7 @@ class _Hospital:
         figures["on_gpu"] = int(uses_gpu())
         words = ", ".join(f"{name} {figure:g}" for name, figure in figures.items())
         self._guard.note(f"trained by {trainer}, base model in {self._spec.base_model.precision}: {words}")
-        return Answer(adapter=adapter, figures=figures)
+        return SiteResult(adapter=adapter, figures=figures)
 
     def _trained_by_others(
         self,
@@ -191,7 +191,7 @@ class _Hospital:
         except (InnerRoundError, ProtocolError):
             raise
         except Exception as error:  # Others' code raises what it likes.
-            raise refusal_of(error) or redact_error(f"the trainer {trainer}", error) from None
+            raise to_memory_refusal(error) or redact_error(f"the trainer {trainer}", error) from None
         finally:
             shutil.rmtree(self._trainers_folder, ignore_errors=True)
 
@@ -205,23 +205,23 @@ class _Hospital:
         limit_to_free_memory()
         return learner
 
-    def _measure(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> Answer:
+    def _measure(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> SiteResult:
         assert self._learner is not None
         if not selected:
             # No refusal, so that the network can still vote with its other hospitals.
             empty = StratumSums.zeros(len(strata_of(self._spec.data)))
-            return Answer(sums=dict.fromkeys(self._adapters, empty))
+            return SiteResult(sums=dict.fromkeys(self._adapters, empty))
         progress = _ProgressFile(self._site.progress_file, Stage.EVALUATING, "records", self._guard)
         examples = [encoded.examples[index] for index in selected]
         sums = self._learner.evaluate(self._adapters, examples, progress, list(selected.values()))
-        return Answer(sums={name: each.rounded() for name, each in sums.items()})
+        return SiteResult(sums={name: each.rounded() for name, each in sums.items()})
 
-    def _reply(self, answer: Answer) -> Reply:
+    def _reply(self, answer: SiteResult) -> Reply:
         """What may leave, on its way."""
         if answer.adapter is None:
-            return Reply(sums={name: Sums.of(sums) for name, sums in answer.sums.items()})
+            return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in answer.sums.items()})
         return Reply(
-            adapter=offer_adapter(self._wire, self._spec.manifest, answer.adapter, self._work_folder),
+            adapter=publish_adapter(self._wire, self._spec.manifest, answer.adapter, self._work_folder),
             records=int(answer.figures.get("records", 0)),
             records_too_long=int(answer.figures.get("records_too_long", 0)),
             trained_tokens=int(answer.figures.get("trained_tokens", 0)),
@@ -231,7 +231,7 @@ class _Hospital:
         )
 
 
-def _admitted_spec(assignment: Assignment, guard: Guard) -> TaskSpec:
+def _admit_task(assignment: Assignment, guard: Enforcer) -> TaskSpec:
     """The task, once the hospital's policy permits it and what it trains with is here."""
     spec = TaskSpec.parse(assignment.spec.encode())
     guard.admit(spec)
@@ -240,7 +240,7 @@ def _admitted_spec(assignment: Assignment, guard: Guard) -> TaskSpec:
     return spec
 
 
-def _digest_of_parent(assignment: Assignment, spec: TaskSpec) -> str | None:
+def _expected_parent_digest(assignment: Assignment, spec: TaskSpec) -> str | None:
     """What the parent's file must have, so that the egress log names what the hospital worked with.
 
     None where the digest covers an outer optimiser's momentum too, which the hospital does not get.
@@ -283,7 +283,13 @@ def _load_encoder(spec: TaskSpec, model_folder: Path) -> "Encoder":
 
 
 def _encode(
-    site: SiteFile, assignment: Assignment, spec: TaskSpec, encoder: "Encoder", guard: Guard, *, strict: bool
+    site: SiteFile,
+    assignment: Assignment,
+    spec: TaskSpec,
+    encoder: "Encoder",
+    guard: Enforcer,
+    *,
+    strict: bool,
 ) -> "EncodedDataset":
     """Read and tokenize the records that the policy permits; unusable ones raise only if ``strict``.
 
@@ -304,78 +310,83 @@ def _encode(
     return encoded
 
 
-def check_records(site: SiteFile, assignment: Assignment, guard: Guard) -> "EncodedDataset":
+def check_records(site: SiteFile, assignment: Assignment, guard: Enforcer) -> "EncodedDataset":
     """Encode the records for the hospital's own doctor. The outcome must not be sent to anyone.
 
     Raises:
         InnerRoundError: Something would keep the site from the work, or a record does not fit the task.
     """
-    spec = _admitted_spec(assignment, guard)
+    spec = _admit_task(assignment, guard)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
     encoded = _encode(site, assignment, spec, encoder, guard, strict=True)
     guard.count(len(encoded.examples))
     return encoded
 
 
-def _dry_run(site: SiteFile, assignment: Assignment, guard: Guard) -> None:
+def _dry_run(site: SiteFile, assignment: Assignment, guard: Enforcer) -> None:
     """Raise what would keep the site from the work. Counts the lines of the records, and parses none."""
-    spec = _admitted_spec(assignment, guard)
-    if assignment.rehearses:
+    spec = _admit_task(assignment, guard)
+    if assignment.is_dry_run:
         _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
     guard.count(count_lines(_records_file(site, assignment)))
     guard.log_dry_run()
 
 
-def answer(site: SiteFile, task: Mapping[str, Any], wire: Wire) -> Meta:
+def handle_assignment(site: SiteFile, task: Mapping[str, Any], wire: FileTransport) -> Meta:
     """The site's answer to the server's task, both as a message's metadata; a failure is an answer too.
 
     All that it says, of failures too, goes by the hospital's policy.
     """
     try:
-        assignment = assignment_in(task)
+        assignment = decode_assignment(task)
     except InvalidInputError as error:
         # Nothing of the hospital's was touched, and this says nothing but that.
-        return failure_meta(error)
-    guard = guard_of(
-        errand_of(site, assignment), site.policy_file, site.state_folder, is_embedded=site.is_embedded
+        return encode_failure(error)
+    guard = create_enforcer(
+        build_job_context(site, assignment),
+        site.policy_file,
+        site.state_folder,
+        is_simulated=site.is_simulated,
     )
-    said = _answer(site, assignment, guard, wire)
+    said = _run_assignment(site, assignment, guard, wire)
     news = SiteNews(name=site.site, certificate_ends_unix_s=site.certificate_ends_unix_s)
     # The summary does not count dry runs, so a mere yes brings no new one.
-    if is_failure(said) or not (assignment.only_asks or assignment.rehearses):
+    if is_failure(said) or not (assignment.is_precheck or assignment.is_dry_run):
         # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
         with suppress(PolicyRefusalError, ValueError):
             news = news.model_copy(update={"summary": guard.summary(), "keeps_summary": False})
-    return said | news_meta(news)
+    return said | encode_heartbeat(news)
 
 
-def _answer(site: SiteFile, assignment: Assignment, guard: Guard, wire: Wire) -> Meta:
+def _run_assignment(site: SiteFile, assignment: Assignment, guard: Enforcer, wire: FileTransport) -> Meta:
     try:
         if site.state_folder is not None:
-            record_offer(site.state_folder, TaskSpec.parse(assignment.spec.encode()))
-        if assignment.rehearses or assignment.only_asks:
+            store_offered_task(site.state_folder, TaskSpec.parse(assignment.spec.encode()))
+        if assignment.is_dry_run or assignment.is_precheck:
             _dry_run(site, assignment, guard)
-            return reply_meta(Reply())
+            return encode_reply(Reply())
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
         Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
-        return reply_meta(_Hospital(site, assignment, guard, wire).answer())
+        return encode_reply(_SiteJob(site, assignment, guard, wire).answer())
     except ProtocolError as error:
-        return failure_meta(guard.words_for(InvalidInputError(str(error))))
+        return encode_failure(guard.redact_error(InvalidInputError(str(error))))
     except InnerRoundError as error:
-        return failure_meta(guard.words_for(error))
+        return encode_failure(guard.redact_error(error))
     except OSError as error:
         # Without the file's name, which is the hospital's.
         reason = error.strerror or type(error).__name__
-        return failure_meta(guard.words_for(JobFailedError(f"a file cannot be read or written: {reason}")))
+        return encode_failure(
+            guard.redact_error(JobFailedError(f"a file cannot be read or written: {reason}"))
+        )
     except Exception as error:  # Libraries raise what they like, and their words may quote a record.
         places = "".join(traceback.format_tb(error.__traceback__))
         _log.error("the work failed with %s:\n%s", type(error).__name__, places)
-        return failure_meta(guard.words_for(refusal_of(error) or redact_error("the work", error)))
+        return encode_failure(guard.redact_error(to_memory_refusal(error) or redact_error("the work", error)))
 
 
-def errand_of(site: SiteFile, assignment: Assignment) -> Errand:
+def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:
     """What the site's guard must know of an assignment."""
-    return Errand(
+    return JobContext(
         site=site.site,
         use=assignment.kind,
         parent_digest=assignment.parent_digest,

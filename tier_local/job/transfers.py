@@ -1,7 +1,7 @@
 """Adapters between a network's server and its sites: files that one offers and the other fetches.
 
 NVFlare would carry an adapter in the message itself, and hold it in memory where many meet: at the server. So
-messages only say where a file can be fetched (``OfferedFile``), and the file goes in pieces, by NVFlare's
+messages only say where a file can be fetched (``FileReference``), and the file goes in pieces, by NVFlare's
 download service: from disk to disk. Nobody holds more than a few pieces for each fetch.
 """
 
@@ -18,9 +18,9 @@ from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from tier_local.errors import JobFailedError
-from tier_local.job.exchange import OfferedFile
+from tier_local.job.exchange import FileReference
 
-PIECE_BYTES = 512 << 10
+CHUNK_BYTES = 512 << 10
 """On its way a piece lies in the server's memory several times, for each site that fetches."""
 
 _IDLE_SECONDS = 7 * 24 * 3600.0
@@ -29,13 +29,13 @@ _IDLE_SECONDS = 7 * 24 * 3600.0
 _START = "start"
 
 
-class Wire(Protocol):
+class FileTransport(Protocol):
     """Files to and from the other processes of a job."""
 
-    def offer(self, file: BinaryIO) -> OfferedFile:
+    def offer(self, file: BinaryIO) -> FileReference:
         """Let others fetch the file, which is this object's from now on, and does not change any more."""
 
-    def fetch(self, offered: OfferedFile, into: BinaryIO, size_bytes: int) -> None:
+    def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
         """Write the file that another process offers.
 
         Raises:
@@ -43,7 +43,7 @@ class Wire(Protocol):
         """
 
 
-def offer_adapter(wire: Wire, manifest: Manifest, adapter: Tensors, folder: Path) -> OfferedFile:
+def publish_adapter(wire: FileTransport, manifest: Manifest, adapter: Tensors, folder: Path) -> FileReference:
     """Let others fetch the adapter; its canonical file lies in the folder.
 
     Raises:
@@ -57,12 +57,12 @@ def offer_adapter(wire: Wire, manifest: Manifest, adapter: Tensors, folder: Path
 
 
 def fetch_adapter(
-    wire: Wire, manifest: Manifest, offered: OfferedFile, folder: Path, digest: str | None = None
+    wire: FileTransport, manifest: Manifest, offered: FileReference, folder: Path, digest: str | None = None
 ) -> dict[str, FloatArray]:
     """The adapter that another process offers: views of a file in the folder, which takes no memory.
 
     Raises:
-        JobFailedError: as ``Wire.fetch``.
+        JobFailedError: as ``FileTransport.fetch``.
         DigestMismatch, InvalidAdapter, NotSafetensors, NotCanonical: as ``Manifest.decode``.
         OSError: there is no room for it.
     """
@@ -74,24 +74,26 @@ def fetch_adapter(
         return manifest.decode(data, digest=digest)
 
 
-class CellWire:
-    """A ``Wire`` over NVFlare's connections."""
+class CellTransport:
+    """A ``FileTransport`` over NVFlare's connections."""
 
     def __init__(self, cell: Cell, stop: Signal, request_seconds: float) -> None:
         """``request_seconds``: how long the other may take for one piece; NVFlare asks four times."""
         self._cell, self._stop, self._request_seconds = cell, stop, request_seconds
         self._offers: list[tuple[ObjectDownloader, BinaryIO]] = []
 
-    def offer(self, file: BinaryIO) -> OfferedFile:
-        """As in ``Wire``."""
+    def offer(self, file: BinaryIO) -> FileReference:
+        """As in ``FileTransport``."""
         file.flush()
         downloads = ObjectDownloader(cell=self._cell, timeout=_IDLE_SECONDS, num_receivers=0)
         self._offers.append((downloads, file))
-        return OfferedFile(holder=self._cell.get_fqcn(), reference=downloads.add_object(_Pieces(file)))
+        return FileReference(
+            holder=self._cell.get_fqcn(), reference=downloads.add_object(_ChunkProducer(file))
+        )
 
-    def fetch(self, offered: OfferedFile, into: BinaryIO, size_bytes: int) -> None:
-        """As in ``Wire``."""
-        taken = _Taken(into, size_bytes)
+    def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
+        """As in ``FileTransport``."""
+        taken = _ChunkConsumer(into, size_bytes)
         try:
             download_object(
                 from_fqcn=offered.holder,
@@ -117,7 +119,7 @@ class CellWire:
         self._offers.clear()
 
 
-class _Pieces(Downloadable):  # type: ignore[misc] # NVFlare ships no types
+class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     """A file as its holder gives it, piece by piece, to any number of others at the same time."""
 
     def __init__(self, file: BinaryIO) -> None:
@@ -129,13 +131,13 @@ class _Pieces(Downloadable):  # type: ignore[misc] # NVFlare ships no types
         start = state.get(_START, 0) if state else 0
         if type(start) is not int or start < 0:
             return ProduceRC.ERROR, None, {}
-        piece = os.pread(self._file.fileno(), PIECE_BYTES, start)
+        piece = os.pread(self._file.fileno(), CHUNK_BYTES, start)
         if not piece:
             return ProduceRC.EOF, None, {}
         return ProduceRC.OK, piece, {_START: start + len(piece)}
 
 
-class _Taken(Consumer):  # type: ignore[misc] # NVFlare ships no types
+class _ChunkConsumer(Consumer):  # type: ignore[misc] # NVFlare ships no types
     """A file as it comes."""
 
     # The next piece is asked for while this one is written: what is asked does not depend on it.
@@ -149,7 +151,7 @@ class _Taken(Consumer):  # type: ignore[misc] # NVFlare ships no types
     def consume(self, ref_id: str, state: dict[str, Any], data: Any) -> dict[str, Any]:
         """Write one piece."""
         # Whole pieces but for the last: else a holder could send for ever, in pieces of nothing.
-        if not isinstance(data, bytes) or not data or len(data) != min(PIECE_BYTES, self.left_bytes):
+        if not isinstance(data, bytes) or not data or len(data) != min(CHUNK_BYTES, self.left_bytes):
             raise ValueError("it is not of the size, or not in the pieces, that it should be")
         self._into.write(data)
         self.left_bytes -= len(data)

@@ -17,7 +17,7 @@ from nvflare.lighter.tool_consts import NVFLARE_SIG_FILE, NVFLARE_SUBMITTER_CRT_
 from nvflare.private.defs import RequestHeader, TrainingTopic
 
 from tier_local.job.job_folder import CONFIG_FOLDER, SITE_CONFIG, SITE_CONFIG_FILE
-from tier_local.nvflare_patches.message_filter import Refused
+from tier_local.nvflare_patches.message_filter import MessageRefusedError
 
 _CONFIG = PurePosixPath(CONFIG_FOLDER, SITE_CONFIG_FILE)
 _FOLDERS = (PurePosixPath("."), _CONFIG.parent)
@@ -27,40 +27,40 @@ _SIGNATURES = {
 _MAX_SIGNATURE_BYTES = 64 << 10
 
 
-def judge_order(order: Any) -> None:
+def check_admin_command(order: Any) -> None:
     """Let an order to this site pass, an admin message of NVFlare's.
 
     Raises:
         Refused: it names a job as none is named here, or brings something else than a job of this package.
     """
     job = order.get_header(RequestHeader.JOB_ID)
-    if job is not None and not _is_number(job):
-        raise Refused("a job has another name than a number of its own")
+    if job is not None and not _is_uuid(job):
+        raise MessageRefusedError("a job has another name than a number of its own")
     if order.topic in (TrainingTopic.DEPLOY, TrainingTopic.START_JOB):
         about = order.get_header(RequestHeader.JOB_META)
         # In the one folder NVFlare puts the job, in the other it has Python look for modules.
         if job is None or not isinstance(about, dict) or about.get(JobMetaKey.JOB_ID.value) != job:
-            raise Refused("a job goes by two names")
-    if order.topic == TrainingTopic.DEPLOY and not _is_own_job(order.body):
-        raise Refused("a job brings something else than this version's configuration")
+            raise MessageRefusedError("a job goes by two names")
+    if order.topic == TrainingTopic.DEPLOY and not _is_expected_job(order.body):
+        raise MessageRefusedError("a job brings something else than this version's configuration")
 
 
-def _is_number(job: object) -> bool:
+def _is_uuid(job: object) -> bool:
     try:
         return isinstance(job, str) and str(uuid.UUID(job)) == job
     except ValueError:
         return False
 
 
-def _is_own_job(data: bytes) -> bool:
+def _is_expected_job(data: bytes) -> bool:
     try:
         with zipfile.ZipFile(io.BytesIO(data)) as job:
-            return all(_is_known(job, entry) for entry in job.infolist())
+            return all(_is_expected_entry(job, entry) for entry in job.infolist())
     except (zipfile.BadZipFile, EOFError, RuntimeError, TypeError, ValueError):
         return False
 
 
-def _is_known(job: zipfile.ZipFile, entry: zipfile.ZipInfo) -> bool:
+def _is_expected_entry(job: zipfile.ZipFile, entry: zipfile.ZipInfo) -> bool:
     path = PurePosixPath(entry.filename)
     if entry.is_dir():
         return path in _FOLDERS

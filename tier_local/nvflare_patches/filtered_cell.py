@@ -28,56 +28,65 @@ from nvflare.private.admin_defs import ReturnCode as OrderReturnCode
 from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 
 from contracts.sanitize import printable, shortened, shown
-from tier_local.nvflare_patches.admin_commands import judge_order
+from tier_local.nvflare_patches.admin_commands import check_admin_command
 from tier_local.nvflare_patches.inbound_limiter import (
     MAX_FRAME_BYTES,
-    Intake,
-    Unread,
-    keep_no_figures,
-    keep_one_name,
-    process_frame_in_turn,
+    InboundLimiter,
+    PendingRequestLimiter,
+    disable_statistics,
+    process_frame_with_limit,
+    restrict_handshakes,
 )
-from tier_local.nvflare_patches.listener import FairServer, UnreadConnection
-from tier_local.nvflare_patches.log_escaping import keep_entries_apart
-from tier_local.nvflare_patches.message_filter import Names, Refused, judge, may_order, site_of_job
+from tier_local.nvflare_patches.listener import ConcurrentHandshakeServer, QueuedConnection
+from tier_local.nvflare_patches.log_escaping import escape_log_records
+from tier_local.nvflare_patches.message_filter import (
+    FederationNames,
+    MessageRefusedError,
+    check_message,
+    get_job_site,
+    is_admin_command_allowed,
+)
 from tier_local.nvflare_patches.message_rules import (
-    ANSWERS,
-    ORDERS,
+    ADMIN_CHANNEL,
+    REPLY_CHANNEL,
     STREAM_DATA,
     STREAM_ERROR,
     Party,
-    is_judged,
+    is_listed,
 )
 from tier_local.nvflare_patches.payload_checks import (
-    take_known_types,
-    take_no_arrays,
-    take_no_files,
-    take_values_apart_once,
+    disable_array_downloads,
+    reject_file_references,
+    resolve_datums_once,
+    restrict_decodable_types,
 )
 from tier_local.provisioning.kit import Kit, Role
 
 _MAX_KINDS_LOGGED = 1000
 _MAX_REASON_CHARACTERS = 1000
 """Why a site does not do what it is ordered."""
-_OTHERS = {Role.SERVER: (Party.SITE, Party.SITE_JOB), Role.SITE: (Party.SERVER, Party.SERVER_JOB)}
+_UNTRUSTED_PARTIES = {Role.SERVER: (Party.SITE, Party.SITE_JOB), Role.SITE: (Party.SERVER, Party.SERVER_JOB)}
 """Whose messages a process does not trust to end."""
 
 _log = logging.getLogger(__name__)
 
 
-def close_gate(kit: Kit) -> None:
+def apply_patches(kit: Kit) -> None:
     """Judge from now on all that comes to the cells of this process, which works for the kit's holder."""
-    names = Names(own=kit.name, server=kit.server_name)
-    intake, unread = Intake(_OTHERS[kit.role]), Unread(_OTHERS[kit.role])
+    names = FederationNames(own=kit.name, server=kit.server_name)
+    intake, unread = (
+        InboundLimiter(_UNTRUSTED_PARTIES[kit.role]),
+        PendingRequestLimiter(_UNTRUSTED_PARTIES[kit.role]),
+    )
 
-    class GatedCell(CoreCell):  # type: ignore[misc] # NVFlare ships no types
+    class FilteredCell(CoreCell):  # type: ignore[misc] # NVFlare ships no types
         """NVFlare's cell behind the gate."""
 
         def __init__(self, *args: Any, **kwargs: Any) -> None:
             super().__init__(*args, **kwargs)
             self.unable: set[str] = set()
             """Cells of sites that said that they cannot take a job or start it."""
-            self.add_incoming_reply_filter(ORDERS, "*", self.spare_the_job)
+            self.add_incoming_reply_filter(ADMIN_CHANNEL, "*", self.sanitize_admin_reply)
 
         def process_message(self, endpoint: Any, connection: Any, app_id: int, message: Message) -> None:
             if connection is None or isinstance(connection, NullConnection):
@@ -85,16 +94,16 @@ def close_gate(kit: Kit) -> None:
                 return
             holder = connection.get_conn_properties().get(DriverParams.PEER_CN.value)
             try:
-                judge(names, self.get_fqcn(), endpoint.name, holder, message)
-                _judge_answer(self, message)
+                check_message(names, self.get_fqcn(), endpoint.name, holder, message)
+                _check_reply_sender(self, message)
                 if message.get_header(MessageHeaderKey.DESTINATION) == self.get_fqcn():
                     unread.admit(message)
                 intake.admit(message)
             # The others: what a header holds is of no type that it should be.
-            except (Refused, AttributeError, TypeError, ValueError) as refusal:
+            except (MessageRefusedError, AttributeError, TypeError, ValueError) as refusal:
                 _log_once(holder, message, refusal)
                 with contextlib.suppress(CommError):
-                    _say_no(self, endpoint, message)
+                    _send_refusal(self, endpoint, message)
                 return
             super().process_message(endpoint, connection, app_id, message)
             intake.settle(message)
@@ -112,12 +121,12 @@ def close_gate(kit: Kit) -> None:
         def register_request_cb(
             self, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
         ) -> None:
-            if not is_judged(channel, topic):
+            if not is_listed(channel, topic):
                 _log.warning("not judged: NVFlare answers %s:%s, which will be refused", channel, topic)
-            answer = _for_judged_orders(cb) if channel == ORDERS else cb
+            answer = _filter_admin_commands(cb) if channel == ADMIN_CHANNEL else cb
             super().register_request_cb(channel, topic, answer, *args, **kwargs)
 
-        def spare_the_job(self, answer: Message) -> None:
+        def sanitize_admin_reply(self, answer: Message) -> None:
             """Make nonsense silence, and remember who cannot: NVFlare would give up the job for all."""
             said, answer.payload = answer.payload, None
             # Whoever writes a message can leave out what all have.
@@ -132,29 +141,29 @@ def close_gate(kit: Kit) -> None:
                 body = str(body)[:_MAX_REASON_CHARACTERS]
             said.body, answer.payload = body, said
 
-    keep_entries_apart()
-    cell_module.CoreCell = GatedCell
-    tcp_driver.TcpStreamServer = FairServer
-    take_no_files()
-    take_known_types()
-    take_values_apart_once()
-    keep_no_figures()
-    keep_one_name()
-    take_no_arrays()
+    escape_log_records()
+    cell_module.CoreCell = FilteredCell
+    tcp_driver.TcpStreamServer = ConcurrentHandshakeServer
+    reject_file_references()
+    restrict_decodable_types()
+    resolve_datums_once()
+    disable_statistics()
+    restrict_handshakes()
+    disable_array_downloads()
     Auditor.add_event, Auditor.add_job_event = map(
-        _with_short_words, (Auditor.add_event, Auditor.add_job_event)
+        _sanitize_audit_fields, (Auditor.add_event, Auditor.add_job_event)
     )
     socket_conn.MAX_FRAME_SIZE = MAX_FRAME_BYTES
-    ConnManager.process_frame = process_frame_in_turn
+    ConnManager.process_frame = process_frame_with_limit
     TxTask.remove_task = lambda sent: unread.forget_stream(sent)
     cell_module.Adapter.call = lambda adapter, *coming, **more: unread.read(adapter, *coming, **more)
     if kit.role is Role.SERVER:
         from nvflare.private.fed.server.client_manager import ClientManager
 
-        ClientManager._set_client_props = staticmethod(_describe_by_name)
-        Cell._register_request_cb = _register_judged
-        UnreadConnection.server = names.server
-        socket_conn.SocketConnection = UnreadConnection
+        ClientManager._set_client_props = staticmethod(_set_minimal_client_props)
+        Cell._register_request_cb = _register_filtered_callback
+        QueuedConnection.server = names.server
+        socket_conn.SocketConnection = QueuedConnection
     # Only the network's own authority vouches for anybody, not all those that the machine trusts.
     os.environ["SSL_CERT_FILE"] = str(kit.root_certificate_file)
     os.environ["SSL_CERT_DIR"] = str(kit.root_certificate_file.parent)
@@ -162,7 +171,7 @@ def close_gate(kit: Kit) -> None:
     cell_module._is_server_job_cell = lambda _info: False
 
 
-def _describe_by_name(client: Any, fqcn: str, _context: Any) -> None:
+def _set_minimal_client_props(client: Any, fqcn: str, _context: Any) -> None:
     """Note nothing of a site but who it is.
 
     NVFlare would take from it a place among the sites, and tell that to all processes of each job. They end
@@ -172,7 +181,7 @@ def _describe_by_name(client: Any, fqcn: str, _context: Any) -> None:
     client.last_connect_time = time.time()
 
 
-def _judge_answer(cell: Any, message: Message) -> None:
+def _check_reply_sender(cell: Any, message: Message) -> None:
     """An answer in pieces is for whoever knows the question's number; it must be from who was asked, too."""
     header = message.get_header
     questions = cell.fobs_ctx[FOBSContextKey.CELL].requests_dict
@@ -182,17 +191,20 @@ def _judge_answer(cell: Any, message: Message) -> None:
         # Whoever is on the way says that the question did not arrive; the gate has judged that.
         said_of = header(StreamHeaderKey.FAILED_DESTINATION, said_of)
     if question is not None and question.target != said_of:
-        raise Refused(f"{question.target} was asked")
-    is_answer = (header(MessageHeaderKey.TOPIC), header(StreamHeaderKey.CHANNEL)) == (STREAM_DATA, ANSWERS)
+        raise MessageRefusedError(f"{question.target} was asked")
+    is_answer = (header(MessageHeaderKey.TOPIC), header(StreamHeaderKey.CHANNEL)) == (
+        STREAM_DATA,
+        REPLY_CHANNEL,
+    )
     if not is_answer or header(MessageHeaderKey.DESTINATION) != cell.get_fqcn():
         return
     # Of each answer NVFlare keeps a thread for an hour, if its sender says so.
     stream = header(StreamHeaderKey.STREAM_ID)
     if question is None or vars(question).setdefault("stream", stream) != stream:
-        raise Refused("nobody waits for this answer")
+        raise MessageRefusedError("nobody waits for this answer")
 
 
-def _with_short_words(note: Callable[..., str]) -> Callable[..., str]:
+def _sanitize_audit_fields(note: Callable[..., str]) -> Callable[..., str]:
     """NVFlare's entry in its audit log: one line, whatever the words that others chose."""
 
     @functools.wraps(note)
@@ -203,26 +215,26 @@ def _with_short_words(note: Callable[..., str]) -> Callable[..., str]:
     return noted
 
 
-def _for_judged_orders(take: Callable[..., Any]) -> Callable[..., Any]:
+def _filter_admin_commands(take: Callable[..., Any]) -> Callable[..., Any]:
     """The site's answer to orders, if the table has them."""
 
     @functools.wraps(take)
     def judged(request: Message, *args: Any, **kwargs: Any) -> Any:
         order = getattr(request.payload, "topic", None)
-        if not may_order(request.get_header(MessageHeaderKey.ORIGIN), str(order)):
+        if not is_admin_command_allowed(request.get_header(MessageHeaderKey.ORIGIN), str(order)):
             _log.warning("refused: the order %.80r", order)
             return make_reply(ReturnCode.UNAUTHENTICATED, error="this order is not taken here")
         try:
-            judge_order(request.payload)
-        except Refused as refusal:
+            check_admin_command(request.payload)
+        except MessageRefusedError as refusal:
             _log.warning("refused: %s of %.80r", refusal, order)
             return new_cell_message({}, error_reply(str(refusal)))
-        return _without_words(take(request, *args, **kwargs))
+        return _redact_admin_error(take(request, *args, **kwargs))
 
     return judged
 
 
-def _without_words(answer: Any) -> Any:
+def _redact_admin_error(answer: Any) -> Any:
     """NVFlare's answer to an order, without what it says of an error: that names the hospital's folders."""
     said = getattr(answer, "payload", None)
     if isinstance(said, AdminMessage):
@@ -233,28 +245,30 @@ def _without_words(answer: Any) -> Any:
     return answer
 
 
-_register = Cell._register_request_cb
+_original_register_request_cb = Cell._register_request_cb
 
 
-def _register_judged(
+def _register_filtered_callback(
     cell: Any, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
 ) -> None:
     """NVFlare's own, for the server: what it answers sites' processes of jobs is judged first."""
     is_for_jobs = channel in (CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION)
-    _register(cell, channel, topic, _for_judged_requests(cb) if is_for_jobs else cb, *args, **kwargs)
+    _original_register_request_cb(
+        cell, channel, topic, _filter_job_requests(cb) if is_for_jobs else cb, *args, **kwargs
+    )
 
 
-def _for_judged_requests(take: Callable[..., Any]) -> Callable[..., Any]:
+def _filter_job_requests(take: Callable[..., Any]) -> Callable[..., Any]:
     """The server's answer to a site's process of a job, if it speaks for itself and makes sense."""
-    from tier_local.nvflare_patches.job_requests import judge_request
+    from tier_local.nvflare_patches.job_requests import check_job_request
 
     @functools.wraps(take)
     def judged(request: Message, *args: Any, **kwargs: Any) -> Any:
-        site = site_of_job(request.get_header(MessageHeaderKey.ORIGIN))
+        site = get_job_site(request.get_header(MessageHeaderKey.ORIGIN))
         try:
             if site is not None:
-                judge_request(site, request.get_header(MessageHeaderKey.CHANNEL), request.payload)
-        except (Refused, AttributeError, TypeError, ValueError) as refusal:
+                check_job_request(site, request.get_header(MessageHeaderKey.CHANNEL), request.payload)
+        except (MessageRefusedError, AttributeError, TypeError, ValueError) as refusal:
             _log_once(site, request, refusal)
             return make_reply(ReturnCode.UNAUTHENTICATED, error="refused")
         return take(request, *args, **kwargs)
@@ -262,7 +276,7 @@ def _for_judged_requests(take: Callable[..., Any]) -> Callable[..., Any]:
     return judged
 
 
-def _say_no(cell: Any, endpoint: Any, message: Message) -> None:
+def _send_refusal(cell: Any, endpoint: Any, message: Message) -> None:
     """Tell who waits for an answer that there will be none, as NVFlare tells of what it cannot deliver."""
     header = message.get_header
     if header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ or not header(MessageHeaderKey.REPLY_EXPECTED):

@@ -9,22 +9,22 @@ from pathlib import Path
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 
-from tier_local.nvflare_patches.filtered_cell import close_gate
+from tier_local.nvflare_patches.filtered_cell import apply_patches
 from tier_local.provisioning.kit import Kit, Role
 
 
-def kit_in_arguments() -> Kit:
+def load_kit_from_arguments() -> Kit:
     """The kit whose folder NVFlare's arguments name."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("-m", required=True, type=Path)
     folder: Path = parser.parse_known_args()[0].m
-    return Kit.at(folder)
+    return Kit.load(folder)
 
 
 def main() -> int:
     """Run the process to its end; NVFlare's exit code."""
-    kit = kit_in_arguments()
-    close_gate(kit)
+    kit = load_kit_from_arguments()
+    apply_patches(kit)
     if kit.role is Role.SERVER:
         from nvflare.private.fed.app.server import server_train as process
     else:

@@ -24,26 +24,26 @@ from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 from nvflare.fuel.f3.streaming.byte_streamer import TxTask
 from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 
-from tier_local.nvflare_patches.message_filter import Refused, is_from, sender_of_piece
-from tier_local.nvflare_patches.message_rules import ANSWERS, Party
+from tier_local.nvflare_patches.message_filter import MessageRefusedError, get_chunk_sender, is_from
+from tier_local.nvflare_patches.message_rules import REPLY_CHANNEL, Party
 
 MAX_MESSAGES = 16
 """Of a site, or of the server at one; NVFlare has 128 threads for all. Honest ones have two or three."""
 MAX_MESSAGE_BYTES = 2 << 20
 """A task's spec has half of it; adapters come in pieces that are messages of their own. What is read of a
 message can take seventy times as much."""
-MAX_WHOLE_BYTES = 256 << 10
+MAX_UNCHUNKED_BYTES = 256 << 10
 """Of a message that does not come in pieces: a few words, or a site's part of a job."""
 MAX_FRAME_BYTES = 4 << 20
 """What may come at once on a connection; it is in memory before anybody can judge it."""
 MAX_FRAMES = 32
 """Of a site, that wait for one of NVFlare's 100 threads or have one."""
-FRAME_PATIENCE_SECONDS = 5.0
-MAX_UNREAD = 16
+FRAME_SLOT_TIMEOUT_SECONDS = 5.0
+MAX_PENDING_REQUESTS = 16
 """Messages of one process that are not read, or whose answers it does not have; honest ones have a few."""
-UNREAD_SECONDS = 90.0
+PENDING_REQUEST_SECONDS = 90.0
 """After which a message counts no more that got no answer; NVFlare gives up an answer after 65 seconds."""
-MAX_GREETING_BYTES = 4 << 10
+MAX_HANDSHAKE_BYTES = 4 << 10
 """With which a connection says its name, before anybody judges what it says."""
 MAX_NAME_CHARACTERS = 200
 """Of a cell; an honest one has a site's name and a job's number."""
@@ -51,7 +51,7 @@ MAX_NAME_CHARACTERS = 200
 _Key = tuple[str, object]
 
 
-class Intake:
+class InboundLimiter:
     """The messages of others that have not come whole to this process."""
 
     def __init__(self, others: Collection[Party]) -> None:
@@ -65,45 +65,45 @@ class Intake:
         Raises:
             Refused: it is of too large a message, or of one too many.
         """
-        site = sender_of_piece(piece, self._others)
+        site = get_chunk_sender(piece, self._others)
         if site is None:
-            if len(piece.payload or b"") > MAX_WHOLE_BYTES and is_from(piece, self._others):
-                raise Refused("it is too large to come at once")
+            if len(piece.payload or b"") > MAX_UNCHUNKED_BYTES and is_from(piece, self._others):
+                raise MessageRefusedError("it is too large to come at once")
             return
         channel = piece.get_header(StreamHeaderKey.CHANNEL)
-        if channel != ANSWERS and (
+        if channel != REPLY_CHANNEL and (
             # NVFlare would say of each that nobody listens, or keep a thread for its sender's second tries.
             channel in CHANNELS_TO_EXCLUDE or piece.get_header(StreamHeaderKey.RELIABLE)
         ):
-            raise Refused(f"{channel} does not come in such pieces")
-        key = _key(piece)
+            raise MessageRefusedError(f"{channel} does not come in such pieces")
+        key = _stream_key(piece)
         with self._lock:
             sizes_bytes = self._sizes_bytes[site]
             if key not in sizes_bytes and len(sizes_bytes) >= MAX_MESSAGES:
-                for known in [known for known in sizes_bytes if not _is_on_its_way(known)]:
+                for known in [known for known in sizes_bytes if not _is_in_flight(known)]:
                     del sizes_bytes[known]
                 if len(sizes_bytes) >= MAX_MESSAGES:
-                    raise Refused(f"{site} has begun {MAX_MESSAGES} messages and ended none")
+                    raise MessageRefusedError(f"{site} has begun {MAX_MESSAGES} messages and ended none")
             size_bytes = sizes_bytes.get(key, 0) + len(piece.payload or b"")
             # NVFlare takes as much memory as the first piece says that the message will have.
             if max(size_bytes, piece.get_header(StreamHeaderKey.SIZE) or 0) > MAX_MESSAGE_BYTES:
-                raise Refused(f"a message of {site} has more than {MAX_MESSAGE_BYTES} bytes")
+                raise MessageRefusedError(f"a message of {site} has more than {MAX_MESSAGE_BYTES} bytes")
             sizes_bytes[key] = size_bytes
 
     def settle(self, piece: Message) -> None:
         """Note what NVFlare made of a piece that was admitted."""
-        site = sender_of_piece(piece, self._others)
+        site = get_chunk_sender(piece, self._others)
         if site is None:
             return
-        key = _key(piece)
+        key = _stream_key(piece)
         with self._lock:
-            if _is_on_its_way(key):
+            if _is_in_flight(key):
                 self._sizes_bytes[site].setdefault(key, len(piece.payload or b""))
             else:
                 self._sizes_bytes[site].pop(key, None)
 
 
-class Unread:
+class PendingRequestLimiter:
     """What others have sent this process, until it is read, and they say that they have the answer.
 
     NVFlare reads 64 messages at a time, has the rest wait, and keeps each answer for a minute, in case that
@@ -124,32 +124,32 @@ class Unread:
         Raises:
             Refused: it is of one too many.
         """
-        is_answer = piece.get_header(StreamHeaderKey.CHANNEL) == ANSWERS
+        is_answer = piece.get_header(StreamHeaderKey.CHANNEL) == REPLY_CHANNEL
         # With this piece NVFlare begins to read, each time that it comes.
         if is_answer or piece.get_header(StreamHeaderKey.SEQUENCE) != 0:
             return
-        if sender_of_piece(piece, self._others) is None:
+        if get_chunk_sender(piece, self._others) is None:
             return
         sender, now_s = piece.get_header(MessageHeaderKey.ORIGIN), time.monotonic()
         with self._lock:
             questions = self._questions[sender]
             questions[:] = [question for question in questions if question[1] > now_s]
-            if len(questions) >= MAX_UNREAD:
-                raise Refused(f"{sender} sends on, and does not say that answers came")
-            questions.append((_question(piece.headers), now_s + UNREAD_SECONDS))
+            if len(questions) >= MAX_PENDING_REQUESTS:
+                raise MessageRefusedError(f"{sender} sends on, and does not say that answers came")
+            questions.append((_request_id(piece.headers), now_s + PENDING_REQUEST_SECONDS))
 
     def read(self, adapter: Any, coming: Any, *more: Any, **named: Any) -> None:
         """NVFlare's ``Adapter.call``, which waits for the rest of a message, reads it and has it answered."""
         try:
             self._read(adapter, coming, *more, **named)
         finally:
-            if not _question(coming.headers):
+            if not _request_id(coming.headers):
                 self._end(coming.headers.get(MessageHeaderKey.ORIGIN), "")
 
     def forget_stream(self, sent: Any) -> None:
         """NVFlare's ``TxTask.remove_task``: what was sent has come, or is given up."""
         self._forget_stream(sent)
-        if question := _question(sent.headers or {}):
+        if question := _request_id(sent.headers or {}):
             self._end(sent.target, question)
 
     def _end(self, sender: str, question: str) -> None:
@@ -161,30 +161,30 @@ class Unread:
                     return
 
 
-def _question(headers: Mapping[str, Any]) -> str:
+def _request_id(headers: Mapping[str, Any]) -> str:
     return str(headers.get(StreamHeaderKey.STREAM_REQ_ID) or "")
 
 
-def _key(piece: Message) -> _Key:
+def _stream_key(piece: Message) -> _Key:
     return piece.get_header(MessageHeaderKey.ORIGIN), piece.get_header(StreamHeaderKey.STREAM_ID)
 
 
-def _is_on_its_way(key: _Key) -> bool:
+def _is_in_flight(key: _Key) -> bool:
     """Whether NVFlare waits for more of a message."""
     task = RxTask.rx_task_map.get(key)
     return task is not None and not task.completed and not task.failed
 
 
-def process_frame_in_turn(manager: Any, connection: Any, frame: bytes) -> None:
+def process_frame_with_limit(manager: Any, connection: Any, frame: bytes) -> None:
     """NVFlare's ``ConnManager.process_frame``, for which a connection waits.
 
     NVFlare reads on without end, and whoever sends fastest has all others wait behind what lies there.
     """
     if manager.stopped:
         return
-    places = _places_of(manager, connection)
+    places = _frame_slots(manager, connection)
     # Not for ever: what a frame's work waits for may come behind it.
-    has_place = places.acquire(timeout=FRAME_PATIENCE_SECONDS)
+    has_place = places.acquire(timeout=FRAME_SLOT_TIMEOUT_SECONDS)
 
     def process() -> None:
         try:
@@ -198,7 +198,7 @@ def process_frame_in_turn(manager: Any, connection: Any, frame: bytes) -> None:
         manager.frame_mgr_executor.submit(process)
 
 
-def _places_of(manager: Any, connection: Any) -> threading.BoundedSemaphore:
+def _frame_slots(manager: Any, connection: Any) -> threading.BoundedSemaphore:
     """Those of a site's connections together; each of the server's own processes has its own."""
     known = connection.sfm_endpoint
     site = FQCN.split(known.endpoint.name)[0] if known else FQCN.ROOT_SERVER
@@ -209,7 +209,7 @@ def _places_of(manager: Any, connection: Any) -> threading.BoundedSemaphore:
     return places
 
 
-def keep_no_figures() -> None:
+def disable_statistics() -> None:
     """Have NVFlare count nothing: it counts by words of each message, without end, and nobody may ask."""
     HistPool.record_value = CounterPool.increment = lambda *_args, **_more: None
 
@@ -218,7 +218,7 @@ _update_endpoint, _close_connection = ConnManager.update_endpoint, ConnManager.c
 _get_dict_payload = ConnManager.get_dict_payload
 
 
-def keep_one_name() -> None:
+def restrict_handshakes() -> None:
     """Let a connection say once, and shortly, who it is, and forget that when it ends.
 
     NVFlare keeps each name for ever, and whatever else was said with it.
@@ -226,7 +226,7 @@ def keep_one_name() -> None:
     names = threading.RLock()
 
     def get_dict_payload(prefix: Any, frame: bytes) -> Any:
-        if prefix.length > MAX_GREETING_BYTES:
+        if prefix.length > MAX_HANDSHAKE_BYTES:
             raise CommError(CommError.BAD_DATA, "a connection says more than its name")
         return _get_dict_payload(prefix, frame)
 

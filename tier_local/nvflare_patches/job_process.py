@@ -15,9 +15,9 @@ from contextlib import suppress
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 
 from tier_local.errors import InnerRoundError
-from tier_local.job.exchange import site_file_of
-from tier_local.nvflare_patches.filtered_cell import close_gate
-from tier_local.nvflare_patches.filtered_process import kit_in_arguments
+from tier_local.job.exchange import load_site_file
+from tier_local.nvflare_patches.filtered_cell import apply_patches
+from tier_local.nvflare_patches.filtered_process import load_kit_from_arguments
 from tier_local.policy.resources import hide_gpus
 from tier_local.policy.schema import read_policy
 
@@ -25,20 +25,20 @@ from tier_local.policy.schema import read_policy
 def main() -> int:
     """Run the process to its end; NVFlare's exit code."""
     role = sys.argv.pop(1)
-    close_gate(kit_in_arguments())
+    apply_patches(load_kit_from_arguments())
     if role == "site":
         from nvflare.private.fed.app.client import worker_process as process
 
         # All that NVFlare's thread imports too is there before the other thread begins.
         import tier_local.job.executor  # noqa: F401
 
-        _begin_to_load(_site_name())
+        _preload_learner(_site_name())
     else:
         # At a job's end NVFlare looks after torch's downloads, of which there are none, and would load torch.
         sys.modules["torch"] = None  # type: ignore[assignment]
         from nvflare.private.fed.app.server import runner_process as process
 
-        _collect_often()
+        _tune_garbage_collector()
     arguments = process.parse_arguments()
     run_folder = os.path.join(arguments.workspace, arguments.job_id)
     code = MainProcessMonitor.run(
@@ -47,7 +47,7 @@ def main() -> int:
     return int(code or 0)
 
 
-def _collect_often() -> None:
+def _tune_garbage_collector() -> None:
     """Have what NVFlare leaves behind of a message found soon.
 
     A message that was sent and its future refer to each other, and so stay, with a piece of an adapter, until
@@ -66,14 +66,14 @@ def _site_name() -> str:
     return name
 
 
-def _begin_to_load(site: str) -> None:
+def _preload_learner(site: str) -> None:
     """Load what training needs, in a thread; where no policy permits to train, nothing will be trained."""
     with suppress(InnerRoundError):
-        own = site_file_of(site)
+        own = load_site_file(site)
         if own.policy_file is not None:
             # Before anything can look for one.
             hide_gpus(read_policy(own.policy_file).resources)
-        elif not own.is_embedded:
+        elif not own.is_simulated:
             return
         threading.Thread(target=_load_learner, name="load-learner").start()
 

@@ -11,13 +11,13 @@ from nvflare.apis.shareable import ReservedHeaderKey, Shareable
 from nvflare.private.defs import CellChannel
 from nvflare.private.fed.server.server_runner import ServerRunner
 
-from tier_local.nvflare_patches.message_filter import Refused
+from tier_local.nvflare_patches.message_filter import MessageRefusedError
 
-_MAX_WORD_CHARACTERS = 200
+_MAX_FIELD_CHARACTERS = 200
 """Of a task's name or number."""
 
 
-def judge_request(site: str, channel: str, request: Any) -> None:
+def check_job_request(site: str, channel: str, request: Any) -> None:
     """Let a request of a site's process pass; an answer with which the site fails is its own failure.
 
     Raises:
@@ -25,19 +25,19 @@ def judge_request(site: str, channel: str, request: Any) -> None:
         AttributeError, TypeError, ValueError: it makes no sense.
     """
     if not isinstance(request, Shareable):
-        raise Refused(f"{site} does not send what NVFlare sends")
+        raise MessageRefusedError(f"{site} does not send what NVFlare sends")
     if channel == CellChannel.AUX_COMMUNICATION:
         said = request.get_peer_props()
     else:
         said = request.get_peer_context().get_all_public_props()
     if said.get(ReservedKey.IDENTITY_NAME) != site:
-        raise Refused(f"{site} speaks for another")
+        raise MessageRefusedError(f"{site} speaks for another")
     for word in (
         request.get_header(ReservedHeaderKey.AUDIT_EVENT_ID, ""),
         request.get_header(FLContextKey.TASK_NAME, ""),
         request.get_cookie(FLContextKey.TASK_ID, ""),
     ):
-        if not isinstance(word, str) or len(word) > _MAX_WORD_CHARACTERS or not word.isprintable():
-            raise Refused(f"{site} does not name a task")
+        if not isinstance(word, str) or len(word) > _MAX_FIELD_CHARACTERS or not word.isprintable():
+            raise MessageRefusedError(f"{site} does not name a task")
     if request.get_return_code() in ServerRunner.ABORT_RETURN_CODES:
         request.set_return_code(ReturnCode.EXECUTION_EXCEPTION)

@@ -26,7 +26,7 @@ class ServerJobLauncher(ServerProcessJobLauncher):  # type: ignore[misc] # NVFla
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """The command line."""
-        return _ours(super().get_command, job_meta, fl_ctx, "server")
+        return _build_command(super().get_command, job_meta, fl_ctx, "server")
 
 
 class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare ships no types
@@ -45,10 +45,12 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """The command line."""
-        return _ours(super().get_command, job_meta, fl_ctx, "site")
+        return _build_command(super().get_command, job_meta, fl_ctx, "site")
 
 
-def _ours(command_of: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext, role: str) -> str:
+def _build_command(
+    command_of: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext, role: str
+) -> str:
     """NVFlare's own command, with another module in it. It is split as a shell would, so paths are quoted."""
     arguments = fl_ctx.get_prop(FLContextKey.JOB_PROCESS_ARGS)
     arguments[JobProcessArgs.EXE_MODULE] = ("-m", f"{_MODULE} {role}")

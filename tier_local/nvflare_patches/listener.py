@@ -26,11 +26,11 @@ MAX_HANDSHAKES = 200
 """At a time; past it the oldest ends. An honest one takes a fraction of a second."""
 MAX_CONNECTIONS = 64
 """Of the holder of one certificate; past it, its oldest ends. A site has one, and one for each job."""
-MAX_UNREAD_BYTES = 32 << 20
+MAX_QUEUED_BYTES = 32 << 20
 """That wait for the holder of one certificate to read them; past it, the connection ends."""
 
 
-class FairServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no types
+class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no types
     """NVFlare's listener, whose connections do not wait for one another."""
 
     daemon_threads = True
@@ -63,7 +63,7 @@ class FairServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no type
             own = [each for each, of in self._open.items() if of == holder]
             if len(own) > most:
                 del self._open[own[0]]
-                _end(own[0])
+                _shut_down(own[0])
         try:
             yield
         finally:
@@ -71,7 +71,7 @@ class FairServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no type
                 self._open.pop(connection, None)
 
 
-def _end(connection: socket.socket) -> None:
+def _shut_down(connection: socket.socket) -> None:
     """Have all who read or write on a connection stop. They are at it, so that only they can close it.
 
     Its number would go to the next connection, and what they still write, too.
@@ -81,7 +81,7 @@ def _end(connection: socket.socket) -> None:
         socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
 
-class UnreadConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships no types
+class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships no types
     """A connection to a site, for which nobody waits who has something to say."""
 
     closing: bool
@@ -109,7 +109,7 @@ class UnreadConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
         with self._lock:
             if self.closing:
                 return
-            is_too_much = self._unread_bytes[self._holder] + len(frame) > MAX_UNREAD_BYTES
+            is_too_much = self._unread_bytes[self._holder] + len(frame) > MAX_QUEUED_BYTES
             if not is_too_much:
                 self._unread_bytes[self._holder] += len(frame)
                 self._frames.put(frame)
@@ -129,7 +129,7 @@ class UnreadConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
             if not self.closing:
                 self.closing = True
                 self._frames.put(None)
-        _end(self.sock)
+        _shut_down(self.sock)
 
     def _write(self) -> None:
         while (frame := self._frames.get()) is not None:

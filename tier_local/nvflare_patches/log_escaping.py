@@ -14,22 +14,22 @@ MAX_CHARACTERS = 10_000
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
 
 
-class _Entry(logging.LogRecord):
+class _EscapedLogRecord(logging.LogRecord):
     """One whose further lines do not look like entries."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         if self.exc_info:
-            self.exc_text = _indented(logging.Formatter().formatException(self.exc_info))
+            self.exc_text = _escape(logging.Formatter().formatException(self.exc_info))
 
     def getMessage(self) -> str:  # noqa: N802 # the library's
-        return _indented(super().getMessage())
+        return _escape(super().getMessage())
 
 
-def _indented(text: str) -> str:
+def _escape(text: str) -> str:
     return _CONTROLS.sub("?", text[:MAX_CHARACTERS]).replace("\n", "\n  ")
 
 
-def keep_entries_apart() -> None:
+def escape_log_records() -> None:
     """Log so from now on, in this process."""
-    logging.setLogRecordFactory(_Entry)
+    logging.setLogRecordFactory(_EscapedLogRecord)

@@ -19,29 +19,29 @@ from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 from nvflare.private.defs import CellMessageHeaderKeys
 
 from tier_local.nvflare_patches.message_rules import (
-    ANSWERS,
-    ORDERS,
+    ADMIN_CHANNEL,
+    REPLY_CHANNEL,
     STREAM,
+    STREAM_ACK,
     STREAM_DATA,
     STREAM_ERROR,
-    STREAM_RECEIPT,
     Party,
     may_send,
 )
-from tier_local.provisioning.kit import MARK_OF_A_NODE
+from tier_local.provisioning.kit import NODE_NAME_MARKER
 
 _SERVER = "server"
 _NODE_PREFIX = "_admin_"
-_ANY_ORDER = "train.abort"
+_SAMPLE_ADMIN_COMMAND = "train.abort"
 """Who may give this one may give orders."""
 
 
-class Refused(Exception):
+class MessageRefusedError(Exception):
     """A message is not from whom it says, or not for whom it came to; the words say which."""
 
 
 @dataclass(frozen=True)
-class Names:
+class FederationNames:
     """Who this process is for, and who its server is, as their certificates say."""
 
     own: str
@@ -60,7 +60,7 @@ class _Cell:
     def named(cls, name: object) -> "_Cell":
         root, *jobs = str(name or "").split(".")
         if not root or len(jobs) > 1 or "" in jobs:
-            raise Refused(f"{name!r} is the name of no cell here")
+            raise MessageRefusedError(f"{name!r} is the name of no cell here")
         job = jobs[0] if jobs else None
         if root.startswith(_NODE_PREFIX):
             return cls(root, Party.NODE)
@@ -68,14 +68,16 @@ class _Cell:
             return cls(root, Party.SERVER_JOB if job else Party.SERVER, job)
         return cls(root, Party.SITE_JOB if job else Party.SITE, job)
 
-    def is_of(self, holder: str, names: Names) -> bool:
+    def is_of(self, holder: str, names: FederationNames) -> bool:
         """Whether the holder of a certificate may speak for this cell."""
         if self.party is Party.NODE:
-            return MARK_OF_A_NODE in holder
+            return NODE_NAME_MARKER in holder
         return holder == (names.server if self.name == _SERVER else self.name)
 
 
-def judge(names: Names, receiver: str, endpoint: str, holder: str | None, message: Message) -> None:
+def check_message(
+    names: FederationNames, receiver: str, endpoint: str, holder: str | None, message: Message
+) -> None:
     """Let a message pass that came to the cell ``receiver`` from the holder of a certificate.
 
     Raises:
@@ -83,27 +85,27 @@ def judge(names: Names, receiver: str, endpoint: str, holder: str | None, messag
     """
     header = message.get_header
     if not holder:
-        raise Refused("the connection has no certificate")
+        raise MessageRefusedError("the connection has no certificate")
     origin = _Cell.named(header(MessageHeaderKey.ORIGIN))
     if not _Cell.named(endpoint).is_of(holder, names):
-        raise Refused(f"{holder} is not {endpoint}")
+        raise MessageRefusedError(f"{holder} is not {endpoint}")
     if holder == names.own and endpoint == receiver.rpartition(".")[0]:
         pass  # the parent, which has judged who speaks
     elif not origin.is_of(holder, names) or (origin.party is Party.NODE and origin.name != endpoint):
-        raise Refused(f"{holder} does not speak for {header(MessageHeaderKey.ORIGIN)}")
+        raise MessageRefusedError(f"{holder} does not speak for {header(MessageHeaderKey.ORIGIN)}")
     elif holder != names.server and header(CellMessageHeaderKeys.CLIENT_NAME, holder) != holder:
-        raise Refused(f"{holder} signs as {header(CellMessageHeaderKeys.CLIENT_NAME)}")
+        raise MessageRefusedError(f"{holder} signs as {header(CellMessageHeaderKeys.CLIENT_NAME)}")
     if header(MessageHeaderKey.CONN_URL):
-        raise Refused("it asks for a connection of its own")
+        raise MessageRefusedError("it asks for a connection of its own")
     target = _Cell.named(header(MessageHeaderKey.DESTINATION))
     if header(MessageHeaderKey.MSG_TYPE) == MessageType.RETURN:
-        lost, sent = _undelivered(origin, target, message)
-        _judge_kind(target, lost, sent)
+        lost, sent = _unwrap_returned(origin, target, message)
+        _check_route(target, lost, sent)
     else:
-        _judge_kind(origin, target, message)
+        _check_route(origin, target, message)
 
 
-def _judge_kind(origin: _Cell, target: _Cell, message: Message) -> None:
+def _check_route(origin: _Cell, target: _Cell, message: Message) -> None:
     """Whether one cell may send the other such a message."""
     header = message.get_header
     channel, topic = str(header(MessageHeaderKey.CHANNEL)), str(header(MessageHeaderKey.TOPIC))
@@ -114,43 +116,43 @@ def _judge_kind(origin: _Cell, target: _Cell, message: Message) -> None:
             # The sender gives up a message of its own; NVFlare does not say which channel it was for.
             channel, topic = STREAM, STREAM_ERROR
         elif channel == STREAM:
-            raise Refused("a piece of a piece")
-        if channel == ANSWERS:
+            raise MessageRefusedError("a piece of a piece")
+        if channel == REPLY_CHANNEL:
             is_answer = True
             channel, _, topic = topic.partition(":")
     elif channel == STREAM:
-        _judge_receipt(origin, target, topic, message)
+        _check_stream_receipt(origin, target, topic, message)
     is_between_sites = _SERVER not in (origin.name, target.name) and origin.name != target.name
     is_of_another_job = origin.job and target.job and origin.job != target.job
     if is_between_sites or is_of_another_job:
-        raise Refused(f"{origin.name} has nothing to say to {target.name}")
+        raise MessageRefusedError(f"{origin.name} has nothing to say to {target.name}")
     if is_answer and channel == CellChannel.CELLNET and message.payload:
         # NVFlare would take it for the answer to any question, without those who look at answers.
-        raise Refused(f"{origin.name} says more than goodbye")
-    if channel == ORDERS and topic == ORDERS:
+        raise MessageRefusedError(f"{origin.name} says more than goodbye")
+    if channel == ADMIN_CHANNEL and topic == ADMIN_CHANNEL:
         # The order itself stands in the message, and is judged when NVFlare has read it.
-        topic = _ANY_ORDER
+        topic = _SAMPLE_ADMIN_COMMAND
     asking, asked = (target, origin) if is_answer else (origin, target)
     if not may_send(asking.party, asked.party, channel, topic):
-        raise Refused(f"the {asking.party} may not send the {asked.party} {channel}:{topic}")
+        raise MessageRefusedError(f"the {asking.party} may not send the {asked.party} {channel}:{topic}")
 
 
-def _require_on_the_way(origin: _Cell, sender: _Cell, lost: _Cell) -> None:
+def _require_on_route(origin: _Cell, sender: _Cell, lost: _Cell) -> None:
     """Who says that a message did not arrive could have lost it: the server, or the site at either end."""
     if origin.name not in (_SERVER, sender.name, lost.name):
-        raise Refused(f"{origin.name} answers for {lost.name}")
+        raise MessageRefusedError(f"{origin.name} answers for {lost.name}")
 
 
-def _undelivered(origin: _Cell, sender: _Cell, message: Message) -> tuple[_Cell, Message]:
+def _unwrap_returned(origin: _Cell, sender: _Cell, message: Message) -> tuple[_Cell, Message]:
     """For whom a message was that comes back to its sender, and the message."""
     sent = Message(dict(message.get_header(MessageHeaderKey.ORIGINAL_HEADERS) or {}))
     lost = _Cell.named(sent.get_header(MessageHeaderKey.DESTINATION))
     if sent.get_header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ:
-        raise Refused(f"{origin.name} returns what asks nothing")
+        raise MessageRefusedError(f"{origin.name} returns what asks nothing")
     if message.payload:
         # NVFlare takes it for the answer, without those who look at answers.
-        raise Refused(f"{origin.name} says more than that it returns a message")
-    _require_on_the_way(origin, sender, lost)
+        raise MessageRefusedError(f"{origin.name} says more than that it returns a message")
+    _require_on_route(origin, sender, lost)
     return lost, sent
 
 
@@ -159,29 +161,29 @@ def is_from(message: Message, parties: Collection[Party]) -> bool:
     return _Cell.named(message.get_header(MessageHeaderKey.ORIGIN)).party in parties
 
 
-def sender_of_piece(message: Message, parties: Collection[Party]) -> str | None:
+def get_chunk_sender(message: Message, parties: Collection[Party]) -> str | None:
     """Whose server or site a judged message is from, if it is a piece of another and they are of these."""
     origin = _Cell.named(message.get_header(MessageHeaderKey.ORIGIN))
     is_piece = message.get_header(MessageHeaderKey.TOPIC) == STREAM_DATA
     return origin.name if is_piece and origin.party in parties else None
 
 
-def site_of_job(sender: str) -> str | None:
+def get_job_site(sender: str) -> str | None:
     """The site whose process of a job has this name, if it is a site's."""
     cell = _Cell.named(sender)
     return cell.name if cell.party is Party.SITE_JOB else None
 
 
-def may_order(sender: str, order: str) -> bool:
+def is_admin_command_allowed(sender: str, order: str) -> bool:
     """Whether a site takes this order from the cell with that name."""
-    return may_send(_Cell.named(sender).party, Party.SITE, ORDERS, order)
+    return may_send(_Cell.named(sender).party, Party.SITE, ADMIN_CHANNEL, order)
 
 
-def _judge_receipt(origin: _Cell, sender: _Cell, topic: str, message: Message) -> None:
+def _check_stream_receipt(origin: _Cell, sender: _Cell, topic: str, message: Message) -> None:
     """NVFlare numbers its streams one by one, and ends a stream when anybody says that it went wrong."""
     header = message.get_header
     said_by = header(MessageHeaderKey.ORIGIN)
     stream = ByteStreamer.tx_task_map.get(header(StreamHeaderKey.STREAM_ID))
-    if topic == STREAM_RECEIPT and stream is not None and stream.target != said_by:
-        raise Refused(f"{said_by} acknowledges what was sent to another")
-    _require_on_the_way(origin, sender, _Cell.named(header(StreamHeaderKey.FAILED_DESTINATION, said_by)))
+    if topic == STREAM_ACK and stream is not None and stream.target != said_by:
+        raise MessageRefusedError(f"{said_by} acknowledges what was sent to another")
+    _require_on_route(origin, sender, _Cell.named(header(StreamHeaderKey.FAILED_DESTINATION, said_by)))

@@ -27,40 +27,40 @@ class Party(StrEnum):
 Route = tuple[Party, Party]
 """From whom to whom."""
 
-_SITE_ASKS: Route = (Party.SITE, Party.SERVER)
-_NODE_ASKS: Route = (Party.NODE, Party.SERVER)
-_ORDER: Route = (Party.SERVER, Party.SITE)
-_TO_OWN_JOB: Route = (Party.SITE, Party.SITE_JOB)
-_OF_OWN_JOB: Route = (Party.SITE_JOB, Party.SITE)
-_TO_SERVERS_JOB: Route = (Party.SERVER, Party.SERVER_JOB)
-_OF_SERVERS_JOB: Route = (Party.SERVER_JOB, Party.SERVER)
-_JOB_ASKS: Route = (Party.SITE_JOB, Party.SERVER_JOB)
-_JOB_IS_ASKED: Route = (Party.SERVER_JOB, Party.SITE_JOB)
+_SITE_TO_SERVER: Route = (Party.SITE, Party.SERVER)
+_NODE_TO_SERVER: Route = (Party.NODE, Party.SERVER)
+_SERVER_TO_SITE: Route = (Party.SERVER, Party.SITE)
+_SITE_TO_OWN_JOB: Route = (Party.SITE, Party.SITE_JOB)
+_OWN_JOB_TO_SITE: Route = (Party.SITE_JOB, Party.SITE)
+_SERVER_TO_OWN_JOB: Route = (Party.SERVER, Party.SERVER_JOB)
+_OWN_JOB_TO_SERVER: Route = (Party.SERVER_JOB, Party.SERVER)
+_SITE_JOB_TO_SERVER_JOB: Route = (Party.SITE_JOB, Party.SERVER_JOB)
+_SERVER_JOB_TO_SITE_JOB: Route = (Party.SERVER_JOB, Party.SITE_JOB)
 _STREAMS = (
-    *(_JOB_ASKS, _JOB_IS_ASKED, _NODE_ASKS, (Party.SERVER, Party.NODE)),
-    *(_TO_SERVERS_JOB, _OF_SERVERS_JOB),
+    *(_SITE_JOB_TO_SERVER_JOB, _SERVER_JOB_TO_SITE_JOB, _NODE_TO_SERVER, (Party.SERVER, Party.NODE)),
+    *(_SERVER_TO_OWN_JOB, _OWN_JOB_TO_SERVER),
 )
-_UNDELIVERED = (*_STREAMS, _TO_OWN_JOB, (Party.SITE, Party.SERVER_JOB), (Party.SERVER, Party.SITE_JOB))
+_UNDELIVERED = (*_STREAMS, _SITE_TO_OWN_JOB, (Party.SITE, Party.SERVER_JOB), (Party.SERVER, Party.SITE_JOB))
 """A parent says it too: for its process of the job, and to it when the server is away."""
 _NEIGHBOURS = (
-    *(_SITE_ASKS, _ORDER, _NODE_ASKS, (Party.SERVER, Party.NODE)),
-    *(_TO_OWN_JOB, _OF_OWN_JOB, _TO_SERVERS_JOB, _OF_SERVERS_JOB),
+    *(_SITE_TO_SERVER, _SERVER_TO_SITE, _NODE_TO_SERVER, (Party.SERVER, Party.NODE)),
+    *(_SITE_TO_OWN_JOB, _OWN_JOB_TO_SITE, _SERVER_TO_OWN_JOB, _OWN_JOB_TO_SERVER),
     *((Party.SITE_JOB, Party.SERVER), (Party.SERVER, Party.SITE_JOB)),
 )
 
-ORDERS = "admin"
+ADMIN_CHANNEL = "admin"
 """The channel of the server's orders to a site. Their topic stands in the message, not in its headers."""
 STREAM = "sm__STREAM"
 STREAM_DATA = "sm__DATA"
 """Carries messages of other channels in pieces; it is the carried message that is judged."""
-STREAM_RECEIPT = "sm__ACK"
+STREAM_ACK = "sm__ACK"
 STREAM_ERROR = "sm__ERROR"
-ANSWERS = "return_only"
+REPLY_CHANNEL = "return_only"
 """The channel of answers in pieces; their topic is channel and topic of what was asked."""
 
 
 @dataclass(frozen=True)
-class Message:
+class MessageRule:
     """A kind of message, who may send it to whom, and what it does."""
 
     channel: str
@@ -69,26 +69,36 @@ class Message:
     routes: tuple[Route, ...] = ()
 
 
-def _refused(channel: str, topics: Mapping[str, str]) -> Iterator[Message]:
+def _refused(channel: str, topics: Mapping[str, str]) -> Iterator[MessageRule]:
     """Topics of a channel that nobody may use, with what they do."""
-    return (Message(channel, topic, does) for topic, does in topics.items())
+    return (MessageRule(channel, topic, does) for topic, does in topics.items())
 
 
-MESSAGES: tuple[Message, ...] = (
-    Message("task", "challenge", "asks the server to prove who it is", (_SITE_ASKS, _NODE_ASKS)),
-    Message("task", "register", "signs in", (_SITE_ASKS, _NODE_ASKS)),
-    Message("task", "heart_beat", "says that the site is there, and which jobs it runs", (_SITE_ASKS,)),
-    Message("task", "report_job_failure", "says how the site's process of a job ended", (_SITE_ASKS,)),
-    Message("task", "quit", "signs out", (_SITE_ASKS,)),
-    Message(ORDERS, "scheduler.check_resource", "asks whether the site can take a job", (_ORDER,)),
-    Message(ORDERS, "scheduler.cancel_resource", "takes that back", (_ORDER,)),
-    Message(ORDERS, "train.deploy", "brings a job", (_ORDER,)),
-    Message(ORDERS, "train.start_job", "starts a job", (_ORDER,)),
-    Message(ORDERS, "train.abort", "ends a job", (_ORDER,)),
-    Message(ORDERS, "train.check_status", "asks which jobs run", (_ORDER,)),
-    Message(ORDERS, "train.notify_job_status", "says how far the site's own job is", (_OF_OWN_JOB,)),
+MESSAGE_RULES: tuple[MessageRule, ...] = (
+    MessageRule(
+        "task", "challenge", "asks the server to prove who it is", (_SITE_TO_SERVER, _NODE_TO_SERVER)
+    ),
+    MessageRule("task", "register", "signs in", (_SITE_TO_SERVER, _NODE_TO_SERVER)),
+    MessageRule(
+        "task", "heart_beat", "says that the site is there, and which jobs it runs", (_SITE_TO_SERVER,)
+    ),
+    MessageRule(
+        "task", "report_job_failure", "says how the site's process of a job ended", (_SITE_TO_SERVER,)
+    ),
+    MessageRule("task", "quit", "signs out", (_SITE_TO_SERVER,)),
+    MessageRule(
+        ADMIN_CHANNEL, "scheduler.check_resource", "asks whether the site can take a job", (_SERVER_TO_SITE,)
+    ),
+    MessageRule(ADMIN_CHANNEL, "scheduler.cancel_resource", "takes that back", (_SERVER_TO_SITE,)),
+    MessageRule(ADMIN_CHANNEL, "train.deploy", "brings a job", (_SERVER_TO_SITE,)),
+    MessageRule(ADMIN_CHANNEL, "train.start_job", "starts a job", (_SERVER_TO_SITE,)),
+    MessageRule(ADMIN_CHANNEL, "train.abort", "ends a job", (_SERVER_TO_SITE,)),
+    MessageRule(ADMIN_CHANNEL, "train.check_status", "asks which jobs run", (_SERVER_TO_SITE,)),
+    MessageRule(
+        ADMIN_CHANNEL, "train.notify_job_status", "says how far the site's own job is", (_OWN_JOB_TO_SITE,)
+    ),
     *_refused(
-        ORDERS,
+        ADMIN_CHANNEL,
         {
             "sys.shell": "runs a command",
             "sys.info": "tells of the machine",
@@ -112,7 +122,7 @@ MESSAGES: tuple[Message, ...] = (
             "train.start": "starts a job in an old way",
         },
     ),
-    Message("client_command", "abort", "ends the site's own job", (_TO_OWN_JOB,)),
+    MessageRule("client_command", "abort", "ends the site's own job", (_SITE_TO_OWN_JOB,)),
     *_refused(
         "client_command",
         {
@@ -125,10 +135,12 @@ MESSAGES: tuple[Message, ...] = (
             "shutdown": "ends a job's process",
         },
     ),
-    Message("server_command", "get_task", "asks for work", (_JOB_ASKS,)),
-    Message("server_command", "submit_update", "brings an answer", (_JOB_ASKS,)),
-    Message("server_command", "abort", "ends a job", (_TO_SERVERS_JOB,)),
-    Message("server_command", "handle_dead_job", "says that a site's process is dead", (_TO_SERVERS_JOB,)),
+    MessageRule("server_command", "get_task", "asks for work", (_SITE_JOB_TO_SERVER_JOB,)),
+    MessageRule("server_command", "submit_update", "brings an answer", (_SITE_JOB_TO_SERVER_JOB,)),
+    MessageRule("server_command", "abort", "ends a job", (_SERVER_TO_OWN_JOB,)),
+    MessageRule(
+        "server_command", "handle_dead_job", "says that a site's process is dead", (_SERVER_TO_OWN_JOB,)
+    ),
     *_refused(
         "server_command",
         {
@@ -147,55 +159,70 @@ MESSAGES: tuple[Message, ...] = (
             "update_run_status": "says that a job has ended",
         },
     ),
-    Message("server_parent_listener", "get_clients", "asks for the sites of the job", (_OF_SERVERS_JOB,)),
-    Message("server_parent_listener", "heartbeat", "says that the job runs", (_OF_SERVERS_JOB,)),
-    Message("server_parent_listener", "update_run_status", "says that the job ended", (_OF_SERVERS_JOB,)),
-    Message("aux_communication", "__sync_runner__", "asks whether the job has begun", (_JOB_ASKS,)),
-    Message("aux_communication", "__job_heartbeat__", "says that the site's job lives", (_JOB_ASKS,)),
-    Message("aux_communication", "__task_check__", "asks whether an answer is still wanted", (_JOB_ASKS,)),
-    Message("aux_communication", "__end_run__", "says that the job is over", (_JOB_IS_ASKED,)),
-    Message("aux_communication", "ObjectStreamer.Request", "brings a job's files", (_NODE_ASKS,)),
-    Message("aux_communication", "ObjectStreamer.Abort", "takes them back", (_NODE_ASKS,)),
-    Message(
+    MessageRule(
+        "server_parent_listener", "get_clients", "asks for the sites of the job", (_OWN_JOB_TO_SERVER,)
+    ),
+    MessageRule("server_parent_listener", "heartbeat", "says that the job runs", (_OWN_JOB_TO_SERVER,)),
+    MessageRule(
+        "server_parent_listener", "update_run_status", "says that the job ended", (_OWN_JOB_TO_SERVER,)
+    ),
+    MessageRule(
+        "aux_communication", "__sync_runner__", "asks whether the job has begun", (_SITE_JOB_TO_SERVER_JOB,)
+    ),
+    MessageRule(
+        "aux_communication", "__job_heartbeat__", "says that the site's job lives", (_SITE_JOB_TO_SERVER_JOB,)
+    ),
+    MessageRule(
+        "aux_communication",
+        "__task_check__",
+        "asks whether an answer is still wanted",
+        (_SITE_JOB_TO_SERVER_JOB,),
+    ),
+    MessageRule("aux_communication", "__end_run__", "says that the job is over", (_SERVER_JOB_TO_SITE_JOB,)),
+    MessageRule("aux_communication", "ObjectStreamer.Request", "brings a job's files", (_NODE_TO_SERVER,)),
+    MessageRule("aux_communication", "ObjectStreamer.Abort", "takes them back", (_NODE_TO_SERVER,)),
+    MessageRule(
         "aux_communication", "RM.RELIABLE_REQUEST", "carries another message, and is sent until it comes"
     ),
-    Message("aux_communication", "RM.RELIABLE_REPLY", "carries the answer to it"),
-    Message("aux_communication", "__abort_task__", "ends a task"),
-    Message("aux_communication", "__app_metrics__", "carries figures"),
-    Message("aux_communication", "__aux_command__", "is a command of a job"),
-    Message("aux_communication", "__do_task__", "gives work that was not asked for"),
-    Message("aux_communication", "__msg_root_deleted__", "forgets a message"),
-    Message("aux_communication", "__stop_cellnet__", "ends all connections"),
-    Message("aux_communication", "fed.event", "causes events in other processes"),
-    Message(
+    MessageRule("aux_communication", "RM.RELIABLE_REPLY", "carries the answer to it"),
+    MessageRule("aux_communication", "__abort_task__", "ends a task"),
+    MessageRule("aux_communication", "__app_metrics__", "carries figures"),
+    MessageRule("aux_communication", "__aux_command__", "is a command of a job"),
+    MessageRule("aux_communication", "__do_task__", "gives work that was not asked for"),
+    MessageRule("aux_communication", "__msg_root_deleted__", "forgets a message"),
+    MessageRule("aux_communication", "__stop_cellnet__", "ends all connections"),
+    MessageRule("aux_communication", "fed.event", "causes events in other processes"),
+    MessageRule(
         "download_service__",
         "download_service__download",
         "asks for a piece of a file that the other offers",
-        (_JOB_ASKS, _JOB_IS_ASKED, _NODE_ASKS),
+        (_SITE_JOB_TO_SERVER_JOB, _SERVER_JOB_TO_SITE_JOB, _NODE_TO_SERVER),
     ),
-    Message("download_service__", "download_service__source_failure", "says that a file will not come"),
-    Message("hci_channel", "command", "is a command of the node's", (_NODE_ASKS,)),
-    Message("hci_channel", "SESSION_EXPIRED", "ends the node's session", ((Party.SERVER, Party.NODE),)),
-    Message(STREAM, STREAM_DATA, "carries a piece of another message, which is judged as itself", _STREAMS),
-    Message(STREAM, STREAM_RECEIPT, "says how much of a message has come", _STREAMS),
-    Message(STREAM, STREAM_ERROR, "says that a message cannot be taken", _UNDELIVERED),
-    Message("cellnet.channel", "bye", "ends the sender's own connection", _NEIGHBOURS),
-    Message("cellnet.channel", "bulk", "is many messages in one"),
-    Message("_net_manager", "*", "looks into the connections of others, and ends them"),
-    Message("credential_manager", "*", "exchanges keys between cells without the server"),
-    Message("client_sub_worker_command", "*", "steers further processes of a site's job"),
-    Message("multi_process_executor", "*", "steers further processes of a site's job"),
-    Message("simulator_runner", "*", "steers a simulation"),
-    Message("edge_request", "*", "comes from devices behind a site"),
+    MessageRule("download_service__", "download_service__source_failure", "says that a file will not come"),
+    MessageRule("hci_channel", "command", "is a command of the node's", (_NODE_TO_SERVER,)),
+    MessageRule("hci_channel", "SESSION_EXPIRED", "ends the node's session", ((Party.SERVER, Party.NODE),)),
+    MessageRule(
+        STREAM, STREAM_DATA, "carries a piece of another message, which is judged as itself", _STREAMS
+    ),
+    MessageRule(STREAM, STREAM_ACK, "says how much of a message has come", _STREAMS),
+    MessageRule(STREAM, STREAM_ERROR, "says that a message cannot be taken", _UNDELIVERED),
+    MessageRule("cellnet.channel", "bye", "ends the sender's own connection", _NEIGHBOURS),
+    MessageRule("cellnet.channel", "bulk", "is many messages in one"),
+    MessageRule("_net_manager", "*", "looks into the connections of others, and ends them"),
+    MessageRule("credential_manager", "*", "exchanges keys between cells without the server"),
+    MessageRule("client_sub_worker_command", "*", "steers further processes of a site's job"),
+    MessageRule("multi_process_executor", "*", "steers further processes of a site's job"),
+    MessageRule("simulator_runner", "*", "steers a simulation"),
+    MessageRule("edge_request", "*", "comes from devices behind a site"),
 )
 
-_ROUTES = {(message.channel, message.topic): frozenset(message.routes) for message in MESSAGES}
+_ROUTES = {(message.channel, message.topic): frozenset(message.routes) for message in MESSAGE_RULES}
 
 
-def is_judged(channel: str, topic: str) -> bool:
+def is_listed(channel: str, topic: str) -> bool:
     """Whether the table says who may use this; ``*`` stands for whatever the channel is asked."""
     if topic == "*":
-        return any(message.channel == channel for message in MESSAGES)
+        return any(message.channel == channel for message in MESSAGE_RULES)
     return (channel, topic) in _ROUTES or (channel, "*") in _ROUTES
 
 
@@ -204,12 +231,12 @@ def may_send(sender: Party, receiver: Party, channel: str, topic: str) -> bool:
     return (sender, receiver) in _ROUTES.get((channel, topic), ())
 
 
-def document() -> str:
+def render_markdown() -> str:
     """``docs/inner-messages.md``."""
-    return _INTRODUCTION + "".join(map(_row, MESSAGES))
+    return _INTRODUCTION + "".join(map(_row, MESSAGE_RULES))
 
 
-def _row(message: Message) -> str:
+def _row(message: MessageRule) -> str:
     routes = "; ".join(f"{sender} → {receiver}" for sender, receiver in message.routes)
     return f"| `{message.channel}` | `{message.topic}` | {message.does} | {routes or 'nobody'} |\n"
 
@@ -231,4 +258,4 @@ from site to site.
 
 
 if __name__ == "__main__":
-    sys.stdout.write(document())
+    sys.stdout.write(render_markdown())

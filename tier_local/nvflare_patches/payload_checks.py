@@ -23,55 +23,55 @@ from nvflare.fuel.utils.fobs.decomposer import DataClassDecomposer, Decomposer, 
 from nvflare.private.defs import CellChannel
 
 
-class FileInMessage(ValueError):
+class FileInMessageError(ValueError):
     """A message says that a part of it lies in a file."""
 
 
-class _NoDatum(Decomposer):  # type: ignore[misc] # NVFlare ships no types
+class _RejectingDatumDecomposer(Decomposer):  # type: ignore[misc] # NVFlare ships no types
     """For values apart from their message, which are never written into it: there stand references."""
 
     def supported_type(self) -> Any:
         return Datum
 
     def decompose(self, target: Any, manager: Any = None) -> NoReturn:
-        raise FileInMessage("a value apart cannot be written into a message")
+        raise FileInMessageError("a value apart cannot be written into a message")
 
     def recompose(self, data: Any, manager: Any = None) -> NoReturn:
-        raise FileInMessage("a message names a file")
+        raise FileInMessageError("a message names a file")
 
 
-class _ValueApart(DataClassDecomposer):  # type: ignore[misc] # NVFlare ships no types
+class _SingleUseDatumRefDecomposer(DataClassDecomposer):  # type: ignore[misc] # NVFlare ships no types
     """For the place of a value that comes apart from its message."""
 
     def recompose(self, data: Any, manager: Any = None) -> Any:
         return manager.datums.pop(super().recompose(data, manager).datum_id).value
 
 
-def take_no_files() -> None:
+def reject_file_references() -> None:
     """Refuse, from now on, each message to this process that names a file or brings one."""
     # Not by NVFlare's own function, which leaves what is there already.
-    fobs._decomposers[get_class_name(Datum)] = _NoDatum()
+    fobs._decomposers[get_class_name(Datum)] = _RejectingDatumDecomposer()
     lobs.get_datum_dir = _refuse_file
 
 
-def take_known_types() -> None:
+def restrict_decodable_types() -> None:
     """Read, from now on, no types but those that this process knows by itself."""
     # NVFlare registers the rest of what a round needs before the first message can come.
     fobs.register_enum_types(DataKind, JobMetaKey, ParamsType)
     fobs._type_name_whitelist = set()
 
 
-def take_values_apart_once() -> None:
+def resolve_datums_once() -> None:
     """Put, from now on, a value that comes apart from its message in its one place there, at once.
 
     Whoever names it a thousand times would have it a thousand times in the answer, which repeats cookies. And
     NVFlare looks for such places in all that it has read, again for each value that holds others.
     """
-    fobs._decomposers[get_class_name(DatumRef)] = _ValueApart(DatumRef)
+    fobs._decomposers[get_class_name(DatumRef)] = _SingleUseDatumRefDecomposer(DatumRef)
     Internalizer.internalize = lambda _internalizer, target: target
 
 
-def take_no_arrays() -> None:
+def disable_array_downloads() -> None:
     """Leave arrays where they are, from now on, that a message to this process says are to be had."""
     channels = frozenset({CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION, OBJ_DOWNLOADER_CHANNEL})
     # For each cell from its first message on: it cannot set its own.
@@ -79,4 +79,4 @@ def take_no_arrays() -> None:
 
 
 def _refuse_file() -> NoReturn:
-    raise FileInMessage("a message brings a file")
+    raise FileInMessageError("a message brings a file")

@@ -24,10 +24,10 @@ from nvflare.private.fed.app.simulator import simulator_runner
 
 from collegium.system.processes import runs
 
-_NVFLARES_OWN = "nvflare.private.fed.app.simulator"
+_SIMULATOR_PACKAGE = "nvflare.private.fed.app.simulator"
 
 
-class _Site:
+class _ForkedSite:
     """A site's process, with what NVFlare wants of a ``subprocess.Popen``."""
 
     returncode = None
@@ -47,7 +47,7 @@ class _Site:
         except psutil.NoSuchProcess:
             return
         except psutil.TimeoutExpired as error:
-            raise subprocess.TimeoutExpired(_NVFLARES_OWN, timeout) from error
+            raise subprocess.TimeoutExpired(_SIMULATOR_PACKAGE, timeout) from error
 
     def terminate(self) -> None:
         """Tell it to end."""
@@ -68,25 +68,25 @@ def main() -> None:
     # Before NVFlare has any thread.
     if os.fork() == 0:
         ours.close()
-        _start_sites(theirs)
+        _run_fork_server(theirs)
         os._exit(0)
     theirs.close()
     one_at_a_time = threading.Lock()
 
-    def start(command: Sequence[str], env: dict[str, str], **_: Any) -> _Site:
+    def start(command: Sequence[str], env: dict[str, str], **_: Any) -> _ForkedSite:
         with one_at_a_time:
             ours.send((command, env))
-            return _Site(ours.recv())
+            return _ForkedSite(ours.recv())
 
     simulator_runner.subprocess = SimpleNamespace(Popen=start, TimeoutExpired=subprocess.TimeoutExpired)
-    runpy.run_module(f"{_NVFLARES_OWN}.simulator", run_name="__main__")
+    runpy.run_module(f"{_SIMULATOR_PACKAGE}.simulator", run_name="__main__")
 
 
-def _start_sites(asked: Connection) -> None:
+def _run_fork_server(asked: Connection) -> None:
     """A fork for each command that is asked for, until nobody is there to ask."""
     # Else torch would begin to use a GPU when it looks for one, and forks could not.
     os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"
-    import_module(f"{_NVFLARES_OWN}.simulator_worker")
+    import_module(f"{_SIMULATOR_PACKAGE}.simulator_worker")
     import_module("tier_local.training.learner")
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the system need not keep their exit codes
     with suppress(EOFError):
@@ -95,11 +95,11 @@ def _start_sites(asked: Connection) -> None:
             pid = os.fork()
             if pid == 0:
                 asked.close()
-                _be_site(command, environment)
+                _run_site(command, environment)
             asked.send(pid)
 
 
-def _be_site(command: Sequence[str], environment: dict[str, str]) -> None:
+def _run_site(command: Sequence[str], environment: dict[str, str]) -> None:
     """What ``python -m …simulator_worker ARGUMENTS`` does, but for its sleep at the end."""
     from nvflare.private.fed.app.simulator import simulator_worker
 

@@ -18,18 +18,18 @@ from tier_local.errors import InvalidInputError
 from tier_local.files import keep_newest, list_newest_first, locked_folder, read_user_text, sync_folder
 from tier_local.policy.schema import MAX_POLICY_BYTES, Policy, read_policy
 
-OFFERS_FOLDER = "offered-tasks"
-MAX_OFFERS = 16
+OFFERED_TASKS_FOLDER = "offered-tasks"
+MAX_OFFERED_TASKS = 16
 
 
-def record_offer(state_folder: Path, spec: TaskSpec) -> None:
-    """Store a spec that the network sent, as the newest offer. Only the newest `MAX_OFFERS` are kept.
+def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
+    """Store a spec that the network sent, as the newest offer. Only the newest `MAX_OFFERED_TASKS` are kept.
 
     Raises:
         InvalidTaskSpec: The spec's canonical form is too large.
         OSError: The state folder cannot be written.
     """
-    folder = state_folder / OFFERS_FOLDER
+    folder = state_folder / OFFERED_TASKS_FOLDER
     file = folder / f"{spec.digest}.json"
     state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     folder.mkdir(mode=0o700, exist_ok=True)
@@ -39,10 +39,10 @@ def record_offer(state_folder: Path, spec: TaskSpec) -> None:
         else:
             # Parsed again: the canonical form can be longer than what was sent, and must stay readable.
             atomic_write(file, TaskSpec.parse(spec.canonical_bytes()).canonical_bytes(), is_private=True)
-        keep_newest(file, MAX_OFFERS)
+        keep_newest(file, MAX_OFFERED_TASKS)
 
 
-def list_offers(state_folder: Path) -> list[TaskSpec]:
+def list_offered_tasks(state_folder: Path) -> list[TaskSpec]:
     """Return the specs that the network offered, newest first.
 
     Callers identify a spec by its own `digest`, never by the name of its file.
@@ -51,11 +51,11 @@ def list_offers(state_folder: Path) -> list[TaskSpec]:
         InvalidInputError: A stored spec is damaged.
         OSError: The state folder cannot be read.
     """
-    folder = state_folder / OFFERS_FOLDER
+    folder = state_folder / OFFERED_TASKS_FOLDER
     if not folder.exists():
         return []
     with locked_folder(folder):
-        return [_read_offer(file) for file in list_newest_first(folder)]
+        return [_read_offered_task(file) for file in list_newest_first(folder)]
 
 
 def approve_task(policy_file: Path, digest: str) -> None:
@@ -94,7 +94,7 @@ def revoke_task(policy_file: Path, digest: str) -> None:
         _write_tasks(policy_file, policy, [each for each in policy.tasks if each != digest])
 
 
-def _read_offer(file: Path) -> TaskSpec:
+def _read_offered_task(file: Path) -> TaskSpec:
     try:
         return TaskSpec.parse(read_user_text(file, "the offered task", MAX_SPEC_BYTES).encode())
     except InvalidTaskSpec as error:

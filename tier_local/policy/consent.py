@@ -20,15 +20,15 @@ from pathlib import Path
 
 from collegium.system.files import atomic_write
 from tier_local.errors import PolicyRefusalError
-from tier_local.policy.schema import Use
+from tier_local.policy.schema import DataUse
 from tier_local.rules import Rule
 from tier_local.training.records import Message, Record
 
-BOOK_FILE = "records.sqlite"
+LEDGER_FILE = "records.sqlite"
 KEY_FILE = "records.key"
 _KEY_BYTES = 32
 _HASH_BYTES = 16
-_PATIENCE_S = 60.0
+_LOCK_TIMEOUT_S = 60.0
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
@@ -43,27 +43,27 @@ CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLO
 
 
 @dataclass(frozen=True)
-class Occasion:
+class RoundInfo:
     """A round as a hospital knows it: ``round`` leaves aborted ones out, so the chain's may be higher."""
 
     task_name: str
     task_digest: str
     round: int
     parent_digest: str
-    use: Use
+    use: DataUse
 
 
 @dataclass(frozen=True)
-class Finding:
+class RecordUse:
     """Those of the records that were asked about which went into a round."""
 
-    occasion: Occasion
+    occasion: RoundInfo
     hashes: frozenset[bytes]
     time_unix_s: int
 
 
-class Book:
-    """The book within one transaction; see ``opened``."""
+class ConsentLedger:
+    """The book within one transaction; see ``open_ledger``."""
 
     def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
         self._database, self._key = database, key
@@ -77,7 +77,7 @@ class Book:
         gone = self.withdrawn()
         return [record for record in records if self._hash(record.messages) not in gone] if gone else records
 
-    def note(self, occasion: Occasion, records: Sequence[Record], now_unix_s: int) -> None:
+    def note(self, occasion: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
         """Write that these records went into a round. Raises Refused where one was withdrawn."""
         hashes = self.hashes(record.messages for record in records)
         if hashes & self.withdrawn():
@@ -93,14 +93,14 @@ class Book:
         rows = [(each, now_unix_s) for each in hashes]
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
 
-    def findings(self, hashes: set[bytes]) -> list[Finding]:
+    def findings(self, hashes: set[bytes]) -> list[RecordUse]:
         """The rounds that any of these records went into, oldest first."""
         among = {
-            digest: frozenset(hashes.intersection(_pieces(joined)))
+            digest: frozenset(hashes.intersection(_split_hashes(joined)))
             for digest, joined in self._database.execute("SELECT digest, hashes FROM sets")
         }
         return [
-            Finding(Occasion(*occasion), among[digest], time_unix_s)
+            RecordUse(RoundInfo(*occasion), among[digest], time_unix_s)
             for *occasion, digest, time_unix_s in self._database.execute("SELECT * FROM uses ORDER BY rowid")
             if among[digest]
         ]
@@ -112,7 +112,7 @@ class Book:
     def vote_groups(self, min_records: int) -> list[list[bytes]]:
         """Return the groups that were formed with this minimum size; see ``tier_local.policy.vote_groups``."""
         rows = self._database.execute("SELECT hashes FROM vote_groups WHERE min_records = ?", (min_records,))
-        return [list(_pieces(joined)) for (joined,) in rows]
+        return [list(_split_hashes(joined)) for (joined,) in rows]
 
     def add_vote_groups(self, min_records: int, groups: Iterable[Sequence[bytes]]) -> None:
         """Store new groups of keyed hashes permanently."""
@@ -129,9 +129,9 @@ class Book:
         return self.keyed_hash(words.encode())
 
 
-def first_trainings(found: Iterable[Finding]) -> list[Finding]:
+def first_training_uses(found: Iterable[RecordUse]) -> list[RecordUse]:
     """For each task the first round that trained on any of the records, with all that the task trained on."""
-    first: dict[str, Finding] = {}
+    first: dict[str, RecordUse] = {}
     for each in found:
         if each.occasion.use == "train":
             known = first.get(each.occasion.task_digest, each)
@@ -140,29 +140,29 @@ def first_trainings(found: Iterable[Finding]) -> list[Finding]:
 
 
 @contextmanager
-def opened(folder: Path) -> Iterator[Book]:
+def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
     """The book in a state folder, made if it is not there; what the block wrote is on the disk at its end.
 
     Raises:
         Refused: it cannot be read or written, or its key is not there.
     """
-    file = folder / BOOK_FILE
+    file = folder / LEDGER_FILE
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         file.touch(mode=0o600)
-        with closing(sqlite3.connect(file, timeout=_PATIENCE_S, isolation_level=None)) as database:
+        with closing(sqlite3.connect(file, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
             database.executescript(f"PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {_TABLES}")
-            yield Book(database, _key(database, folder / KEY_FILE))
+            yield ConsentLedger(database, _load_or_create_key(database, folder / KEY_FILE))
             database.execute("COMMIT")
     except (OSError, sqlite3.Error) as error:
         raise PolicyRefusalError(Rule.CONSENT, f"{file}: {error}") from error
 
 
-def _pieces(joined: bytes) -> Iterator[bytes]:
+def _split_hashes(joined: bytes) -> Iterator[bytes]:
     return (joined[at : at + _HASH_BYTES] for at in range(0, len(joined), _HASH_BYTES))
 
 
-def _key(database: sqlite3.Connection, file: Path) -> bytes:
+def _load_or_create_key(database: sqlite3.Connection, file: Path) -> bytes:
     known = database.execute("SELECT fingerprint FROM key").fetchone()
     if known is None and not file.exists():
         atomic_write(file, os.urandom(_KEY_BYTES), is_private=True)
@@ -172,6 +172,6 @@ def _key(database: sqlite3.Connection, file: Path) -> bytes:
         database.execute("INSERT INTO key VALUES (?)", (fingerprint,))
     elif known != (fingerprint,):
         raise PolicyRefusalError(
-            Rule.CONSENT, f"{file} is not the key of {BOOK_FILE}: take both from one backup"
+            Rule.CONSENT, f"{file} is not the key of {LEDGER_FILE}: take both from one backup"
         )
     return key

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from tier_local.policy import privacy
-from tier_local.policy.schema import Policy, PrivacyFloor
+from tier_local.policy.schema import Policy, PrivacySettings
 
 ANY_TASK_WARNING = (
     "any; the network's server can run a task of its own making, also one that reads records word for word"
@@ -11,41 +11,41 @@ ANY_TASK_WARNING = (
 _GIB = 1 << 30
 
 
-def words_of(policy: Policy) -> list[str]:
+def describe_policy(policy: Policy) -> list[str]:
     """A line for each thing that the policy says."""
-    return list(_lines(policy))
+    return list(_describe(policy))
 
 
-def _lines(policy: Policy) -> Iterator[str]:
+def _describe(policy: Policy) -> Iterator[str]:
     yield f"policy of {policy.site}, digest {policy.digest}"
     tasks = ANY_TASK_WARNING if policy.tasks == "any" else ", ".join(policy.tasks)
     yield f"tasks: {tasks or 'none approved'}"
-    yield f"base models: {_some_or_any(policy.base_models)}"
-    yield f"precisions of base models: {_some_or_any(policy.precisions)}"
-    yield f"training code: {_some_or_any(policy.trainers)}"
-    yield f"tokens of an answer that a model may learn: {_most(policy.max_answer_tokens)}"
-    for data_set in policy.data_sets:
+    yield f"base models: {_format_names(policy.base_models)}"
+    yield f"precisions of base models: {_format_names(policy.precisions)}"
+    yield f"training code: {_format_names(policy.trainers)}"
+    yield f"tokens of an answer that a model may learn: {_format_limit(policy.max_completion_tokens)}"
+    for data_set in policy.datasets:
         yield f"records in {data_set.folder}: {' and '.join(data_set.uses)}"
     work = policy.work
-    yield f"steps in a round: {_most(work.max_steps_per_round)}"
-    yield f"passes over the records in a round: {_most(work.max_epochs_per_round)}"
-    yield f"steps in 24 hours: {_most(work.max_steps_per_day)}"
-    yield f"steps of a task in all: {_most(work.max_steps_per_task)}"
+    yield f"steps in a round: {_format_limit(work.max_steps_per_round)}"
+    yield f"passes over the records in a round: {_format_limit(work.max_epochs_per_round)}"
+    yield f"steps in 24 hours: {_format_limit(work.max_steps_per_day)}"
+    yield f"steps of a task in all: {_format_limit(work.max_steps_per_task)}"
     memory = policy.resources.max_memory_bytes
     yield f"memory: {'no limit' if memory is None else f'at most {memory / _GIB:.1f} GiB'}"
-    share = policy.resources.gpu_memory_share
+    share = policy.resources.gpu_memory_fraction
     yield f"GPU: {'none' if share is None else f'at most {share:.0%} of its memory'}"
-    yield from _hours(policy)
+    yield from _describe_hours(policy)
     yield f"records: at least {policy.min_records}"
     yield f"records that a count or a sum describes: at least {policy.min_group_records}"
-    yield f"replies that depend on records, in 24 hours: {_most(policy.max_replies_per_day)}"
-    yield from _privacy(policy.privacy)
-    yield f"words of errors: {'may leave' if policy.logs_may_leave else 'stay'}"
-    yield f"summary of the egress log: {'may go to the hub' if policy.summary_may_leave else 'stays'}"
+    yield f"replies that depend on records, in 24 hours: {_format_limit(policy.max_replies_per_day)}"
+    yield from _describe_privacy(policy.privacy)
+    yield f"words of errors: {'may leave' if policy.share_error_messages else 'stay'}"
+    yield f"summary of the egress log: {'may go to the hub' if policy.share_egress_summary else 'stays'}"
     yield f"kill switch: a file {policy.kill_switch_file} beside the policy stops everything"
 
 
-def _hours(policy: Policy) -> Iterator[str]:
+def _describe_hours(policy: Policy) -> Iterator[str]:
     if policy.hours is None:
         yield "hours: at any time"
         return
@@ -54,29 +54,29 @@ def _hours(policy: Policy) -> Iterator[str]:
         yield f"hours: {window.begins} to {window.ends} ({policy.hours.time_zone}), beginning on {days}"
 
 
-def _privacy(floor: PrivacyFloor | None) -> Iterator[str]:
+def _describe_privacy(floor: PrivacySettings | None) -> Iterator[str]:
     if floor is None:
         yield "privacy: updates leave as they are, without noise"
         return
-    cost = privacy.mu_squared(floor)
-    one = privacy.epsilon_of(cost, floor.delta)
+    cost = privacy.mu_squared_per_update(floor)
+    one = privacy.compute_epsilon(cost, floor.delta)
     yield (
         f"privacy: updates are clipped to {floor.clip_norm:g} and get noise of {floor.noise_multiplier:g} "
         f"times that; one departure is ({one:.2f}, {floor.delta:g})-private for the whole hospital"
     )
-    departures = departures_of_a_year(floor)
+    departures = max_updates_per_year(floor)
     yield f"privacy: ε at most {floor.max_epsilon_per_year:g} in 365 days: {departures} departures"
     exact = "leave without noise, and ε does not speak of them"
     withheld = "stay, and evaluations are refused"
     yield f"privacy: counts and losses {exact if floor.figures == 'exact' else withheld}"
 
 
-def departures_of_a_year(floor: PrivacyFloor) -> int:
+def max_updates_per_year(floor: PrivacySettings) -> int:
     """How many departures the budget of a year is enough for."""
-    cost = privacy.mu_squared(floor)
+    cost = privacy.mu_squared_per_update(floor)
 
     def is_enough_for(departures: int) -> bool:
-        return privacy.epsilon_of(departures * cost, floor.delta) <= floor.max_epsilon_per_year
+        return privacy.compute_epsilon(departures * cost, floor.delta) <= floor.max_epsilon_per_year
 
     # ε grows with every departure: double until it is too much, then halve the gap.
     most = 1
@@ -89,9 +89,9 @@ def departures_of_a_year(floor: PrivacyFloor) -> int:
     return least
 
 
-def _some_or_any(names: tuple[str, ...] | str) -> str:
+def _format_names(names: tuple[str, ...] | str) -> str:
     return "any" if isinstance(names, str) else ", ".join(names)
 
 
-def _most(limit: float | None) -> str:
+def _format_limit(limit: float | None) -> str:
     return "no limit" if limit is None else f"at most {limit:g}"

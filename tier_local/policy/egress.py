@@ -55,7 +55,7 @@ class _Entry(BaseModel):
     """The policy that permitted it."""
 
 
-class Part(BaseModel):
+class Payload(BaseModel):
     """One thing that left: an adapter as its canonical file, anything else as canonical JSON."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
@@ -65,7 +65,7 @@ class Part(BaseModel):
     digest: Digest
 
 
-class Release(BaseModel):
+class PrivacyCost(BaseModel):
     """What an adapter's departure cost in privacy."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
@@ -75,24 +75,24 @@ class Release(BaseModel):
     mu_squared: Annotated[float, Field(ge=0, allow_inf_nan=False)]
     """Squared parameter of Gaussian differential privacy; these add up. 0 when stored bytes are resent."""
     delta: _Positive
-    epsilon_of_year: Annotated[float, Field(ge=0, allow_inf_nan=False)]
+    annual_epsilon: Annotated[float, Field(ge=0, allow_inf_nan=False)]
     """Spent in the 365 days up to this row, with it."""
 
 
-class Work(_Entry):
+class TrainingEvent(_Entry):
     """Training that was begun."""
 
     kind: Literal["work"] = "work"
     steps: Annotated[int, Field(ge=1, le=MAX_EXACT)]
 
 
-class Departure(_Entry):
+class EgressEvent(_Entry):
     """Bytes that left, or were about to when the process died."""
 
     kind: Literal["departure"] = "departure"
     recipient: Annotated[str, Field(min_length=1, max_length=200)]
-    parts: Annotated[tuple[Part, ...], Field(min_length=1, max_length=8, strict=False)]
-    release: Release | None = None
+    parts: Annotated[tuple[Payload, ...], Field(min_length=1, max_length=8, strict=False)]
+    release: PrivacyCost | None = None
     """None where the policy sets no privacy floor, and for what is no adapter."""
     depends_on_records: bool = False
     """Whether the records were opened for this reply; such replies count against the policy's limit."""
@@ -101,7 +101,7 @@ class Departure(_Entry):
 class EgressRow(ChainedRow):
     """An entry in its place in the log."""
 
-    entry: Annotated[Work | Departure, Field(discriminator="kind")]
+    entry: Annotated[TrainingEvent | EgressEvent, Field(discriminator="kind")]
 
 
 class _Head(BaseModel):
@@ -112,7 +112,7 @@ class _Head(BaseModel):
 
 
 class EgressLog:
-    """The log while it is locked; see ``locked``."""
+    """The log while it is locked; see ``lock_egress_log``."""
 
     def __init__(self, folder: Path, descriptor: int, rows: list[EgressRow]) -> None:
         self._folder, self._descriptor = folder, descriptor
@@ -128,7 +128,7 @@ class EgressLog:
         """The newest row's time; 0 in an empty log."""
         return max((row.entry.time_unix_s for row in self._rows), default=0)
 
-    def append(self, entry: Work | Departure) -> EgressRow:
+    def append(self, entry: TrainingEvent | EgressEvent) -> EgressRow:
         """Write an entry; it is on the disk when this returns. Raises Refused."""
         previous = self._rows[-1] if self._rows else None
         row = EgressRow(
@@ -150,7 +150,7 @@ class EgressLog:
 
 
 @contextmanager
-def locked(folder: Path) -> Iterator[EgressLog]:
+def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
     """The log in ``folder``, made if it is not there, for this process alone.
 
     Raises:
@@ -163,7 +163,7 @@ def locked(folder: Path) -> Iterator[EgressLog]:
         raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error.strerror}") from error
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        with _opened(folder) as log:
+        with _open_log(folder) as log:
             yield log
     finally:
         os.close(lock)
@@ -176,10 +176,10 @@ def read_rows(folder: Path) -> tuple[EgressRow, ...]:
         OSError: the log cannot be read.
         ValueError: a line is not a row; the message names it.
     """
-    return tuple(_rows((folder / LOG_FILE).read_bytes()))
+    return tuple(_parse_rows((folder / LOG_FILE).read_bytes()))
 
 
-def check_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:
+def verify_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:
     """What is not as it was written. Raises ValueError when the head file is not one."""
     head = _read_head(folder)
     if head is None:
@@ -195,26 +195,26 @@ def check_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:
 
 
 @contextmanager
-def _opened(folder: Path) -> Iterator[EgressLog]:
+def _open_log(folder: Path) -> Iterator[EgressLog]:
     try:
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(folder / LOG_FILE, flags, 0o600)
     except OSError as error:
         raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder / LOG_FILE}: {error.strerror}") from error
     try:
-        rows = _checked_rows(folder, descriptor)
+        rows = _read_verified_rows(folder, descriptor)
         yield EgressLog(folder, descriptor, rows)
     finally:
         os.close(descriptor)
 
 
-def _checked_rows(folder: Path, descriptor: int) -> list[EgressRow]:
+def _read_verified_rows(folder: Path, descriptor: int) -> list[EgressRow]:
     try:
         data = (folder / LOG_FILE).read_bytes()
-        rows = list(_rows(data))
-        tampering = check_log(folder, rows)
+        rows = list(_parse_rows(data))
+        tampering = verify_log(folder, rows)
         if not tampering:
-            _forget_torn_line(folder, descriptor, data)
+            _drop_partial_line(folder, descriptor, data)
     except (OSError, ValueError) as error:
         raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}") from error
     if tampering:
@@ -222,7 +222,7 @@ def _checked_rows(folder: Path, descriptor: int) -> list[EgressRow]:
     return rows
 
 
-def _forget_torn_line(folder: Path, descriptor: int, data: bytes) -> None:
+def _drop_partial_line(folder: Path, descriptor: int, data: bytes) -> None:
     whole_bytes = data.rfind(b"\n") + 1
     if whole_bytes < len(data):
         os.ftruncate(descriptor, whole_bytes)
@@ -231,7 +231,7 @@ def _forget_torn_line(folder: Path, descriptor: int, data: bytes) -> None:
         sync_folder(folder)
 
 
-def _rows(data: bytes) -> Iterator[EgressRow]:
+def _parse_rows(data: bytes) -> Iterator[EgressRow]:
     for number, line in enumerate(data.split(b"\n")[:-1], start=1):
         try:
             yield EgressRow.model_validate_json(line)

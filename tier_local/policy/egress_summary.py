@@ -17,9 +17,9 @@ from contracts.api.status import (
 )
 from contracts.digests import ZERO_DIGEST
 from tier_local.policy import budgets
-from tier_local.policy.egress import Departure, EgressRow
-from tier_local.policy.privacy import epsilon_of
-from tier_local.policy.schema import PrivacyFloor
+from tier_local.policy.egress import EgressEvent, EgressRow
+from tier_local.policy.privacy import compute_epsilon
+from tier_local.policy.schema import PrivacySettings
 
 _KINDS: Mapping[str, DepartureKind] = {
     "adapter": "update",
@@ -31,27 +31,29 @@ _KINDS: Mapping[str, DepartureKind] = {
 """By a part's name in the log. Dry runs, and summaries themselves, are not counted."""
 
 
-def summary_of(rows: Sequence[EgressRow], floor: PrivacyFloor | None, now_unix_s: int) -> EgressSummary:
+def summarize_egress(
+    rows: Sequence[EgressRow], floor: PrivacySettings | None, now_unix_s: int
+) -> EgressSummary:
     """The summary of a log, under a policy with this privacy floor."""
-    of_tasks: dict[str, list[Departure]] = {}
+    of_tasks: dict[str, list[EgressEvent]] = {}
     for row in reversed(rows):
         if (
-            isinstance(row.entry, Departure)
+            isinstance(row.entry, EgressEvent)
             and row.entry.task_digest != ZERO_DIGEST
             and any(part.what in _KINDS for part in row.entry.parts)
         ):
             of_tasks.setdefault(row.entry.task_digest, []).append(row.entry)
     # Those with updates stay longest: a server could else push them out with tasks that are refused.
-    kept = set(sorted(of_tasks, key=lambda task: not _updates(of_tasks[task]))[:MAX_SUMMARY_TASKS])
-    tasks = tuple(_task(digest, entries) for digest, entries in of_tasks.items() if digest in kept)
+    kept = set(sorted(of_tasks, key=lambda task: not _update_events(of_tasks[task]))[:MAX_SUMMARY_TASKS])
+    tasks = tuple(_summarize_task(digest, entries) for digest, entries in of_tasks.items() if digest in kept)
     if floor is None:
         return EgressSummary(tasks=tasks, budget=None)
-    spent = epsilon_of(budgets.mu_squared_of_year(rows, now_unix_s), floor.delta)
+    spent = compute_epsilon(budgets.sum_mu_squared_in_year(rows, now_unix_s), floor.delta)
     budget = PrivacyBudget(epsilon=spent, delta=floor.delta, max_epsilon=floor.max_epsilon_per_year)
     return EgressSummary(tasks=tasks, budget=budget)
 
 
-def _task(digest: str, newest_first: Sequence[Departure]) -> TaskEgress:
+def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgress:
     departures = []
     for what, kind in _KINDS.items():
         left = [(entry, part) for entry in newest_first for part in entry.parts if part.what == what]
@@ -65,19 +67,21 @@ def _task(digest: str, newest_first: Sequence[Departure]) -> TaskEgress:
                     with_noise=sum(kind == "update" and entry.release is not None for entry, _ in left),
                 )
             )
-    return TaskEgress(spec_digest=digest, departures=tuple(departures), privacy=_privacy(newest_first))
+    return TaskEgress(
+        spec_digest=digest, departures=tuple(departures), privacy=_total_privacy_cost(newest_first)
+    )
 
 
-def _updates(entries: Sequence[Departure]) -> list[Departure]:
+def _update_events(entries: Sequence[EgressEvent]) -> list[EgressEvent]:
     return [entry for entry in entries if any(part.what == "adapter" for part in entry.parts)]
 
 
-def _privacy(newest_first: Sequence[Departure]) -> Privacy | None:
+def _total_privacy_cost(newest_first: Sequence[EgressEvent]) -> Privacy | None:
     """None where one update left without noise: no ε holds for them together then."""
-    updates = _updates(newest_first)
+    updates = _update_events(newest_first)
     releases = [entry.release for entry in updates if entry.release is not None]
     if not releases or len(releases) < len(updates):
         return None
     delta = releases[0].delta
-    epsilon = epsilon_of(math.fsum(release.mu_squared for release in releases), delta)
+    epsilon = compute_epsilon(math.fsum(release.mu_squared for release in releases), delta)
     return Privacy(epsilon=epsilon, delta=delta) if math.isfinite(epsilon) else None

@@ -30,16 +30,23 @@ from tier_local.errors import (
 )
 from tier_local.network import SiteName
 from tier_local.policy import budgets, consent, privacy, resources, stored_updates, vote_groups
-from tier_local.policy.egress import Departure, EgressLog, Part, Release, Work, locked
-from tier_local.policy.egress_summary import summary_of
+from tier_local.policy.egress import (
+    EgressEvent,
+    EgressLog,
+    Payload,
+    PrivacyCost,
+    TrainingEvent,
+    lock_egress_log,
+)
+from tier_local.policy.egress_summary import summarize_egress
 from tier_local.policy.schema import (
+    DataUse,
     Policy,
-    PrivacyFloor,
-    Use,
-    Wish,
+    PrivacySettings,
+    WorkRequest,
+    find_refusals,
     read_policy,
-    refusals,
-    require_not_stopped,
+    require_kill_switch_off,
 )
 from tier_local.rules import Rule
 from tier_local.training.records import Record
@@ -53,11 +60,11 @@ _WORK_FAILED = "the work failed at the hospital; its own log says how"
 
 
 @dataclass(frozen=True)
-class Errand:
+class JobContext:
     """What a site's process was sent for, and where its hospital's own things lie."""
 
     site: SiteName
-    use: Use
+    use: DataUse
     parent_digest: str
     data_folder: Path
     recipient: str
@@ -68,7 +75,7 @@ class Errand:
 
 
 @dataclass(frozen=True)
-class Answer:
+class SiteResult:
     """What a hospital answers: an adapter and figures about its training, or sums of losses."""
 
     adapter: Mapping[str, FloatArray] | None = None
@@ -76,8 +83,8 @@ class Answer:
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
 
 
-class Guard(Protocol):
-    """Every method but ``words_for`` raises Refused where the policy forbids to go on."""
+class Enforcer(Protocol):
+    """Every method but ``redact_error`` raises Refused where the policy forbids to go on."""
 
     def admit(self, spec: TaskSpec) -> None:
         """Before anything of the hospital's is opened."""
@@ -97,7 +104,7 @@ class Guard(Protocol):
     def min_group_records(self) -> int:
         """Return the minimum number of records that a count or a sum may describe."""
 
-    def withholds_figures(self) -> bool:
+    def withholds_metrics(self) -> bool:
         """Return whether the policy lets nothing about the records leave without noise."""
 
     def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
@@ -112,23 +119,23 @@ class Guard(Protocol):
     def keep_going(self) -> None:
         """Between steps."""
 
-    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+    def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
         """With the records that an answer was made of, before it is let out."""
 
     def summary(self) -> EgressSummary | None:
         """The egress log in short, if the policy shares it; it is in that log when this returns."""
 
-    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
         """What may leave in place of the answer; it is in the egress log when this returns."""
 
-    def words_for(self, error: InnerRoundError) -> InnerRoundError:
+    def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         """What may be said of an error."""
 
     def note(self, words: str) -> None:
         """A line for the hospital's own log."""
 
 
-class OpenGuard:
+class AllowAllEnforcer:
     """Permits everything and writes nothing."""
 
     def admit(self, spec: TaskSpec) -> None:
@@ -149,7 +156,7 @@ class OpenGuard:
     def min_group_records(self) -> int:
         return 1
 
-    def withholds_figures(self) -> bool:
+    def withholds_metrics(self) -> bool:
         return False
 
     def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
@@ -164,49 +171,49 @@ class OpenGuard:
     def keep_going(self) -> None:
         pass
 
-    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+    def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
         pass
 
     def summary(self) -> EgressSummary | None:
         return None
 
-    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
         return answer
 
-    def words_for(self, error: InnerRoundError) -> InnerRoundError:
+    def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         return error
 
     def note(self, words: str) -> None:
         pass
 
 
-class ClosedGuard(OpenGuard):
+class DenyAllEnforcer(AllowAllEnforcer):
     """Permits nothing: a deployed site without a policy."""
 
     def admit(self, spec: TaskSpec) -> None:
         raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
 
-    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
         raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
 
-    def words_for(self, error: InnerRoundError) -> InnerRoundError:
-        return error if isinstance(error, PolicyRefusalError) else without_words(error)
+    def redact_error(self, error: InnerRoundError) -> InnerRoundError:
+        return error if isinstance(error, PolicyRefusalError) else strip_error_details(error)
 
 
-class PolicyGuard:
+class PolicyEnforcer:
     """Enforces the policy in a file."""
 
     def __init__(
         self,
-        errand: Errand,
+        errand: JobContext,
         policy_file: Path,
         state_folder: Path,
         now_unix_s: Callable[[], float] = time.time,
         *,
-        any_hour: bool = False,
+        ignore_hours: bool = False,
     ) -> None:
         self._errand, self._policy_file, self._state_folder = errand, policy_file, state_folder
-        self._now_unix_s, self._any_hour = now_unix_s, any_hour
+        self._now_unix_s, self._any_hour = now_unix_s, ignore_hours
         self._spec: TaskSpec | None = None
         self._records = 0
         self._withdrawn: set[bytes] = set()
@@ -216,19 +223,19 @@ class PolicyGuard:
     def admit(self, spec: TaskSpec) -> None:
         self._spec = spec
         policy = self._permitting_policy(spec)
-        with locked(self._state_folder) as log:
+        with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._time_after(log)
             _require_reply_quota(policy, log, now_unix_s)
             if self._errand.use == "train":
                 _require_steps(policy, spec, log, now_unix_s)
                 # A retry may resend bytes that are paid for; that shows when the parent is here.
-                if not budgets.may_repeat(log.rows, spec.digest, self._errand.parent_digest):
+                if not budgets.has_charged_update(log.rows, spec.digest, self._errand.parent_digest):
                     self._release(policy.privacy, log, now_unix_s, is_paid=False)
         resources.limit_memory(policy.resources)
 
     def consented(self, records: Sequence[Record]) -> Sequence[Record]:
         self._has_read_records = True
-        with consent.opened(self._state_folder) as book:
+        with consent.open_ledger(self._state_folder) as book:
             self._withdrawn = book.withdrawn()
             return book.without_withdrawn(records)
 
@@ -239,14 +246,14 @@ class PolicyGuard:
 
     def log_dry_run(self) -> None:
         policy = self._permitting_policy(self._admitted())
-        with locked(self._state_folder) as log:
+        with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._time_after(log)
             _require_reply_quota(policy, log, now_unix_s)
-            log.append(self._departure(policy.digest, now_unix_s, (_json_part("dry_run", {}),), None))
+            log.append(self._departure(policy.digest, now_unix_s, (_json_payload("dry_run", {}),), None))
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
         min_records = self.min_group_records()
-        with consent.opened(self._state_folder) as book:
+        with consent.open_ledger(self._state_folder) as book:
             selected = vote_groups.select_records(book, records, self._admitted().data, min_records)
         self.note(f"voting on {len(selected)} of {len(records)} records; the rest are in no complete group")
         return selected
@@ -254,11 +261,11 @@ class PolicyGuard:
     def min_group_records(self) -> int:
         return self._permitting_policy(self._admitted()).min_group_records
 
-    def withholds_figures(self) -> bool:
-        return self._permitting_policy(self._admitted()).withholds_figures
+    def withholds_metrics(self) -> bool:
+        return self._permitting_policy(self._admitted()).withholds_metrics
 
     def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
-        most = self._permitting_policy(self._admitted()).max_answer_tokens
+        most = self._permitting_policy(self._admitted()).max_completion_tokens
         return [most is None or tokens <= most for tokens in completion_lengths]
 
     def begin(self, records: int) -> None:
@@ -268,11 +275,11 @@ class PolicyGuard:
         _require_records(policy, spec, self._errand.use == "train", records)
         if self._errand.use != "train":
             return
-        with locked(self._state_folder) as log:
+        with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._time_after(log)
             _require_steps(policy, spec, log, now_unix_s)
             log.append(
-                Work(
+                TrainingEvent(
                     time_unix_s=now_unix_s,
                     task_digest=spec.digest,
                     parent_digest=self._errand.parent_digest,
@@ -290,46 +297,50 @@ class PolicyGuard:
         self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
         self._permitting_policy(self._admitted())
 
-    def note_use(self, records: Sequence[Record], round_number: int) -> None:
+    def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
         spec, errand = self._admitted(), self._errand
-        occasion = consent.Occasion(spec.name, spec.digest, round_number, errand.parent_digest, errand.use)
-        with consent.opened(self._state_folder) as book:
+        occasion = consent.RoundInfo(spec.name, spec.digest, round_number, errand.parent_digest, errand.use)
+        with consent.open_ledger(self._state_folder) as book:
             book.note(occasion, records, int(self._now_unix_s()))
 
     def summary(self) -> EgressSummary | None:
         policy = read_policy(self._policy_file)
-        if not policy.summary_may_leave:
+        if not policy.share_egress_summary:
             return None
         self._require_in_force(policy)
         if not policy.approves(ZERO_DIGEST if self._spec is None else self._spec.digest):
             raise PolicyRefusalError(Rule.TASKS, "a summary goes only with a reply about an approved task")
-        with locked(self._state_folder) as log:
+        with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._time_after(log)
-            summary = summary_of(log.rows, policy.privacy, now_unix_s)
-            part = _json_part("summary", summary.model_dump(mode="json"))
+            summary = summarize_egress(log.rows, policy.privacy, now_unix_s)
+            part = _json_payload("summary", summary.model_dump(mode="json"))
             log.append(self._departure(policy.digest, now_unix_s, (part,), None))
         return summary
 
-    def let_out(self, parent: Tensors, answer: Answer) -> Answer:
+    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         _require_records(policy, spec, self._errand.use == "train", self._records)
         if any(sums.has_group_below(policy.min_group_records) for sums in answer.sums.values()):
             raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
-        if policy.withholds_figures:
+        if policy.withholds_metrics:
             answer = replace(answer, figures={})
-        with locked(self._state_folder) as log:
+        with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._time_after(log)
             _require_reply_quota(policy, log, now_unix_s)
             release = None
             if policy.privacy is not None and answer.adapter is not None:
                 noised, release = self._noised(policy.privacy, parent, answer.adapter, log, now_unix_s)
                 answer = replace(answer, adapter=noised)
-            log.append(self._departure(policy.digest, now_unix_s, tuple(_parts(spec, answer)), release))
+            log.append(
+                self._departure(policy.digest, now_unix_s, tuple(_build_payloads(spec, answer)), release)
+            )
         return answer
 
-    def words_for(self, error: InnerRoundError) -> InnerRoundError:
-        _note(self._state_folder, error.detail if isinstance(error, PolicyRefusalError) else str(error))
+    def redact_error(self, error: InnerRoundError) -> InnerRoundError:
+        _append_site_log(
+            self._state_folder, error.detail if isinstance(error, PolicyRefusalError) else str(error)
+        )
         try:
             policy = read_policy(self._policy_file)
         except PolicyRefusalError:
@@ -340,28 +351,28 @@ class PolicyGuard:
             # One error for all causes: its class or its place in the code could depend on a record.
             said = JobFailedError(_WORK_FAILED)
         else:
-            said = error if policy is not None and policy.logs_may_leave else without_words(error)
+            said = error if policy is not None and policy.share_error_messages else strip_error_details(error)
         if isinstance(error, PolicyRefusalError) and error.rule is Rule.EGRESS_LOG:
             # There is no log that could take a row; the sentence says just that.
             return said
         try:
-            with locked(self._state_folder) as log:
+            with lock_egress_log(self._state_folder) as log:
                 time_unix_s = max(int(self._now_unix_s()), log.newest_unix_s)
                 if self._has_read_records and policy is not None and _is_over_quota(policy, log, time_unix_s):
                     # Jobs that ran at the same time used it up, so this job's outcome must not leave.
                     said = PolicyRefusalError(Rule.REPLIES_PER_DAY, "the limit was reached during the work")
                     self._has_read_records = False
                 body = {"exit_code": int(said.exit_code), "message": str(said)}
-                part = _json_part("refusal" if isinstance(said, PolicyRefusalError) else "failure", body)
+                part = _json_payload("refusal" if isinstance(said, PolicyRefusalError) else "failure", body)
                 policy_digest = ZERO_DIGEST if policy is None else policy.digest
                 log.append(self._departure(policy_digest, time_unix_s, (part,), None))
         except PolicyRefusalError as refused:
-            _note(self._state_folder, refused.detail)
+            _append_site_log(self._state_folder, refused.detail)
             return refused
         return said
 
     def note(self, words: str) -> None:
-        _note(self._state_folder, words)
+        _append_site_log(self._state_folder, words)
 
     def _admitted(self) -> TaskSpec:
         if self._spec is None:
@@ -375,16 +386,16 @@ class PolicyGuard:
         approved = self._errand.approved_policy_digest
         if approved is not None and approved != policy.digest:
             raise PolicyRefusalError(
-                Rule.APPROVED, f"the policy is {policy.digest}, the network approved {approved}"
+                Rule.POLICY_CHANGED, f"the policy is {policy.digest}, the network approved {approved}"
             )
-        wish = Wish.of(spec, self._errand.use, self._errand.data_folder)
-        for refusal in refusals(policy, wish, self._now_unix_s()):
+        wish = WorkRequest.from_spec(spec, self._errand.use, self._errand.data_folder)
+        for refusal in find_refusals(policy, wish, self._now_unix_s()):
             if not (self._any_hour and refusal.rule is Rule.HOURS):
                 raise PolicyRefusalError(refusal.rule, refusal.detail)
         return policy
 
     def _require_in_force(self, policy: Policy) -> None:
-        require_not_stopped(self._policy_file, policy)
+        require_kill_switch_off(self._policy_file, policy)
         if policy.site != self._errand.site:
             raise PolicyRefusalError(
                 Rule.SITE, f"the policy is for {policy.site}, this is {self._errand.site}"
@@ -399,8 +410,8 @@ class PolicyGuard:
         return max(now_unix_s, log.newest_unix_s)
 
     def _noised(
-        self, floor: PrivacyFloor, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
-    ) -> tuple[Tensors, Release | None]:
+        self, floor: PrivacySettings, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
+    ) -> tuple[Tensors, PrivacyCost | None]:
         """Return this assignment's stored update, or else store one with fresh noise; and its cost."""
         spec = self._admitted()
         path = stored_updates.build_update_path(
@@ -414,39 +425,39 @@ class PolicyGuard:
         )
         if (stored := stored_updates.load_update(path, spec.manifest)) is not None:
             # A process that was killed between storing and logging has not paid yet.
-            is_paid = budgets.has_left(log.rows, _parts(spec, Answer(adapter=stored))[0])
+            is_paid = budgets.was_charged(log.rows, _build_payloads(spec, SiteResult(adapter=stored))[0])
             return stored, self._release(floor, log, now_unix_s, is_paid=is_paid)
         release = self._release(floor, log, now_unix_s, is_paid=False)
-        noised = privacy.clipped_and_noised(parent, trained, floor)
+        noised = privacy.clip_and_add_noise(parent, trained, floor)
         stored_updates.store_update(path, spec.manifest, noised)
         return noised, release
 
     def _release(
-        self, floor: PrivacyFloor | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
-    ) -> Release | None:
+        self, floor: PrivacySettings | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
+    ) -> PrivacyCost | None:
         """What the departure of an adapter costs; nothing for stored bytes that were charged before."""
         if floor is None:
             return None
-        cost = 0.0 if is_paid else privacy.mu_squared(floor)
-        total = budgets.mu_squared_of_year(log.rows, now_unix_s) + cost
-        epsilon = privacy.epsilon_of(total, floor.delta)
+        cost = 0.0 if is_paid else privacy.mu_squared_per_update(floor)
+        total = budgets.sum_mu_squared_in_year(log.rows, now_unix_s) + cost
+        epsilon = privacy.compute_epsilon(total, floor.delta)
         if epsilon > floor.max_epsilon_per_year and not is_paid:
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
                 f"the year's ε would be {epsilon:.3f}, the policy permits {floor.max_epsilon_per_year}",
             )
-        return Release(
+        return PrivacyCost(
             clip_norm=floor.clip_norm,
             noise_multiplier=floor.noise_multiplier,
             mu_squared=cost,
             delta=floor.delta,
-            epsilon_of_year=epsilon,
+            annual_epsilon=epsilon,
         )
 
     def _departure(
-        self, policy_digest: str, time_unix_s: int, parts: tuple[Part, ...], release: Release | None
-    ) -> Departure:
-        return Departure(
+        self, policy_digest: str, time_unix_s: int, parts: tuple[Payload, ...], release: PrivacyCost | None
+    ) -> EgressEvent:
+        return EgressEvent(
             time_unix_s=time_unix_s,
             task_digest=ZERO_DIGEST if self._spec is None else self._spec.digest,
             parent_digest=self._errand.parent_digest,
@@ -458,13 +469,13 @@ class PolicyGuard:
         )
 
 
-def guard_of(
-    errand: Errand, policy_file: Path | None, state_folder: Path | None, *, is_embedded: bool
-) -> Guard:
-    """The guard of a site's process; ``is_embedded``: the site is one of the simulator's."""
+def create_enforcer(
+    errand: JobContext, policy_file: Path | None, state_folder: Path | None, *, is_simulated: bool
+) -> Enforcer:
+    """The guard of a site's process; ``is_simulated``: the site is one of the simulator's."""
     if policy_file is not None and state_folder is not None:
-        return PolicyGuard(errand, policy_file, state_folder)
-    return OpenGuard() if is_embedded else ClosedGuard()
+        return PolicyEnforcer(errand, policy_file, state_folder)
+    return AllowAllEnforcer() if is_simulated else DenyAllEnforcer()
 
 
 def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: int) -> None:
@@ -502,13 +513,13 @@ def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> Non
 
 def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: int) -> None:
     steps, work = spec.training.steps, policy.work
-    of_day = budgets.steps_of_day(log.rows, now_unix_s) + steps
+    of_day = budgets.count_steps_in_day(log.rows, now_unix_s) + steps
     if work.max_steps_per_day is not None and of_day > work.max_steps_per_day:
         raise PolicyRefusalError(
             Rule.STEPS_PER_DAY,
             f"24 hours would see {of_day} steps, the policy permits {work.max_steps_per_day}",
         )
-    of_task = budgets.steps_of_task(log.rows, spec.digest) + steps
+    of_task = budgets.count_task_steps(log.rows, spec.digest) + steps
     if work.max_steps_per_task is not None and of_task > work.max_steps_per_task:
         raise PolicyRefusalError(
             Rule.STEPS_PER_TASK,
@@ -516,7 +527,7 @@ def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: i
         )
 
 
-def _parts(spec: TaskSpec, answer: Answer) -> list[Part]:
+def _build_payloads(spec: TaskSpec, answer: SiteResult) -> list[Payload]:
     parts = []
     if answer.adapter is not None:
         # Piece by piece: with full fine-tuning this is as large as the model.
@@ -524,15 +535,15 @@ def _parts(spec: TaskSpec, answer: Answer) -> list[Part]:
         for piece in spec.manifest.pieces(answer.adapter):
             hashed.update(piece)
         size_bytes, digest = spec.manifest.file_bytes, digest_text(hashed.digest())
-        parts.append(Part(what="adapter", size_bytes=size_bytes, digest=digest))
+        parts.append(Payload(what="adapter", size_bytes=size_bytes, digest=digest))
     if answer.figures:
-        parts.append(_json_part("figures", {name: repr(value) for name, value in answer.figures.items()}))
+        parts.append(_json_payload("figures", {name: repr(value) for name, value in answer.figures.items()}))
     if answer.sums:
-        parts.append(_json_part("sums", {name: _plain(sums) for name, sums in answer.sums.items()}))
+        parts.append(_json_payload("sums", {name: _sums_as_text(sums) for name, sums in answer.sums.items()}))
     return parts
 
 
-def _plain(sums: StratumSums) -> dict[str, list[str]]:
+def _sums_as_text(sums: StratumSums) -> dict[str, list[str]]:
     # As text: canonical JSON knows no NaN, and no integer above 2^53.
     return {
         "loss_sums": [repr(float(value)) for value in sums.loss_sums],
@@ -541,12 +552,12 @@ def _plain(sums: StratumSums) -> dict[str, list[str]]:
     }
 
 
-def _json_part(what: Any, body: dict[str, Any]) -> Part:
+def _json_payload(what: Any, body: dict[str, Any]) -> Payload:
     data = rfc8785.dumps(body)
-    return Part(what=what, size_bytes=len(data), digest=sha256_digest(data))
+    return Payload(what=what, size_bytes=len(data), digest=sha256_digest(data))
 
 
-def without_words(error: InnerRoundError) -> InnerRoundError:
+def strip_error_details(error: InnerRoundError) -> InnerRoundError:
     """What of an error may be said where nothing permits its words."""
     if isinstance(error, ModelNotFoundError):
         return ModelNotFoundError(
@@ -557,7 +568,7 @@ def without_words(error: InnerRoundError) -> InnerRoundError:
     return JobFailedError(_WORK_FAILED)
 
 
-def _note(state_folder: Path, words: str) -> None:
+def _append_site_log(state_folder: Path, words: str) -> None:
     """A line in the hospital's own log; that it cannot be written must not hide what it would say."""
     try:
         state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)

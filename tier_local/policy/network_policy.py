@@ -8,16 +8,16 @@ from tier_local.policy.schema import read_policy
 from tier_local.rules import Rule
 
 
-def policy_of(network: Network) -> NetworkPolicy:
+def build_network_policy(network: Network) -> NetworkPolicy:
     """The network's policy.
 
     Raises:
         Refused: a hospital's policy cannot be read.
     """
-    return NetworkPolicy(sites={site.name: _digest_of(site) for site in network.sites})
+    return NetworkPolicy(sites={site.name: _site_policy_digest(site) for site in network.sites})
 
 
-def approved(network: Network, digest: str | None) -> Network:
+def pin_approved_policies(network: Network, digest: str | None) -> Network:
     """The network with what it approved in its sites' names, so that each site can compare.
 
     ``digest`` is what the network's approval on chain names, or None where nobody says.
@@ -27,20 +27,22 @@ def approved(network: Network, digest: str | None) -> Network:
     """
     if digest is None:
         return network
-    policy = policy_of(network)
+    policy = build_network_policy(network)
     if policy.digest != digest:
         raise PolicyRefusalError(
-            Rule.APPROVED, f"the network's policy is {policy.digest}, it approved {digest}"
+            Rule.POLICY_CHANGED, f"the network's policy is {policy.digest}, it approved {digest}"
         )
-    return network.model_copy(update={"sites": tuple(_expecting(site, policy) for site in network.sites)})
+    return network.model_copy(
+        update={"sites": tuple(_pin_policy_digest(site, policy) for site in network.sites)}
+    )
 
 
-def _expecting(site: Site, policy: NetworkPolicy) -> Site:
+def _pin_policy_digest(site: Site, policy: NetworkPolicy) -> Site:
     digest = policy.sites[site.name]
     return site.model_copy(update={"policy_digest": None if digest == ZERO_DIGEST else digest})
 
 
-def _digest_of(site: Site) -> str:
+def _site_policy_digest(site: Site) -> str:
     if site.policy_digest is not None:
         return site.policy_digest
     return ZERO_DIGEST if site.policy_file is None else read_policy(site.policy_file).digest

@@ -25,26 +25,26 @@ import numpy as np
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.aggregation.blocks import Wide, blocks
 from tier_local.files import mmap_chunks
-from tier_local.policy.schema import PrivacyFloor
+from tier_local.policy.schema import PrivacySettings
 
 _SENSITIVITY_IN_CLIP_NORMS = 2.0
 _MAX_EPSILON = 1e6
 _BISECTIONS = 200
-_ROUNDING = 1 + 1e-9
+_SAFETY_FACTOR = 1 + 1e-9
 """More than all that the arithmetic here is wrong by, so that an ε errs to the safe side."""
-_LARGE = 25.0
+_ERFCX_SERIES_THRESHOLD = 25.0
 """From here on erfcx is computed from its asymptotic series, whose error is below 1e-15 by then."""
-_BLOCK = 1 << 15
+_BLOCK_SIZE = 1 << 15
 """So many numbers get their noise at a time."""
 _UNIFORM_BITS = 53
 
 
-def mu_squared(floor: PrivacyFloor) -> float:
+def mu_squared_per_update(floor: PrivacySettings) -> float:
     """What one departure under ``floor`` costs; costs add up."""
     return (_SENSITIVITY_IN_CLIP_NORMS / floor.noise_multiplier) ** 2
 
 
-def delta_of(epsilon: float, mu: float) -> float:
+def compute_delta(epsilon: float, mu: float) -> float:
     """The least δ with which μ-GDP is (ε, δ)-DP."""
     if mu <= 0:
         return 0.0
@@ -57,23 +57,23 @@ def delta_of(epsilon: float, mu: float) -> float:
     return max(0.0, 0.5 * math.erfc(near / math.sqrt(2)) - other)
 
 
-def epsilon_of(total_mu_squared: float, delta: float) -> float:
+def compute_epsilon(total_mu_squared: float, delta: float) -> float:
     """An ε, never below the least one, with which departures of this total cost are (ε, δ)-DP together."""
     mu = math.sqrt(total_mu_squared)
-    if delta_of(0.0, mu) <= delta:
+    if compute_delta(0.0, mu) <= delta:
         return 0.0
     low, high = 0.0, 1.0
-    while delta_of(high, mu) > delta:
+    while compute_delta(high, mu) > delta:
         if high > _MAX_EPSILON:
             return math.inf
         low, high = high, 2 * high
     for _ in range(_BISECTIONS):
         middle = (low + high) / 2
-        low, high = (middle, high) if delta_of(middle, mu) > delta else (low, middle)
-    return high * _ROUNDING
+        low, high = (middle, high) if compute_delta(middle, mu) > delta else (low, middle)
+    return high * _SAFETY_FACTOR
 
 
-def clipped_and_noised(parent: Tensors, trained: Tensors, floor: PrivacyFloor) -> dict[str, FloatArray]:
+def clip_and_add_noise(parent: Tensors, trained: Tensors, floor: PrivacySettings) -> dict[str, FloatArray]:
     """Return ``parent`` plus the clipped update plus fresh noise, read-only. Each call is one release.
 
     With full fine-tuning the update is as large as the model. So it is never held, but made block by block
@@ -83,7 +83,9 @@ def clipped_and_noised(parent: Tensors, trained: Tensors, floor: PrivacyFloor) -
         OSError: there is no room for it.
     """
     manifest = Manifest.of(trained)
-    norm = math.sqrt(math.fsum(float(np.square(update).sum()) for _, update in _updates(parent, trained)))
+    norm = math.sqrt(
+        math.fsum(float(np.square(update).sum()) for _, update in _iter_update_blocks(parent, trained))
+    )
 
     def clipped(update: Wide) -> Wide:
         if not math.isfinite(norm):
@@ -94,26 +96,26 @@ def clipped_and_noised(parent: Tensors, trained: Tensors, floor: PrivacyFloor) -
     deviation = floor.noise_multiplier * floor.clip_norm
     # The parent is added last. The server chooses it, so its rounding must only see what has noise already.
     noised = (
-        _as_type_of(old, old + (clipped(update) + deviation * _normals(len(old)))).tobytes()
-        for old, update in _updates(parent, trained)
+        _cast_like(old, old + (clipped(update) + deviation * _sample_normals(len(old)))).tobytes()
+        for old, update in _iter_update_blocks(parent, trained)
     )
     return manifest.decode(mmap_chunks(chain([manifest.head()], noised)))
 
 
-def _as_type_of(like: FloatArray, values: Wide) -> FloatArray:
+def _cast_like(like: FloatArray, values: Wide) -> FloatArray:
     # Noise may lead beyond what a float16 can hold, and infinities are no adapter.
     most = float(np.finfo(like.dtype).max)
     bounded = np.clip(values, -most, most)
     return bounded.astype(np.float16) if like.dtype == np.float16 else bounded.astype(np.float32)
 
 
-def _updates(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Wide]]:
+def _iter_update_blocks(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Wide]]:
     """Each block of the parent and what training changed in it; in float64 no square of that overflows."""
-    for new, old in blocks([trained, parent], _BLOCK):
+    for new, old in blocks([trained, parent], _BLOCK_SIZE):
         yield old, new.astype(np.float64) - old.astype(np.float64)
 
 
-def _normals(count: int) -> Wide:
+def _sample_normals(count: int) -> Wide:
     """Draw standard normal numbers from the operating system's CSPRNG (Box and Muller 1958)."""
     pairs = (count + 1) // 2
     stream = os.urandom(16 * pairs)
@@ -128,7 +130,7 @@ def _normals(count: int) -> Wide:
 
 def _erfcx(t: float) -> float:
     """e^(t²)·erfc(t) for t ≥ 0."""
-    if t < _LARGE:
+    if t < _ERFCX_SERIES_THRESHOLD:
         return math.exp(t * t) * math.erfc(t)
     inverse = 1 / (2 * t * t)
     series = 1 - inverse * (1 - 3 * inverse * (1 - 5 * inverse * (1 - 7 * inverse)))

@@ -9,24 +9,24 @@ from pathlib import Path
 import psutil
 
 from tier_local.errors import PolicyRefusalError, is_out_of_memory
-from tier_local.policy.schema import Resources
+from tier_local.policy.schema import ResourceLimits
 from tier_local.rules import Rule
 
-_SHARE_OF_FREE = 0.95
+_FREE_MEMORY_FRACTION = 0.95
 """The kernel and others need some too."""
-_USED = ("AnonPages", "Shmem", "SUnreclaim", "KernelStack", "PageTables", "Hugetlb")
+_UNRECLAIMABLE_FIELDS = ("AnonPages", "Shmem", "SUnreclaim", "KernelStack", "PageTables", "Hugetlb")
 """What the kernel can give to nobody else, by its names in /proc/meminfo."""
-_GROUPS = Path("/sys/fs/cgroup")
+_CGROUP_ROOT = Path("/sys/fs/cgroup")
 _NVIDIA_FOLDER = Path("/proc/driver/nvidia/gpus")
 
 
-def hide_gpus(limits: Resources) -> None:
+def hide_gpus(limits: ResourceLimits) -> None:
     """Hide all GPUs from this process where none is permitted. Call it before torch looks for one."""
-    if limits.gpu_memory_share is None:
+    if limits.gpu_memory_fraction is None:
         os.environ["CUDA_VISIBLE_DEVICES"] = ""
 
 
-def limit_memory(limits: Resources) -> None:
+def limit_memory(limits: ResourceLimits) -> None:
     """Bound this process's memory for good, and hide all GPUs where none is permitted.
 
     Call it before torch looks for a GPU. RLIMIT_DATA counts what a process can write to, shared libraries'
@@ -46,7 +46,7 @@ def limit_memory(limits: Resources) -> None:
         raise PolicyRefusalError(Rule.MEMORY, f"the limit of {most} bytes cannot be set: {error}") from error
 
 
-def gpus() -> int:
+def count_gpus() -> int:
     """How many GPUs the machine has, whether or not this process may use them."""
     return len(list(_NVIDIA_FOLDER.iterdir())) if _NVIDIA_FOLDER.is_dir() else 0
 
@@ -57,11 +57,11 @@ def limit_to_free_memory() -> None:
     Past it, an allocation fails, and the work can say so; else the kernel kills the process without a word.
     Not where there is a GPU: its driver takes memory in ways of its own.
     """
-    if gpus():
+    if count_gpus():
         return
     own = psutil.Process().memory_info()
     # What this process reads of files, above all of the base model's, has to stay in memory beside.
-    most = own.data + int(_SHARE_OF_FREE * min(_free_bytes())) - own.shared
+    most = own.data + int(_FREE_MEMORY_FRACTION * min(_free_bytes())) - own.shared
     _, hard = resource.getrlimit(resource.RLIMIT_DATA)
     soft = max(0, most) if hard == resource.RLIM_INFINITY else max(0, min(most, hard))
     resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
@@ -73,22 +73,24 @@ def _free_bytes() -> Iterator[int]:
     kilobytes = {name.rstrip(":"): int(amount) for name, amount, *_ in lines}
     # Not the kernel's own "MemAvailable": it takes the caches of some file systems for used.
     yield (
-        kilobytes["MemTotal"] + kilobytes["SwapFree"] - sum(kilobytes.get(used, 0) for used in _USED)
+        kilobytes["MemTotal"]
+        + kilobytes["SwapFree"]
+        - sum(kilobytes.get(used, 0) for used in _UNRECLAIMABLE_FIELDS)
     ) << 10
     own = Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip()
-    group = _GROUPS / own
+    group = _CGROUP_ROOT / own
     for folder in (group, *group.parents[: len(Path(own).parts)]):
         with suppress(OSError, ValueError):
             most = int((folder / "memory.max").read_text())
             yield most - int((folder / "memory.stat").read_text().split()[1])
 
 
-def limit_gpu(limits: Resources) -> None:
+def limit_gpu(limits: ResourceLimits) -> None:
     """Bound torch's share of the GPU's memory, where there is one. Imports torch."""
     import torch
 
-    if limits.gpu_memory_share is not None and torch.cuda.is_available():
-        torch.cuda.set_per_process_memory_fraction(limits.gpu_memory_share)
+    if limits.gpu_memory_fraction is not None and torch.cuda.is_available():
+        torch.cuda.set_per_process_memory_fraction(limits.gpu_memory_fraction)
 
 
 def uses_gpu() -> bool:
@@ -98,7 +100,7 @@ def uses_gpu() -> bool:
     return bool(torch.cuda.is_initialized())  # type: ignore[no-untyped-call]
 
 
-def refusal_of(error: Exception) -> PolicyRefusalError | None:
+def to_memory_refusal(error: Exception) -> PolicyRefusalError | None:
     """The refusal that an error means which came of one of these bounds; None for any other error."""
     if not is_out_of_memory(error):
         return None

@@ -43,10 +43,10 @@ _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 _DAYS: tuple[Day, ...] = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
-Use = Literal["train", "evaluate"]
+DataUse = Literal["train", "evaluate"]
 
 
-def _known_zone(name: str) -> str:
+def _validate_time_zone(name: str) -> str:
     try:
         ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
@@ -54,13 +54,13 @@ def _known_zone(name: str) -> str:
     return name
 
 
-def _absolute(path: str) -> str:
+def _validate_absolute_path(path: str) -> str:
     if not Path(path).is_absolute() or ".." in Path(path).parts:
         raise ValueError("an absolute path without '..' is needed")
     return path
 
 
-def _plain_name(name: str) -> str:
+def _validate_file_name(name: str) -> str:
     if Path(name).name != name or name in (".", ".."):
         raise ValueError("a file's name without a folder is needed")
     return name
@@ -69,21 +69,23 @@ def _plain_name(name: str) -> str:
 ClockTime = Annotated[str, StringConstraints(pattern=r"^([01][0-9]|2[0-3]):[0-5][0-9]$")]
 Steps = Annotated[int, Field(ge=1, le=10**9)]
 Digests = Annotated[tuple[Digest, ...], Field(min_length=1, max_length=1000)]
-Anything = Literal["any"]
+AnyValue = Literal["any"]
 
 
-class _Part(BaseModel):
+class _PolicyModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, allow_inf_nan=False)
 
 
-class DataSet(_Part):
+class Dataset(_PolicyModel):
     """A folder of records, and what they may be used for."""
 
-    folder: Annotated[str, StringConstraints(min_length=1, max_length=4096), AfterValidator(_absolute)]
-    uses: Annotated[tuple[Use, ...], Field(min_length=1, max_length=2)]
+    folder: Annotated[
+        str, StringConstraints(min_length=1, max_length=4096), AfterValidator(_validate_absolute_path)
+    ]
+    uses: Annotated[tuple[DataUse, ...], Field(min_length=1, max_length=2)]
 
 
-class WorkLimits(_Part):
+class WorkLimits(_PolicyModel):
     """How much training; null is no limit. A day is any 24 hours."""
 
     max_steps_per_round: Steps | None
@@ -92,18 +94,18 @@ class WorkLimits(_Part):
     max_steps_per_task: Steps | None
 
 
-class Resources(_Part):
+class ResourceLimits(_PolicyModel):
     """What the site's process may take of the machine.
 
     ``max_memory_bytes`` bounds what the process writes to (``RLIMIT_DATA``); the base model's file is only
-    mapped, and does not count. ``gpu_memory_share``: null permits no GPU at all.
+    mapped, and does not count. ``gpu_memory_fraction``: null permits no GPU at all.
     """
 
     max_memory_bytes: Annotated[int, Field(ge=1 << 28, le=1 << 46)] | None
-    gpu_memory_share: Annotated[float, Field(gt=0, le=1)] | None
+    gpu_memory_fraction: Annotated[float, Field(gt=0, le=1)] | None
 
 
-class Window(_Part):
+class TimeWindow(_PolicyModel):
     """From one time of day to another; past midnight where the second is not later. Equal: 24 hours."""
 
     days: Annotated[tuple[Day, ...], Field(min_length=1, max_length=7)]
@@ -112,11 +114,11 @@ class Window(_Part):
     ends: ClockTime
 
 
-class Hours(_Part):
+class AllowedHours(_PolicyModel):
     """When work is permitted, by the clock on the wall in a time zone."""
 
-    time_zone: Annotated[str, StringConstraints(max_length=100), AfterValidator(_known_zone)]
-    windows: Annotated[tuple[Window, ...], Field(min_length=1, max_length=50)]
+    time_zone: Annotated[str, StringConstraints(max_length=100), AfterValidator(_validate_time_zone)]
+    windows: Annotated[tuple[TimeWindow, ...], Field(min_length=1, max_length=50)]
 
     def permit(self, now_unix_s: float) -> bool:
         """Whether a moment lies in a window."""
@@ -125,7 +127,7 @@ class Hours(_Part):
         return any(_covers(window, here.time(), today, yesterday) for window in self.windows)
 
 
-class PrivacyFloor(_Part):
+class PrivacySettings(_PolicyModel):
     """Every update is clipped and gets Gaussian noise before it leaves; ``privacy`` says what that means."""
 
     clip_norm: Annotated[float, Field(gt=0, le=1e6)]
@@ -138,44 +140,44 @@ class PrivacyFloor(_Part):
     """Counts and losses carry no noise: ``withheld`` keeps them in, and with them every evaluation."""
 
 
-class Policy(_Part):
+class Policy(_PolicyModel):
     """What a hospital permits; read with ``read_policy``."""
 
     schema_version: Literal["collegium.policy/1"] = Field(alias="schema")
     site: SiteName
-    tasks: Annotated[tuple[Digest, ...], Field(max_length=1000)] | Anything
+    tasks: Annotated[tuple[Digest, ...], Field(max_length=1000)] | AnyValue
     """Digests of the task specs that the hospital approved. ``any`` lets the network's server choose."""
-    base_models: Digests | Anything
-    precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | Anything
+    base_models: Digests | AnyValue
+    precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | AnyValue
     """What base models may be held in."""
-    trainers: Annotated[tuple[TrainerName, ...], Field(min_length=1, max_length=100)] | Anything
+    trainers: Annotated[tuple[TrainerName, ...], Field(min_length=1, max_length=100)] | AnyValue
     """Training code by name: ``builtin``, and what this hospital has installed."""
-    max_answer_tokens: Annotated[int, Field(ge=1, le=1 << 20)] | None
+    max_completion_tokens: Annotated[int, Field(ge=1, le=1 << 20)] | None
     """Records with longer answers are not trained on: a model may say word for word what it learnt."""
-    data_sets: Annotated[tuple[DataSet, ...], Field(min_length=1, max_length=100)]
+    datasets: Annotated[tuple[Dataset, ...], Field(min_length=1, max_length=100)]
     work: WorkLimits
-    resources: Resources
-    hours: Hours | None
+    resources: ResourceLimits
+    hours: AllowedHours | None
     min_records: Annotated[int, Field(ge=1, le=10**12)]
     min_group_records: Annotated[int, Field(ge=1, le=10**6)]
     """Minimum number of records that a count or a sum may describe; see ``vote_groups``."""
     max_replies_per_day: Annotated[int, Field(ge=1, le=10**9)] | None
     """Limit on replies that depend on records, in any 24 hours."""
-    privacy: PrivacyFloor | None
-    logs_may_leave: bool
+    privacy: PrivacySettings | None
+    share_error_messages: bool
     """Whether the text of an error may leave. It never does once records were opened."""
-    summary_may_leave: bool
+    share_egress_summary: bool
     """Whether a summary of the egress log goes with the answers, for the network to declare at the hub."""
     kill_switch_file: Annotated[
-        str, StringConstraints(min_length=1, max_length=255), AfterValidator(_plain_name)
+        str, StringConstraints(min_length=1, max_length=255), AfterValidator(_validate_file_name)
     ]
     """While a file of this name lies beside the policy, nothing is permitted."""
 
     @model_validator(mode="after")
     def _folders_are_named_once(self) -> Self:
-        folders = [data_set.folder for data_set in self.data_sets]
+        folders = [data_set.folder for data_set in self.datasets]
         if len(set(folders)) != len(folders):
-            raise ValueError("data_sets: each folder appears once")
+            raise ValueError("datasets: each folder appears once")
         return self
 
     @property
@@ -192,16 +194,16 @@ class Policy(_Part):
         return self.tasks == "any" or task_digest in self.tasks
 
     @property
-    def withholds_figures(self) -> bool:
+    def withholds_metrics(self) -> bool:
         """Whether noised updates are the only results that may leave: no counts, losses or votes."""
-        return self.privacy is not None and self.privacy.figures == "withheld"
+        return self.privacy is not None and self.privacy.metrics == "withheld"
 
 
 @dataclass(frozen=True)
-class Wish:
+class WorkRequest:
     """What somebody wants done at a hospital, as far as it can be judged before its records are opened."""
 
-    use: Use
+    use: DataUse
     task_digest: str
     base_model_digest: str
     precision: Precision
@@ -213,7 +215,7 @@ class Wish:
     """None where it is not known yet: a policy's folders are not compared then."""
 
     @classmethod
-    def of(cls, spec: TaskSpec, use: Use, data_folder: Path | None) -> Self:
+    def of(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
         """What a task's job wants."""
         trains = use == "train"
         return cls(
@@ -235,7 +237,7 @@ class Refusal:
     detail: str
 
 
-def refusals(policy: Policy, wish: Wish, now_unix_s: float) -> Iterator[Refusal]:
+def find_refusals(policy: Policy, wish: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
     """Every rule that forbids the wish, by the policy's text and the time alone."""
     if policy.hours is not None and not policy.hours.permit(now_unix_s):
         yield Refusal(Rule.HOURS, f"no window of hours is open ({policy.hours.time_zone})")
@@ -256,7 +258,7 @@ def refusals(policy: Policy, wish: Wish, now_unix_s: float) -> Iterator[Refusal]
         yield Refusal(Rule.TRAINERS, f"the trainer {wish.trainer} is not among the policy's trainers")
     if not _permits_use(policy, wish):
         yield Refusal(
-            Rule.DATA_SETS,
+            Rule.DATASETS,
             f"to {wish.use} on {wish.data_folder or 'records'} is not among the policy's data sets",
         )
     max_steps = policy.work.max_steps_per_round
@@ -265,8 +267,8 @@ def refusals(policy: Policy, wish: Wish, now_unix_s: float) -> Iterator[Refusal]
             Rule.STEPS_PER_ROUND,
             f"the task wants {wish.steps} steps in a round, the policy permits {max_steps}",
         )
-    if wish.use == "evaluate" and policy.withholds_figures:
-        yield Refusal(Rule.FIGURES, "an evaluation's answer is figures, and privacy.figures withholds them")
+    if wish.use == "evaluate" and policy.withholds_metrics:
+        yield Refusal(Rule.METRICS, "an evaluation's answer is figures, and privacy.metrics withholds them")
 
 
 def read_policy(path: Path) -> Policy:
@@ -284,7 +286,7 @@ def read_policy(path: Path) -> Policy:
         raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error}") from error
 
 
-def require_not_stopped(policy_file: Path, policy: Policy) -> None:
+def require_kill_switch_off(policy_file: Path, policy: Policy) -> None:
     """Raises Refused while the kill switch is on, or cannot be looked for."""
     switch = policy_file.parent / policy.kill_switch_file
     try:
@@ -296,38 +298,38 @@ def require_not_stopped(policy_file: Path, policy: Policy) -> None:
     raise PolicyRefusalError(Rule.KILL_SWITCH, f"{switch} is there")
 
 
-def _covers(window: Window, moment: time, today: Day, yesterday: Day) -> bool:
+def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> bool:
     begins, ends = time.fromisoformat(window.begins), time.fromisoformat(window.ends)
     if begins < ends:
         return today in window.days and begins <= moment < ends
     return (today in window.days and moment >= begins) or (yesterday in window.days and moment < ends)
 
 
-def _permits_use(policy: Policy, wish: Wish) -> bool:
+def _permits_use(policy: Policy, wish: WorkRequest) -> bool:
     wanted = None if wish.data_folder is None else wish.data_folder.resolve()
     return any(
         wish.use in data_set.uses and wanted in (None, Path(data_set.folder).resolve())
-        for data_set in policy.data_sets
+        for data_set in policy.datasets
     )
 
 
 def _read_safely(path: Path) -> bytes:
     """The file's bytes. Raises OSError, and ValueError where somebody else could have written them."""
-    _require_own(path.parent.stat(), f"the folder {path.parent}")
+    _require_trusted_owner(path.parent.stat(), f"the folder {path.parent}")
     # Not blocking: opening a pipe that nobody writes to would wait for ever.
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     with os.fdopen(descriptor, "rb") as file:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
             raise ValueError("not a plain file")
-        _require_own(status, "the file")
+        _require_trusted_owner(status, "the file")
         data = file.read(MAX_POLICY_BYTES + 1)
     if len(data) > MAX_POLICY_BYTES:
         raise ValueError(f"a policy has at most {MAX_POLICY_BYTES} bytes")
     return data
 
 
-def _require_own(status: os.stat_result, what: str) -> None:
+def _require_trusted_owner(status: os.stat_result, what: str) -> None:
     if status.st_uid not in (0, os.geteuid()):
         raise ValueError(f"{what} belongs to another user")
     if status.st_mode & _WRITABLE_BY_OTHERS:
@@ -337,7 +339,7 @@ def _require_own(status: os.stat_result, what: str) -> None:
 def _parse(data: str) -> Policy:
     try:
         # Before the schema, which would take the last of two fields of one name.
-        json.loads(data, object_pairs_hook=_without_doubles, parse_constant=_no_constant)
+        json.loads(data, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_json_constant)
         return Policy.model_validate_json(data)
     except ValidationError as error:
         raise ValueError(first_fault(error, "the policy")) from None
@@ -345,12 +347,12 @@ def _parse(data: str) -> Policy:
         raise ValueError("nested too deep") from None
 
 
-def _without_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     names = [name for name, _ in pairs]
     if len(set(names)) != len(names):
         raise ValueError("a field appears twice")
     return dict(pairs)
 
 
-def _no_constant(name: str) -> float:
+def _reject_json_constant(name: str) -> float:
     raise ValueError(f"{name} is no number of a policy")

@@ -16,7 +16,7 @@ from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.errors import JobFailedError
 from tier_local.files import keep_newest, mmap_copy, sync_folder
-from tier_local.policy.schema import PrivacyFloor
+from tier_local.policy.schema import PrivacySettings
 
 UPDATES_FOLDER = "noised-updates"
 MAX_STORED_UPDATES = 4
@@ -30,7 +30,7 @@ def build_update_path(
     parent: Tensors,
     parent_digest: str,
     round_number: int,
-    floor: PrivacyFloor,
+    floor: PrivacySettings,
     withdrawn: Collection[bytes],
 ) -> Path:
     """Return where the noised update of an assignment is stored.

@@ -176,7 +176,7 @@ def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
         yield Risk(
             "free_text",
             "The model learns free text. Whoever gets the model may make it repeat responses from your "
-            "records; `max_answer_tokens` in the policy limits their length.",
+            "records; `max_completion_tokens` in the policy limits their length.",
         )
 
 

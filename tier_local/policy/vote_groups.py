@@ -16,12 +16,12 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.policy.consent import Book
+from tier_local.policy.consent import ConsentLedger
 from tier_local.training.records import Record
 
 
 def select_records(
-    book: Book, records: Sequence[Record], data: ChatData | ChoicesData, min_records: int
+    book: ConsentLedger, records: Sequence[Record], data: ChatData | ChoicesData, min_records: int
 ) -> dict[int, bool]:
     """Choose the records of a vote, and store the groups that new records form.
 

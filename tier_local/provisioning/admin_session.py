@@ -13,7 +13,7 @@ _COMMAND_SECONDS = 30.0
 """How long a busy server may take to answer a command; by default NVFlare gives it up after five seconds."""
 
 
-class ServerAway(JobFailedError):
+class ServerUnavailableError(JobFailedError):
     """The federation's server does not answer now; it may in a moment."""
 
 
@@ -23,7 +23,7 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
 
     Raises:
         InvalidInputError: it is not an admin's kit.
-        ServerAway: the server does not answer.
+        ServerUnavailableError: the server does not answer.
         JobFailedError: the server refuses; all calls of the session raise these too.
     """
     # Late: the import takes a second, and bad input is reported without it.
@@ -59,10 +59,12 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
         FLCommunicationError,
         RuntimeError,
     ) as error:
-        raise ServerAway(f"the federation's server at {host}:{port} does not answer: {error}") from error
+        raise ServerUnavailableError(
+            f"the federation's server at {host}:{port} does not answer: {error}"
+        ) from error
 
 
-def connected_sites(kit: Kit) -> tuple[str, ...]:
+def list_connected_sites(kit: Kit) -> tuple[str, ...]:
     """The names of the sites that are connected with the server now; errors as ``admin_session``."""
     # NVFlare prints while it connects.
     with contextlib.redirect_stdout(io.StringIO()), admin_session(kit) as session:

@@ -21,14 +21,14 @@ from tier_local.provisioning.kit import Kit, Role
 from tier_local.training import model_cache
 
 SETTINGS_FILE = "hospital.toml"
-_HEAD = """\
+_SETTINGS_HEADER = """\
 # The settings of this hospital's site; `collegium hospital doctor` tries them.
 # Paths start at this file's folder. Start the site again after a change.
 
 """
 
 
-class Hospital(BaseModel):
+class HospitalSettings(BaseModel):
     """``hospital.toml``."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
@@ -73,7 +73,7 @@ class Hospital(BaseModel):
 
     def answer_file(self, settings_file: Path) -> Path:
         """Where the network's answer is looked for."""
-        return settings_file.with_name(self.name + provision.ANSWER_SUFFIX)
+        return settings_file.with_name(self.name + provision.SIGNED_SUFFIX)
 
     def site_file(self) -> SiteFile:
         """What the site's processes work with."""
@@ -92,7 +92,7 @@ class Hospital(BaseModel):
         )
 
 
-def first_policy(site: str, data_folder: Path) -> dict[str, object]:
+def default_policy(site: str, data_folder: Path) -> dict[str, object]:
     """Return the default policy: no task is approved, and no error's words leave. ``docs/policy.md``."""
     return {
         "schema": "collegium.policy/1",
@@ -101,22 +101,22 @@ def first_policy(site: str, data_folder: Path) -> dict[str, object]:
         "base_models": "any",
         "precisions": "any",
         "trainers": ["builtin"],
-        "max_answer_tokens": None,
-        "data_sets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate"]}],
+        "max_completion_tokens": None,
+        "datasets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate"]}],
         "work": {
             "max_steps_per_round": 10_000,
             "max_epochs_per_round": None,
             "max_steps_per_day": None,
             "max_steps_per_task": None,
         },
-        "resources": {"max_memory_bytes": None, "gpu_memory_share": 1.0},
+        "resources": {"max_memory_bytes": None, "gpu_memory_fraction": 1.0},
         "hours": None,
         "min_records": 1,
         "min_group_records": 5,
         "max_replies_per_day": 500,
         "privacy": None,
-        "logs_may_leave": False,
-        "summary_may_leave": False,
+        "share_error_messages": False,
+        "share_egress_summary": False,
         "kill_switch_file": "STOP",
     }
 
@@ -127,37 +127,37 @@ def write_policy(file: Path, policy: dict[str, object]) -> None:
     atomic_write(file, (json.dumps(policy, indent=2, ensure_ascii=False) + "\n").encode(), is_private=True)
 
 
-def settings_text(values: Mapping[str, object]) -> str:
+def render_settings(values: Mapping[str, object]) -> str:
     """A ``hospital.toml`` with these values; None is left out. Raises InvalidInputError where one is wrong."""
     provision.check_site_name(str(values["name"]))
     try:
-        Hospital.model_validate({name: value for name, value in values.items() if value is not None})
+        HospitalSettings.model_validate({name: value for name, value in values.items() if value is not None})
     except ValidationError as error:
         raise InvalidInputError(first_fault(error)) from None
-    return _HEAD + commented(Hospital, values)
+    return _SETTINGS_HEADER + commented(HospitalSettings, values)
 
 
-def make_hospital(settings_file: Path, text: str | None) -> Hospital:
+def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
     """Make what is missing of settings, folders, policy, key and request. Raises InvalidInputError, OSError."""
     if text is not None:
         atomic_write(settings_file, text.encode(), is_private=True)
-    hospital = Hospital.read(settings_file)
+    hospital = HospitalSettings.read(settings_file)
     hospital.kit.mkdir(mode=0o700, parents=True, exist_ok=True)
     make_output_folder(hospital.model_cache)
     hospital.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not hospital.policy_file.exists():
-        write_policy(hospital.policy_file, first_policy(hospital.name, hospital.data_folder))
+        write_policy(hospital.policy_file, default_policy(hospital.name, hospital.data_folder))
     if not hospital.has_kit and not hospital.request_file.exists():
-        new_request(hospital)
+        create_signing_request(hospital)
     return hospital
 
 
-def new_request(hospital: Hospital) -> None:
+def create_signing_request(hospital: HospitalSettings) -> None:
     """A new key and its request; a kit keeps its old key until it is answered. Raises InvalidInputError."""
-    provision.request(hospital.request_file.parent, hospital.network, hospital.name, Role.SITE)
+    provision.create_request(hospital.request_file.parent, hospital.network, hospital.name, Role.SITE)
 
 
-def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
+def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     """The kit, made or renewed by an answer that has come, and as the settings are now.
 
     Raises:
@@ -166,7 +166,7 @@ def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
     answer = hospital.answer_file(settings_file)
     if answer.exists():
         try:
-            provision.install(hospital.request_file.parent, answer, hospital.authority, hospital.kit)
+            provision.install_kit(hospital.request_file.parent, answer, hospital.authority, hospital.kit)
         except InvalidInputError as error:
             raise InvalidInputError(
                 f"{answer} is not the answer of the authority in {settings_file} to {hospital.request_file}; "
@@ -174,8 +174,8 @@ def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
             ) from error
         answer.unlink()
     if not hospital.has_kit:
-        raise InvalidInputError(without_answer(hospital, settings_file))
-    kit = Kit.at(hospital.kit)
+        raise InvalidInputError(missing_certificate_message(hospital, settings_file))
+    kit = Kit.load(hospital.kit)
     if kit.name != hospital.name:
         raise InvalidInputError(
             f"{settings_file} names {hospital.name}, and {kit.folder} is the kit of {kit.name}"
@@ -188,11 +188,11 @@ def ready_kit(hospital: Hospital, settings_file: Path) -> Kit:
                 "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
             )
     ends_unix_s = int(kit.certificate().valid_until.timestamp())
-    kit.set_up_site(hospital.site_file().model_copy(update={"certificate_ends_unix_s": ends_unix_s}))
+    kit.write_site_file(hospital.site_file().model_copy(update={"certificate_ends_unix_s": ends_unix_s}))
     return kit
 
 
-def fetch_base_model(hospital: Hospital, wanted: BaseModelSpec, at: Path | None) -> Path:
+def fetch_base_model(hospital: HospitalSettings, wanted: BaseModelSpec, at: Path | None) -> Path:
     """Take a task's base model into the cache, unless it is there; its folder. Raises InvalidInputError."""
     if not model_cache.model_path(wanted.digest, hospital.model_cache).is_dir():
         if (wanted.source.kind == "folder") != (at is not None):
@@ -206,7 +206,7 @@ def fetch_base_model(hospital: Hospital, wanted: BaseModelSpec, at: Path | None)
     return model_cache.find(wanted, hospital.model_cache)
 
 
-def without_answer(hospital: Hospital, settings_file: Path) -> str:
+def missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:
     """What to do while the network has not answered."""
     return (
         f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "

@@ -23,10 +23,10 @@ from tier_local.files import make_output_folder, read_input, read_user_text
 from tier_local.job.exchange import SiteFile
 from tier_local.job.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 
-_Found = TypeVar("_Found")
+_T = TypeVar("_T")
 
 SITE_FILES_FOLDER = "sites"
-MARK_OF_A_NODE = "@"
+NODE_NAME_MARKER = "@"
 """In the names of nodes, and in no site's."""
 
 _ADMIN_ROLE = "lead"
@@ -46,9 +46,9 @@ _RIGHTS = {
 _LOG_STREAMER = "site_log_streamer"
 _LAUNCHER = "process_launcher"
 _SCHEDULER_CLASS = "tier_local.nvflare_patches.scheduler.InnerJobScheduler"
-_LOOK_AT_JOB_SECONDS = 0.5
+_JOB_POLL_SECONDS = 0.5
 """How often the server's process of a job looks whether the job has ended; NVFlare's default is 3 seconds."""
-_SERVER_PATIENCE_SECONDS = 5.0
+_ADMIN_TIMEOUT_SECONDS = 5.0
 """How long the server waits for a site at each step of a job's start; a frozen one costs this much."""
 _SCHEDULE = {"min_schedule_interval": 1.0, "max_schedule_interval": 5.0, "max_schedule_count": 1000}
 """How often the server looks whether the sites are there that a job waits for. NVFlare's pauses grow to ten
@@ -63,10 +63,10 @@ class Role(StrEnum):
     ADMIN = "admin"
 
 
-_OF_THE_NODE = "on the node's machine run `collegium node renew`"
-RENEWAL = {
-    Role.SERVER: _OF_THE_NODE,
-    Role.ADMIN: _OF_THE_NODE,
+_NODE_RENEWAL_HINT = "on the node's machine run `collegium node renew`"
+RENEWAL_HINTS = {
+    Role.SERVER: _NODE_RENEWAL_HINT,
+    Role.ADMIN: _NODE_RENEWAL_HINT,
     Role.SITE: "at the hospital run `collegium hospital renew`",
 }
 """How each gets a new certificate."""
@@ -110,7 +110,7 @@ class Certificate:
             organization=subject(NameOID.ORGANIZATION_NAME),
             valid_from=found.not_valid_before_utc,
             valid_until=found.not_valid_after_utc,
-            public_key=_encoded(found.public_key()),
+            public_key=_public_key_der(found.public_key()),
         )
 
     def matches(self, key_file: Path) -> bool:
@@ -123,7 +123,7 @@ class Certificate:
             key = serialization.load_pem_private_key(read_input(key_file, "the key"), password=None)
         except ValueError as error:
             raise InvalidInputError(f"{key_file} is no private key") from error
-        return _encoded(key.public_key()) == self.public_key
+        return _public_key_der(key.public_key()) == self.public_key
 
 
 @dataclass(frozen=True)
@@ -200,7 +200,7 @@ class Kit:
             host, _, port = startup["servers"][0]["service"]["target"].rpartition(":")
             return host, int(port)
 
-        return self._in_startup_file(address)
+        return self._read_startup_file(address)
 
     @property
     def server_name(self) -> str:
@@ -211,9 +211,9 @@ class Kit:
         """
         if self.role is Role.SERVER:
             return self.name
-        return self._in_startup_file(lambda startup: str(startup["servers"][0]["identity"]))
+        return self._read_startup_file(lambda startup: str(startup["servers"][0]["identity"]))
 
-    def _in_startup_file(self, find: Callable[[Any], _Found]) -> _Found:
+    def _read_startup_file(self, find: Callable[[Any], _T]) -> _T:
         try:
             return find(json.loads((self.folder / "startup" / self.startup_file_name).read_bytes()))
         except (OSError, ValueError, KeyError, IndexError, TypeError) as error:
@@ -224,7 +224,7 @@ class Kit:
     def set_up(self) -> None:
         """Write what this kit's holder allows: no code of others, only the classes of this package."""
         _write_json(self.folder / "local" / "authorization.json", _AUTHORIZATION)
-        _write_json(self.folder / "local" / "comm_config.json", _CONNECTIONS)
+        _write_json(self.folder / "local" / "comm_config.json", _COMM_CONFIG)
         if self.role is Role.SERVER:
             _write_json(self.folder / "local" / "resources.json", self._server_resources())
         elif self.role is Role.SITE:
@@ -234,9 +234,11 @@ class Kit:
         """Have a server that was carried to another folder keep its jobs there; NVFlare wants whole paths."""
         if self.role is Role.SERVER:
             file = self.folder / "local" / "resources.json"
-            _write_json(file, self._stored_here(json.loads(read_user_text(file, "the server's settings"))))
+            _write_json(
+                file, self._with_local_storage(json.loads(read_user_text(file, "the server's settings")))
+            )
 
-    def set_up_site(self, site: SiteFile) -> None:
+    def write_site_file(self, site: SiteFile) -> None:
         """Say where the hospital's things are."""
         make_output_folder(self.site_files_folder)
         site.write(self.site_files_folder / f"{site.site}.json")
@@ -244,17 +246,17 @@ class Kit:
     def _server_resources(self) -> Mapping[str, Any]:
         resources = self._default_resources()
         resources["class_allow_list"] = [CONTROLLER_CLASS]
-        resources["servers"][0]["admin_timeout"] = _SERVER_PATIENCE_SECONDS
-        resources["servers"][0]["check_engine_frequency"] = _LOOK_AT_JOB_SECONDS
+        resources["servers"][0]["admin_timeout"] = _ADMIN_TIMEOUT_SECONDS
+        resources["servers"][0]["check_engine_frequency"] = _JOB_POLL_SECONDS
         for component in resources["components"]:
             if component["id"] == "job_scheduler":
                 component["path"] = _SCHEDULER_CLASS
                 component["args"] |= _SCHEDULE
             elif component["id"] == _LAUNCHER:
                 component["path"] = _LAUNCHER_CLASS[Role.SERVER]
-        return self._stored_here(resources)
+        return self._with_local_storage(resources)
 
-    def _stored_here(self, resources: dict[str, Any]) -> dict[str, Any]:
+    def _with_local_storage(self, resources: dict[str, Any]) -> dict[str, Any]:
         """NVFlare's defaults lie in the system's temporary folder, the same for all servers of a machine."""
         snapshots = resources["snapshot_persistor"]["args"]["storage"]["args"]
         snapshots["root_dir"] = str(self.workspace / "snapshots")
@@ -281,7 +283,7 @@ class Kit:
         return resources
 
 
-_CONNECTIONS = {
+_COMM_CONFIG = {
     "allow_adhoc_conns": False,
     # On the machine's own address listens the parent of a job's processes. By default anybody there could
     # connect, and say to be anyone.
@@ -290,7 +292,7 @@ _CONNECTIONS = {
 _AUTHORIZATION = {"format_version": "1.0", "permissions": {_ADMIN_ROLE: _RIGHTS}}
 
 
-def _encoded(key: PublicKeyTypes) -> bytes:
+def _public_key_der(key: PublicKeyTypes) -> bytes:
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 

@@ -7,14 +7,14 @@ from datetime import UTC, datetime
 
 from collegium.system.checks import Check, failed, note, ok, validity_check
 from tier_local.errors import InvalidInputError
-from tier_local.provisioning.kit import RENEWAL, Certificate, Kit, Role
+from tier_local.provisioning.kit import RENEWAL_HINTS, Certificate, Kit, Role
 
 _CONNECT_SECONDS = 10.0
 
 
-def certificate_check(kit: Kit, now: datetime) -> Check:
+def check_certificate(kit: Kit, now: datetime) -> Check:
     """Whether the kit's certificate fits its key and is valid, and its authority's too."""
-    name, renewal = "certificate", RENEWAL[kit.role]
+    name, renewal = "certificate", RENEWAL_HINTS[kit.role]
     try:
         own, authority = kit.certificate(), Certificate.read(kit.root_certificate_file)
         if not own.matches(kit.key_file):
@@ -30,7 +30,7 @@ def certificate_check(kit: Kit, now: datetime) -> Check:
     return of_authority if found.state == "ok" and of_authority.state != "ok" else found
 
 
-def server_validity(kit: Kit) -> tuple[datetime, datetime]:
+def fetch_server_validity(kit: Kit) -> tuple[datetime, datetime]:
     """From when until when the certificate is valid that the server shows. Raises OSError.
 
     Connects as NVFlare does: TLS with both certificates, each signed by the network's authority.
@@ -51,11 +51,11 @@ def server_validity(kit: Kit) -> tuple[datetime, datetime]:
     return begins, ends
 
 
-def server_checks(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
+def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
     """Whether the server answers, and with a certificate of the network's that is valid."""
     host, port = kit.server_address()
     try:
-        begins, ends = server_validity(kit)
+        begins, ends = fetch_server_validity(kit)
     except socket.gaierror as error:
         yield failed(
             "server", f"the name {host} is not known here ({error.strerror}): add it to DNS or /etc/hosts"
@@ -75,4 +75,4 @@ def server_checks(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]
         )
     else:
         yield ok("server", f"it answers at {host}:{port}, and its certificate is the network's")
-        yield validity_check("certificate of the server", begins, ends, now, RENEWAL[Role.SERVER])
+        yield validity_check("certificate of the server", begins, ends, now, RENEWAL_HINTS[Role.SERVER])

@@ -1,8 +1,8 @@
 """Provisioning of a network's federation, distributed: every participant makes its own key.
 
-The network's coordinator holds the authority (``create_authority``). A participant makes a key and a request
-(``request``), which the coordinator approves (``approve``); with the answer the participant makes its kit
-(``install``). Only requests and answers travel. At both borders a fingerprint is compared that came by
+The network's coordinator holds the authority (``create_ca``). A participant makes a key and a request
+(``create_request``), which the coordinator approves (``sign_request``); with the answer the participant makes its kit
+(``install_kit``). Only requests and answers travel. At both borders a fingerprint is compared that came by
 another way, over the telephone say: the requester's key at the coordinator, the authority's certificate at
 the participant.
 
@@ -25,17 +25,17 @@ from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 from tier_local.provisioning import nvflare_commands
-from tier_local.provisioning.kit import MARK_OF_A_NODE, Kit, Role
+from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit, Role
 
-CERTIFICATE_DAYS = 360
+CERTIFICATE_VALIDITY_DAYS = 360
 REQUEST_FOLDER = "request"
 """Where in a kit lies what its certificate was asked for with."""
-ANSWER_SUFFIX = ".signed.zip"
-ANSWER_FILE = "answer" + ANSWER_SUFFIX
-AUTHORITY_DAYS = 3650
+SIGNED_SUFFIX = ".signed.zip"
+SIGNED_FILE = "answer" + SIGNED_SUFFIX
+CA_VALIDITY_DAYS = 3650
 
 _PROFILE_FILE = "project_profile.yaml"
-_AUTHORITY_FILE = "ca.json"
+_CA_FILE = "ca.json"
 _REQUEST_FILE = "request.json"
 _KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
 _ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
@@ -43,7 +43,7 @@ _MAX_REQUEST_BYTES = 1 << 20
 
 
 @dataclass(frozen=True)
-class Authority:
+class CertificateAuthority:
     """Who vouches for the participants of one network: a folder that only the coordinator has."""
 
     folder: Path
@@ -51,7 +51,7 @@ class Authority:
     """SHA-256 of its certificate; participants compare it when they install their kits."""
 
 
-class Request(BaseModel):
+class SigningRequest(BaseModel):
     """What a request says about who made it."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
@@ -67,7 +67,7 @@ class Request(BaseModel):
         return _ROLE[self.kind]
 
 
-def create_authority(folder: Path, network: str, server_host: str, server_port: int) -> Authority:
+def create_ca(folder: Path, network: str, server_host: str, server_port: int) -> CertificateAuthority:
     """Make the authority of a network whose server will listen at this address.
 
     Raises:
@@ -76,44 +76,44 @@ def create_authority(folder: Path, network: str, server_host: str, server_port: 
     if folder.exists():
         raise InvalidInputError(f"{folder} holds an authority already")
     profile = {
-        "name": _plain(network),
+        "name": _project_name(network),
         "scheme": "tcp",
         "connection_security": "mtls",
         "server": {"host": server_host, "fed_learn_port": server_port, "admin_port": server_port},
     }
-    with _beside(folder) as made:
+    with _staging_folder(folder) as made:
         (made / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
-        _nvflare(
+        _run_nvflare(
             made,
             *("cert", "init", "--profile", str(made / _PROFILE_FILE), "-o", str(made)),
-            *("--valid-days", str(AUTHORITY_DAYS)),
+            *("--valid-days", str(CA_VALIDITY_DAYS)),
         )
         made.rename(folder)
-    return Authority(folder, authority_fingerprint(folder))
+    return CertificateAuthority(folder, read_ca_fingerprint(folder))
 
 
-def server_of(authority: Path) -> tuple[str, int]:
+def read_server_address(authority: Path) -> tuple[str, int]:
     """Host and port of the server of this authority's network. Raises InvalidInputError where there is none."""
     try:
         server = json.loads((authority / _PROFILE_FILE).read_bytes())["server"]
         return server["host"], server["fed_learn_port"]
     except (OSError, ValueError, KeyError) as error:
-        raise _no_authority(authority) from error
+        raise _missing_ca_error(authority) from error
 
 
-def authority_fingerprint(authority: Path) -> str:
+def read_ca_fingerprint(authority: Path) -> str:
     """The fingerprint of the authority in this folder.
 
     Raises:
         InvalidInputError: there is none.
     """
     try:
-        return str(json.loads((authority / _AUTHORITY_FILE).read_bytes())["rootCA_fingerprint"])
+        return str(json.loads((authority / _CA_FILE).read_bytes())["rootCA_fingerprint"])
     except (OSError, ValueError, KeyError) as error:
-        raise _no_authority(authority) from error
+        raise _missing_ca_error(authority) from error
 
 
-def request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
+def create_request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
     """Make a key and a request in ``folder``; the key stays there. Returns the request's file.
 
     The server's name is the host name under which the sites reach it. A request that lies there already
@@ -124,16 +124,16 @@ def request(folder: Path, network: str, name: str, role: Role, server_port: int 
     """
     if role is Role.SITE:
         check_site_name(name)
-    network = _plain(network)
+    network = _project_name(network)
     participant: dict[str, Any] = {"name": name, "org": network, "type": _KIND[role]}
     if role is Role.ADMIN:
         participant["role"] = "lead"
     if role is Role.SERVER:
         participant |= {"fed_learn_port": server_port, "admin_port": server_port}
-    with _beside(folder) as made:
+    with _staging_folder(folder) as made:
         described = made / "participant.yaml"
         described.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
-        said = _nvflare(
+        said = _run_nvflare(
             made, "cert", "request", "--participant", str(described), "--out", str(made), "--force"
         )
         shutil.rmtree(folder, ignore_errors=True)
@@ -141,7 +141,7 @@ def request(folder: Path, network: str, name: str, role: Role, server_port: int 
     return folder / Path(said["request_zip"]).name
 
 
-def read_request(request_file: Path) -> Request:
+def read_request(request_file: Path) -> SigningRequest:
     """What a request says.
 
     Raises:
@@ -149,18 +149,18 @@ def read_request(request_file: Path) -> Request:
     """
     try:
         with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
-            return Request.model_validate_json(file.read(_MAX_REQUEST_BYTES))
+            return SigningRequest.model_validate_json(file.read(_MAX_REQUEST_BYTES))
     except (OSError, KeyError, zipfile.BadZipFile, ValidationError) as error:
         raise InvalidInputError(f"{request_file} is no file that `collegium hospital init` made") from error
 
 
-def approve(
+def sign_request(
     authority: Path,
     request_file: Path,
     name: str,
     key_fingerprint: str,
     answer_file: Path,
-    days: int = CERTIFICATE_DAYS,
+    days: int = CERTIFICATE_VALIDITY_DAYS,
 ) -> Path:
     """Sign the request of the participant with this name, whose key has the fingerprint that it told.
 
@@ -170,17 +170,17 @@ def approve(
         InvalidInputError: the request is for another name, or to be what only another may be; the key is another one;
             or NVFlare refuses the request.
     """
-    if not answer_file.name.endswith(ANSWER_SUFFIX):
-        raise InvalidInputError(f"{answer_file}: NVFlare wants the answer's name to end with {ANSWER_SUFFIX}")
+    if not answer_file.name.endswith(SIGNED_SUFFIX):
+        raise InvalidInputError(f"{answer_file}: NVFlare wants the answer's name to end with {SIGNED_SUFFIX}")
     asked = read_request(request_file)
-    if asked.name != name or asked.role is not _role_of(name, authority):
+    if asked.name != name or asked.role is not _role_for_name(name, authority):
         raise InvalidInputError(f"{request_file} asks to be the {asked.role} {asked.name}, not {name}")
-    if _normal(key_fingerprint) != _normal(asked.public_key_sha256):
+    if _normalize_fingerprint(key_fingerprint) != _normalize_fingerprint(asked.public_key_sha256):
         raise InvalidInputError(
             f"the key in {request_file} has the fingerprint {asked.public_key_sha256}, "
             f"not {key_fingerprint}; ask the requester again"
         )
-    _nvflare(
+    _run_nvflare(
         authority,
         *("cert", "approve", str(request_file), "--ca-dir", str(authority), "--out", str(answer_file)),
         *("--profile", str(authority / _PROFILE_FILE), "--valid-days", str(days), "--force"),
@@ -188,15 +188,15 @@ def approve(
     return answer_file
 
 
-def _role_of(name: str, authority: Path) -> Role:
+def _role_for_name(name: str, authority: Path) -> Role:
     """What a participant with this name is: the server is called like its host, a node like an address.
 
     Raises:
         InvalidInputError: nobody may have this name, or there is no authority in the folder.
     """
-    if name == server_of(authority)[0]:
+    if name == read_server_address(authority)[0]:
         return Role.SERVER
-    if MARK_OF_A_NODE in name:
+    if NODE_NAME_MARKER in name:
         return Role.ADMIN
     check_site_name(name)
     return Role.SITE
@@ -208,7 +208,7 @@ def check_site_name(name: str) -> None:
         raise InvalidInputError(f"a site cannot be named {name!r}: small letters, digits and '-', at most 40")
 
 
-def install(request_folder: Path, answer_file: Path, authority_fingerprint: str, kit_folder: Path) -> Kit:
+def install_kit(request_folder: Path, answer_file: Path, authority_fingerprint: str, kit_folder: Path) -> Kit:
     """Make the kit from the answer and the key that lies in ``request_folder``, or renew it.
 
     A kit that is there keeps all but its certificate and key.
@@ -216,13 +216,13 @@ def install(request_folder: Path, answer_file: Path, authority_fingerprint: str,
     Raises:
         InvalidInputError: the answer is by another authority, or not to this request.
     """
-    with _beside(kit_folder / "startup") as scratch:
-        made = _nvflare(
+    with _staging_folder(kit_folder / "startup") as scratch:
+        made = _run_nvflare(
             request_folder,
             *("package", str(answer_file), "--request-dir", str(request_folder)),
-            *("--workspace", str(scratch), "--fingerprint", _spelt(authority_fingerprint)),
+            *("--workspace", str(scratch), "--fingerprint", _format_fingerprint(authority_fingerprint)),
         )
-        packaged = Kit.at(Path(made["output_dir"]))
+        packaged = Kit.load(Path(made["output_dir"]))
         packaged.key_file.chmod(0o600)
         if (kit_folder / "startup").exists():
             _replace_credentials(packaged.folder, kit_folder)
@@ -232,46 +232,54 @@ def install(request_folder: Path, answer_file: Path, authority_fingerprint: str,
             for part in sorted(packaged.folder.iterdir(), key=lambda part: part.name == "startup"):
                 shutil.rmtree(kit_folder / part.name, ignore_errors=True)
                 part.replace(kit_folder / part.name)
-    kit = Kit.at(kit_folder)
+    kit = Kit.load(kit_folder)
     kit.settle()
     return kit
 
 
-def issue(authority: Path, network: str, name: str, kit_folder: Path) -> Kit:
+def issue_kit(authority: Path, network: str, name: str, kit_folder: Path) -> Kit:
     """Make or renew the kit of a participant on the authority's own machine. Raises InvalidInputError."""
     requested = kit_folder / REQUEST_FOLDER
-    asked = request(requested, network, name, _role_of(name, authority), server_of(authority)[1])
-    answer = approve(authority, asked, name, read_request(asked).public_key_sha256, requested / ANSWER_FILE)
-    return install(requested, answer, authority_fingerprint(authority), kit_folder)
+    asked = create_request(
+        requested, network, name, _role_for_name(name, authority), read_server_address(authority)[1]
+    )
+    answer = sign_request(
+        authority, asked, name, read_request(asked).public_key_sha256, requested / SIGNED_FILE
+    )
+    return install_kit(requested, answer, read_ca_fingerprint(authority), kit_folder)
 
 
 @dataclass(frozen=True)
-class MadeHere:
+class LocalFederation:
     """All of a federation on one machine: its authority, and the kits by their holders' names."""
 
-    authority: Authority
+    authority: CertificateAuthority
     kits: dict[str, Kit]
 
 
-def make_all(folder: Path, network: str, host: str, port: int, sites: Sequence[str]) -> MadeHere:
+def provision_locally(
+    folder: Path, network: str, host: str, port: int, sites: Sequence[str]
+) -> LocalFederation:
     """Make the kits of a server, of sites and of a node, each as its holder would.
 
     Raises:
         InvalidInputError: there is an authority already, or NVFlare does not take a name or the address.
     """
-    authority = create_authority(folder / "authority", network, host, port)
+    authority = create_ca(folder / "authority", network, host, port)
     places = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
-    kits = {name: issue(authority.folder, network, name, folder / place) for name, place in places.items()}
-    return MadeHere(authority, kits)
+    kits = {
+        name: issue_kit(authority.folder, network, name, folder / place) for name, place in places.items()
+    }
+    return LocalFederation(authority, kits)
 
 
 def admin_name(network: str) -> str:
     """The node's name in its network's federation."""
-    return f"node{MARK_OF_A_NODE}{_plain(network).replace('_', '-')}.local"
+    return f"node{NODE_NAME_MARKER}{_project_name(network).replace('_', '-')}.local"
 
 
 @contextmanager
-def _beside(folder: Path) -> Iterator[Path]:
+def _staging_folder(folder: Path) -> Iterator[Path]:
     """A private folder that can take the place of ``folder`` in one step; else it is removed."""
     make_output_folder(folder.parent)
     made = folder.with_name(f".{folder.name}.new").absolute()
@@ -284,23 +292,23 @@ def _beside(folder: Path) -> Iterator[Path]:
         shutil.rmtree(made, ignore_errors=True)
 
 
-def _plain(network: str) -> str:
+def _project_name(network: str) -> str:
     """A network's name as NVFlare takes it."""
     return re.sub(r"[^a-z0-9]+", "_", network.lower()).strip("_")[:40]
 
 
-def _no_authority(folder: Path) -> InvalidInputError:
+def _missing_ca_error(folder: Path) -> InvalidInputError:
     return InvalidInputError(
         f"the network's authority is not in {folder}: bring it back, or set authority_folder"
     )
 
 
-def _spelt(fingerprint: str) -> str:
-    return "SHA256:" + ":".join(re.findall("..", _normal(fingerprint).upper()))
+def _format_fingerprint(fingerprint: str) -> str:
+    return "SHA256:" + ":".join(re.findall("..", _normalize_fingerprint(fingerprint).upper()))
 
 
 def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
-    new, old = Kit.at(packaged), Kit.at(kit_folder)
+    new, old = Kit.load(packaged), Kit.load(kit_folder)
     if new.role is not old.role:
         raise InvalidInputError(f"{kit_folder} is the kit of a {old.role}, the answer is for a {new.role}")
     # The key first: a process that starts in between finds a pair that does not match, and says so.
@@ -310,7 +318,7 @@ def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
         beside.replace(target)
 
 
-def _nvflare(home: Path, *arguments: str) -> dict[str, Any]:
+def _run_nvflare(home: Path, *arguments: str) -> dict[str, Any]:
     """Run an ``nvflare`` command; what it says it made. Its record of what was signed goes to ``home``."""
     done = nvflare_commands.run(home, ["--format", "json", *arguments])
     try:
@@ -323,5 +331,5 @@ def _nvflare(home: Path, *arguments: str) -> dict[str, Any]:
     return data
 
 
-def _normal(fingerprint: str) -> str:
+def _normalize_fingerprint(fingerprint: str) -> str:
     return fingerprint.lower().removeprefix("sha256:").replace(":", "")

@@ -20,9 +20,9 @@ from tier_local.errors import ExitCode, InvalidInputError, JobFailedError, SiteR
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
 from tier_local.job.exchange import PARENT, JobKind, Outcome
 from tier_local.job.request import LOG_FILE, JobRequest
-from tier_local.job.tracking import track
+from tier_local.job.tracking import log_round_metrics
 from tier_local.network import Network
-from tier_local.policy.network_policy import approved, policy_of
+from tier_local.policy.network_policy import build_network_policy, pin_approved_policies
 from tier_local.policy.resources import limit_to_free_memory
 from tier_local.report import (
     ADAPTER_FILE,
@@ -143,7 +143,7 @@ def train(options: JobOptions) -> TrainReport:
     )
     atomic_write(options.out_folder / ADAPTER_FILE, result.adapter)
     report.write(options.out_folder)
-    track(network, spec, options.round_number, report)
+    log_round_metrics(network, spec, options.round_number, report)
     return report
 
 
@@ -169,7 +169,7 @@ def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> Evalua
         seconds=round(result.seconds, 3),
     )
     report.write(options.out_folder)
-    track(network, spec, options.round_number, report)
+    log_round_metrics(network, spec, options.round_number, report)
     return report
 
 
@@ -179,7 +179,7 @@ def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
     Raises:
         InnerRoundError.
     """
-    policy = policy_of(Network.read(network_file))
+    policy = build_network_policy(Network.read(network_file))
     make_output_folder(out_folder)
     atomic_write(out_folder / NETWORK_POLICY_FILE, policy.canonical_bytes())
     return policy
@@ -187,7 +187,7 @@ def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
 
 def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, Buffer]:
     spec = read_spec(options.spec_file)
-    network = approved(Network.read(options.network_file), options.policy_digest)
+    network = pin_approved_policies(Network.read(options.network_file), options.policy_digest)
     parent = read_adapter(spec, options.parent_file, PARENT)
     if network.model_cache is not None:
         # Before the sites ask for it at the same time, and with the error on one line.

@@ -22,7 +22,7 @@ from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFaile
 from tier_local.files import mmap_copy
 from tier_local.job.exchange import OUTCOME_FILE, RESULT_FILE, Outcome
 from tier_local.job.request import LOG_FILE, JobRequest
-from tier_local.provisioning.admin_session import CONNECT_SECONDS, ServerAway, admin_session
+from tier_local.provisioning.admin_session import CONNECT_SECONDS, ServerUnavailableError, admin_session
 from tier_local.provisioning.kit import Kit
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
@@ -55,7 +55,7 @@ def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         with open_session(request) as session:
             return run_in_session(session, request)
 
-    return patiently(run, ServerAway, request.deadline_unix_s - time.time())
+    return patiently(run, ServerUnavailableError, request.deadline_unix_s - time.time())
 
 
 def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | None]:
@@ -88,7 +88,7 @@ def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryvi
 
 def _is_too_late(request: JobRequest) -> bool:
     """Whether no site could answer a job that was submitted now."""
-    return request.answer_by_unix_s is not None and time.time() >= request.answer_by_unix_s
+    return request.reply_deadline_unix_s is not None and time.time() >= request.reply_deadline_unix_s
 
 
 def _submit_token(request: JobRequest) -> str:
@@ -111,13 +111,13 @@ def open_session(request: JobRequest) -> Iterator[Any]:
 
     Raises:
         InvalidInputError: the network file names no startup kit of an admin.
-        ServerAway: the server does not answer.
+        ServerUnavailableError: the server does not answer.
         JobFailedError: the server refuses; all calls of the session raise these too.
     """
     if request.network.admin_kit is None:
         raise InvalidInputError("the network file names no admin_kit")
     left_s = request.deadline_unix_s - time.time()
-    kit = Kit.at(request.network.admin_kit)
+    kit = Kit.load(request.network.admin_kit)
     with _redirect_output(request), admin_session(kit, max(1.0, min(CONNECT_SECONDS, left_s))) as session:
         yield session
 

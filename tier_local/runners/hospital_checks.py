@@ -13,12 +13,12 @@ from contracts.task import TaskSpec
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
 from tier_local.policy import consent
 from tier_local.policy.description import ANY_TASK_WARNING
-from tier_local.policy.egress import locked
+from tier_local.policy.egress import lock_egress_log
 from tier_local.policy.enforcer import CLOCK_TOLERANCE_S
-from tier_local.policy.schema import read_policy, require_not_stopped
-from tier_local.provisioning.hospital import Hospital, without_answer
+from tier_local.policy.schema import read_policy, require_kill_switch_off
+from tier_local.provisioning.hospital import HospitalSettings, missing_certificate_message
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.kit_checks import certificate_check, server_checks
+from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.runners.environment import SITE_ENVIRONMENT, federation_environment
 from tier_local.runners.participant import get_running_pid
 from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
@@ -26,7 +26,7 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_recor
 
 
 def hospital_checks(
-    hospital: Hospital, settings_file: Path, spec: TaskSpec | None, now: datetime | None = None
+    hospital: HospitalSettings, settings_file: Path, spec: TaskSpec | None, now: datetime | None = None
 ) -> list[Check]:
     """Of the machine, of its way to the network, and with ``spec`` of that task."""
     now = now or datetime.now(UTC)
@@ -62,23 +62,23 @@ def _run_check(name: str, look: Callable[[], str]) -> Check:
         return failed(name, str(error))
 
 
-def _check_policy(hospital: Hospital) -> str:
+def _check_policy(hospital: HospitalSettings) -> str:
     file = hospital.policy_file
     policy = read_policy(file)
-    require_not_stopped(file, policy)
+    require_kill_switch_off(file, policy)
     if policy.site != hospital.name:
         raise InnerRoundError(f"{file} is the policy of {policy.site}: set its `site` to {hospital.name}")
     folder = hospital.data_folder.resolve()
-    uses = {use for each in policy.data_sets if Path(each.folder).resolve() == folder for use in each.uses}
+    uses = {use for each in policy.datasets if Path(each.folder).resolve() == folder for use in each.uses}
     if uses != {"train", "evaluate"}:
-        raise InnerRoundError(f"in {file}, `data_sets` must permit `train` and `evaluate` on {folder}")
+        raise InnerRoundError(f"in {file}, `datasets` must permit `train` and `evaluate` on {folder}")
     found = f"{file} has the digest {policy.digest}"
     if not has_dedicated_folder(hospital.site_file(), file):
         found += "; it lies among other files: start the site again when another file takes its place"
     return found
 
 
-def _check_approvals(hospital: Hospital) -> Check:
+def _check_approvals(hospital: HospitalSettings) -> Check:
     tasks = read_policy(hospital.policy_file).tasks
     if tasks == "any":
         return note("approved tasks", f'{ANY_TASK_WARNING}. Write "tasks": [] to approve each one yourself')
@@ -87,19 +87,19 @@ def _check_approvals(hospital: Hospital) -> Check:
     return ok("approved tasks", f"{len(tasks)}; `collegium hospital tasks` lists them")
 
 
-def _check_egress_log(hospital: Hospital, now: datetime) -> str:
-    with locked(hospital.state_folder) as log:
+def _check_egress_log(hospital: HospitalSettings, now: datetime) -> str:
+    with lock_egress_log(hospital.state_folder) as log:
         if (behind_s := log.newest_unix_s - now.timestamp()) > CLOCK_TOLERANCE_S:
             raise InnerRoundError(f"this machine's clock is {behind_s:.0f} s behind its newest row: set it")
         return f"{len(log.rows)} rows, as they were written"
 
 
-def _check_withdrawals(hospital: Hospital) -> str:
-    with consent.opened(hospital.state_folder) as book:
+def _check_withdrawals(hospital: HospitalSettings) -> str:
+    with consent.open_ledger(hospital.state_folder) as book:
         return f"{len(book.withdrawn())} records are left out"
 
 
-def _check_records(hospital: Hospital, name: str) -> str:
+def _check_records(hospital: HospitalSettings, name: str) -> str:
     try:
         return f"{count_records(hospital.data_folder / name)} in {hospital.data_folder / name}"
     except InnerRoundError as error:
@@ -109,14 +109,14 @@ def _check_records(hospital: Hospital, name: str) -> str:
         ) from error
 
 
-def _check_connection(hospital: Hospital, settings_file: Path, now: datetime) -> Iterator[Check]:
+def _check_connection(hospital: HospitalSettings, settings_file: Path, now: datetime) -> Iterator[Check]:
     if not hospital.has_kit:
-        yield note("certificate", without_answer(hospital, settings_file))
+        yield note("certificate", missing_certificate_message(hospital, settings_file))
         return
     try:
-        kit = Kit.at(hospital.kit)
-        yield certificate_check(kit, now)
-        yield from server_checks(kit, now, must_run=True)
+        kit = Kit.load(hospital.kit)
+        yield check_certificate(kit, now)
+        yield from check_server(kit, now, must_run=True)
     except InnerRoundError as error:
         yield failed("certificate", str(error))
         return
@@ -126,7 +126,7 @@ def _check_connection(hospital: Hospital, settings_file: Path, now: datetime) ->
         yield ok("site", f"it runs as process {process}")
 
 
-def _check_dry_run(hospital: Hospital, spec: TaskSpec) -> list[Check]:
+def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
     """In a process that is confined as the site is: what it cannot read, the site cannot."""
     site = hospital.site_file()
     with tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name:

@@ -9,12 +9,12 @@ from pathlib import Path
 from collegium.system.checks import Check, all_pass, failed, note, ok
 from contracts.task import TaskSpec
 from tier_local.errors import InnerRoundError
-from tier_local.job.exchange import WORK_OF, Objection
+from tier_local.job.exchange import JOB_KIND_LABELS, DryRunFailure
 from tier_local.job.request import JobRequest
 from tier_local.network import Network
-from tier_local.provisioning.admin_session import connected_sites
+from tier_local.provisioning.admin_session import list_connected_sites
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.kit_checks import certificate_check, server_checks
+from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.rules import Rule
 from tier_local.runners.commands import run_job
 
@@ -31,12 +31,12 @@ def network_checks(
     there = names = [site.name for site in network.sites]
     try:
         if network.environment == "production" and network.admin_kit is not None:
-            kit, now = Kit.at(network.admin_kit), datetime.now(UTC)
-            server = list(server_checks(kit, now, must_run=must_run))
-            found += [certificate_check(kit, now), *server]
+            kit, now = Kit.load(network.admin_kit), datetime.now(UTC)
+            server = list(check_server(kit, now, must_run=must_run))
+            found += [check_certificate(kit, now), *server]
             if not all_pass(found) or server[0].state != "ok":
                 return found
-            there = sorted(set(connected_sites(kit)).intersection(names))
+            there = sorted(set(list_connected_sites(kit)).intersection(names))
             found.append(_check_connected(network, there, is_needed=spec is not None))
         if spec is not None and all_pass(found):
             found += _check_dry_run(network, there, spec, out_folder, exit_with_parent)
@@ -77,7 +77,7 @@ def _check_dry_run(
             deadline_unix_s=now_unix_s + DRY_RUN_TIMEOUT_S,
             exit_with_parent=exit_with_parent,
             purpose=f"rehearsal-{secrets.token_hex(8)}",
-            rehearses=True,
+            is_dry_run=True,
         )
     ).outcome.objections
     unable = {each.site for each in objections if each.rule not in _TRANSIENT_RULES}
@@ -90,9 +90,9 @@ def _check_dry_run(
             yield (failed if site in unable and not are_enough else note)(site, _format_objections(own))
 
 
-def _format_objections(objections: Sequence[Objection]) -> str:
+def _format_objections(objections: Sequence[DryRunFailure]) -> str:
     works: dict[str, list[str]] = {}
     for each in objections:
-        works.setdefault(each.message, []).append(WORK_OF[each.kind])
+        works.setdefault(each.message, []).append(JOB_KIND_LABELS[each.kind])
     said = "; ".join(f"{' and '.join(work)}: {message}" for message, work in works.items())
     return f"{said}; `collegium hospital doctor` at {objections[0].site} says more"

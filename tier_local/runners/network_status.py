@@ -5,9 +5,9 @@ from contextlib import suppress
 from contracts.api.status import Ailment, NetworkStatus, SiteStatus
 from tier_local.errors import JobFailedError
 from tier_local.network import Network
-from tier_local.provisioning.admin_session import connected_sites
+from tier_local.provisioning.admin_session import list_connected_sites
 from tier_local.provisioning.kit import Certificate, Kit
-from tier_local.provisioning.kit_checks import server_validity
+from tier_local.provisioning.kit_checks import fetch_server_validity
 
 
 def get_network_status(network: Network) -> NetworkStatus:
@@ -19,13 +19,13 @@ def get_network_status(network: Network) -> NetworkStatus:
     names = [site.name for site in network.sites]
     if network.environment != "production" or network.admin_kit is None:
         return NetworkStatus(sites=tuple(SiteStatus(name=name) for name in names))
-    kit = Kit.at(network.admin_kit)
+    kit = Kit.load(network.admin_kit)
     ends = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
     ailments: dict[str, Ailment | None] = dict.fromkeys(names, "server_away")
     with suppress(OSError, JobFailedError):
         # A server that was not started again after a renewal still shows its old certificate.
-        ends.append(server_validity(kit)[1])
-        there = connected_sites(kit)
+        ends.append(fetch_server_validity(kit)[1])
+        there = list_connected_sites(kit)
         ailments = {name: None if name in there else "not_connected" for name in names}
     return NetworkStatus(
         sites=tuple(SiteStatus(name=name, ailment=ailment) for name, ailment in ailments.items()),

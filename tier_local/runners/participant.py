@@ -23,7 +23,7 @@ from collegium.system.sandbox import ConfinementError, require_possible
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.kit_checks import certificate_check
+from tier_local.provisioning.kit_checks import check_certificate
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, federation_environment
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
 
@@ -126,7 +126,7 @@ class _CertificateWatch:
         if monotonic_s < self._next_look_s:
             return
         self._next_look_s = monotonic_s + _DAY_SECONDS
-        if (found := certificate_check(self._kit, now)).state != "ok":
+        if (found := check_certificate(self._kit, now)).state != "ok":
             sys.stderr.write(f"{self._kit.name}, {found.name}: {found.detail}\n")
 
 
@@ -167,7 +167,7 @@ def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:
 def _require_servable(kit: Kit) -> None:
     build_command(kit)
     build_kit_profile(kit)
-    if (found := certificate_check(kit, datetime.now(UTC))).state == "failed":
+    if (found := check_certificate(kit, datetime.now(UTC))).state == "failed":
         raise InvalidInputError(f"{kit.name}, {found.name}: {found.detail}")
     try:
         require_possible()
@@ -212,6 +212,6 @@ def build_environment(kit: Kit) -> dict[str, str]:
         InvalidInputError: a site's own file is missing.
     """
     is_site = kit.role is Role.SITE
-    threads = SiteFile.at(kit.site_files_folder, kit.name).threads if is_site else 1
+    threads = SiteFile.load(kit.site_files_folder, kit.name).threads if is_site else 1
     environment = federation_environment(threads, kit.site_files_folder)
     return environment | (SITE_ENVIRONMENT if is_site else SERVER_ENVIRONMENT)

@@ -25,9 +25,9 @@ from collegium.system.processes import ProcessTree
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import Outcome, SiteFile
 from tier_local.job.request import LOG_FILE, JobRequest
-from tier_local.provisioning.admin_session import ServerAway
+from tier_local.provisioning.admin_session import ServerUnavailableError
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.provision import admin_name, make_all
+from tier_local.provisioning.provision import admin_name, provision_locally
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.runners.federation import open_session, run_in_session
 from tier_local.runners.participant import sandboxed_command
@@ -66,7 +66,7 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
                     return run_in_session(session, deployed)
 
             with _temporary_files_in(scratch):
-                return patiently(run, ServerAway, _SERVER_TIMEOUT_S)
+                return patiently(run, ServerUnavailableError, _SERVER_TIMEOUT_S)
 
 
 @contextlib.contextmanager
@@ -85,12 +85,12 @@ def _make_kits(request: JobRequest, scratch: Path) -> dict[str, Kit]:
         listener.bind(("127.0.0.1", 0))
         port = int(listener.getsockname()[1])
     request.check_deadline()
-    kits = make_all(scratch, _PROJECT, _HOST, port, sorted(site.name for site in network.sites)).kits
+    kits = provision_locally(scratch, _PROJECT, _HOST, port, sorted(site.name for site in network.sites)).kits
     for site in network.sites:
         if site.data_folder is None or network.model_cache is None:
             raise InvalidInputError("the network file says nothing of the sites' folders")
         kit = kits[site.name]
-        kit.set_up_site(
+        kit.write_site_file(
             SiteFile(
                 site=site.name,
                 data_folder=site.data_folder,
@@ -99,7 +99,7 @@ def _make_kits(request: JobRequest, scratch: Path) -> dict[str, Kit]:
                 progress_file=kit.workspace / "progress.json",
                 process_file=kit.workspace / "process",
                 recipient=f"the server of {network.name}",
-                is_embedded=True,
+                is_simulated=True,
                 policy_file=site.policy_file,
                 state_folder=site.state_folder,
             )

@@ -26,7 +26,7 @@ def build_kit_profile(kit: Kit) -> Confinement:
         InvalidInputError: a site's own file is missing.
     """
     own = (
-        build_site_profile(SiteFile.at(kit.site_files_folder, kit.name))
+        build_site_profile(SiteFile.load(kit.site_files_folder, kit.name))
         if kit.role is Role.SITE
         else Confinement()
     )

@@ -120,7 +120,7 @@ def _write_site_files(request: JobRequest, scratch: Path) -> None:
             progress_file=_site_progress_file(scratch, site.name),
             process_file=_site_process_file(scratch, site.name),
             recipient=f"the server of {network.name}",
-            is_embedded=True,
+            is_simulated=True,
             policy_file=site.policy_file,
             state_folder=site.state_folder,
         ).write(scratch / f"{site.name}.json")

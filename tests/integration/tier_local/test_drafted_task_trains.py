@@ -15,7 +15,7 @@ from tests.support.local_world import write_records
 from tests.support.one_hospital import ask, make_site
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_server import serving
-from tier_local.job.exchange import failure_in, reply_in
+from tier_local.job.exchange import decode_failure, decode_reply
 from tier_local.training.model_cache import add
 
 
@@ -65,6 +65,6 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
     site = make_site(tmp_path, "builtin")
     write_records(site.data_folder / "train.jsonl", 8, random.Random(1))
     said = ask(site, spec, "train", genesis)
-    assert failure_in(said) is None
-    reply = reply_in(said)
+    assert decode_failure(said) is None
+    reply = decode_reply(said)
     assert (reply.records, reply.trained_tokens, reply.adapter is None) == (8, 2, False)

@@ -35,18 +35,18 @@ from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import write_job_folder
 from tier_local.network import Network
-from tier_local.nvflare_patches.message_rules import is_judged
-from tier_local.policy.egress import Departure, check_log, read_rows
+from tier_local.nvflare_patches.message_rules import is_listed
+from tier_local.policy.egress import EgressEvent, read_rows, verify_log
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.kit_checks import server_checks
+from tier_local.provisioning.kit_checks import check_server
 from tier_local.provisioning.provision import (
-    approve,
-    authority_fingerprint,
-    install,
-    make_all,
+    create_request,
+    install_kit,
+    provision_locally,
+    read_ca_fingerprint,
     read_request,
-    request,
+    sign_request,
 )
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_running_pid, serve
@@ -315,13 +315,13 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     assert changed.stderr.startswith("tier_local: site hospital-2: policy rule approved: ")
 
 
-def _last_departure(federation: Federation, site: str) -> Departure:
+def _last_departure(federation: Federation, site: str) -> EgressEvent:
     state_folder = federation.site_file(site).state_folder
     assert state_folder is not None
     rows = read_rows(state_folder)
-    assert check_log(state_folder, rows) == ()
+    assert verify_log(state_folder, rows) == ()
     departure = rows[-1].entry
-    assert isinstance(departure, Departure)
+    assert isinstance(departure, EgressEvent)
     return departure
 
 
@@ -334,7 +334,7 @@ def test_all_processes_of_nvflare_are_confined(federation: Federation) -> None:
 
 def test_the_doctors_find_the_server_and_its_certificate(federation: Federation) -> None:
     for name in ("hospital-1", "admin"):
-        found = server_checks(federation.kits[name], datetime.now(UTC), must_run=True)
+        found = check_server(federation.kits[name], datetime.now(UTC), must_run=True)
         assert [(check.name, check.state) for check in found] == [
             ("server", "ok"),
             ("certificate of the server", "ok"),
@@ -352,7 +352,7 @@ def test_the_status_says_who_is_connected(federation: Federation) -> None:
 def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path: Path) -> None:
     """The admin's kit of a federation whose server was never started."""
     folder = tmp_path / "other"
-    make_all(folder, "boreas", "localhost", free_port(), [])
+    provision_locally(folder, "boreas", "localhost", free_port(), [])
     network = tmp_path / "network.json"
     fields = {"name": "boreas", "environment": "production", "sites": [{"name": "hospital-1"}]}
     network.write_text(json.dumps(fields | {"admin_kit": str(folder / "admin")}))
@@ -387,24 +387,24 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     kit = federation.kits["hospital-1"]
     folder = world.folder / "federation"
     before, key = kit.certificate(), kit.key_file.read_bytes()
-    asked = request(kit.folder / "request", "aurora", kit.name, kit.role)
+    asked = create_request(kit.folder / "request", "aurora", kit.name, kit.role)
     fingerprint = read_request(asked).public_key_sha256
     answer = folder / "renewed.signed.zip"
     with pytest.raises(InvalidInputError, match="ask the requester again"):
-        approve(folder / "authority", asked, kit.name, "00" * 32, answer)
+        sign_request(folder / "authority", asked, kit.name, "00" * 32, answer)
     for other in ("hospital-2", "localhost"):
         with pytest.raises(InvalidInputError, match=f"asks to be the site hospital-1, not {other}"):
-            approve(folder / "authority", asked, other, fingerprint, answer)
-    approve(folder / "authority", asked, kit.name, fingerprint, answer, days=400)
-    authority = authority_fingerprint(folder / "authority")
+            sign_request(folder / "authority", asked, other, fingerprint, answer)
+    sign_request(folder / "authority", asked, kit.name, fingerprint, answer, days=400)
+    authority = read_ca_fingerprint(folder / "authority")
     with pytest.raises(InvalidInputError, match="nvflare package"):
-        install(kit.folder / "request", answer, "SHA256:" + "00:" * 31 + "00", kit.folder)
-    renewed = install(kit.folder / "request", answer, authority, kit.folder).certificate()
+        install_kit(kit.folder / "request", answer, "SHA256:" + "00:" * 31 + "00", kit.folder)
+    renewed = install_kit(kit.folder / "request", answer, authority, kit.folder).certificate()
     assert renewed.valid_until > before.valid_until
     assert kit.key_file.read_bytes() != key
     assert renewed.matches(kit.key_file)
     assert not before.matches(kit.key_file)
-    assert Kit.at(kit.folder) == kit
+    assert Kit.load(kit.folder) == kit
 
 
 def test_a_hostile_hospital_is_refused_and_ends_no_round(
@@ -502,7 +502,7 @@ def test_nvflare_answers_nothing_that_nobody_has_judged(federation: Federation) 
     assert re.findall("not judged: .*", logs) == []
     topics = set(re.findall("registered aux handler for topic (.*)", logs))
     assert "__end_run__" in topics
-    assert {topic for topic in topics if not is_judged("aux_communication", topic)} == set()
+    assert {topic for topic in topics if not is_listed("aux_communication", topic)} == set()
     # And none of them is refused what a round needs.
     refusals = re.findall("refused(?: from|:) .*", logs)
     # An answer that comes after its asker has given up, or died, is one that no round needs.
@@ -520,7 +520,7 @@ def _job(federation: Federation, folder: Path) -> Path:
         round_number=1,
         sites=("hospital-1", "hospital-2"),
         min_sites=2,
-        answer_by_unix_s=None,
+        reply_deadline_unix_s=None,
         adapters={},
     )
     return write_job_folder(folder, job, federation.world.spec_file.read_bytes(), {})

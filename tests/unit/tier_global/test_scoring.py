@@ -18,7 +18,7 @@ from tier_global.errors import InnerJobLate
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import Candidate, Entry, improvement_micronats, read_entry, vote
-from tier_local.job.exchange import Assignment, OfferedFile
+from tier_local.job.exchange import Assignment, FileReference
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
 PARENT = read_parent(SPEC, adapter_digest(GENESIS), GENESIS)
@@ -66,7 +66,7 @@ class Voter:
         loss = self._losses[len(self.jobs)]
         self.jobs.append([each.name for each in candidates])
         # Refuses what a hospital refuses.
-        offered = dict.fromkeys(["parent", *self.jobs[-1]], OfferedFile(holder="", reference=""))
+        offered = dict.fromkeys(["parent", *self.jobs[-1]], FileReference(holder="", reference=""))
         Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
         return {each.digest: loss(FILES[0].path(each.digest).read_bytes()) for each in (PARENT, *candidates)}
 

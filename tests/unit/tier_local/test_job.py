@@ -113,11 +113,11 @@ def test_a_site_that_did_not_start_is_tried_again(
 
 
 def test_the_time_for_answers_counts_from_the_asking(request_: JobRequest) -> None:
-    assert request_.answer_by_unix_s is None
+    assert request_.reply_deadline_unix_s is None
     patient = request_.network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": 40.0})
     asked = replace(request_, network=patient, asked_unix_s=1000.0)
-    assert asked.answer_by_unix_s == 1040.0
-    assert replace(asked, deadline_unix_s=1020.0).answer_by_unix_s == 1020.0
+    assert asked.reply_deadline_unix_s == 1040.0
+    assert replace(asked, deadline_unix_s=1020.0).reply_deadline_unix_s == 1020.0
 
 
 def test_an_adapter_of_any_size_fits_into_a_job(request_: JobRequest, tmp_path: Path) -> None:

@@ -68,7 +68,7 @@ def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
         kind="train",
         out_folder=tmp_path,
         check_deadline=lambda: None,
-        answer_by_unix_s=None,
+        reply_deadline_unix_s=None,
         write_folder=lambda folder: folder,
     )
     outcome, _ = federation.run_deployed(request)

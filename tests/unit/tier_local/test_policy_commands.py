@@ -11,11 +11,11 @@ from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.local_policies import FLOOR, PARENT_DIGEST, Hospital, make_tensors
 from tier_local.cli.jobs import main
 from tier_local.cli.local import app
-from tier_local.policy.description import departures_of_a_year
+from tier_local.policy.description import max_updates_per_year
 from tier_local.policy.egress import LOG_FILE
-from tier_local.policy.enforcer import Answer
-from tier_local.policy.privacy import epsilon_of, mu_squared
-from tier_local.policy.schema import PrivacyFloor, read_policy
+from tier_local.policy.enforcer import SiteResult
+from tier_local.policy.privacy import compute_epsilon, mu_squared_per_update
+from tier_local.policy.schema import PrivacySettings, read_policy
 
 
 def run(*arguments: object) -> Result:
@@ -37,7 +37,7 @@ def left(hospital: Hospital) -> Hospital:
     guard = hospital.guard()
     guard.admit(hospital.spec)
     guard.begin(24)
-    guard.let_out(make_tensors(1), Answer(adapter=make_tensors(2)))
+    guard.release_result(make_tensors(1), SiteResult(adapter=make_tensors(2)))
     return hospital
 
 
@@ -89,9 +89,12 @@ def test_every_limit_is_said_in_words(hospital: Hospital) -> None:
 
 def test_the_departures_of_a_year_are_as_many_as_the_budget_bears() -> None:
     for noise_multiplier in (0.5, 2.0, 30.0):
-        floor = PrivacyFloor.model_validate(FLOOR | {"noise_multiplier": noise_multiplier})
-        departures = departures_of_a_year(floor)
-        spent = [epsilon_of((departures + more) * mu_squared(floor), floor.delta) for more in (0, 1)]
+        floor = PrivacySettings.model_validate(FLOOR | {"noise_multiplier": noise_multiplier})
+        departures = max_updates_per_year(floor)
+        spent = [
+            compute_epsilon((departures + more) * mu_squared_per_update(floor), floor.delta)
+            for more in (0, 1)
+        ]
         assert spent[0] <= floor.max_epsilon_per_year < spent[1]
 
 

@@ -177,7 +177,9 @@ def federation(tmp_path_factory: pytest.TempPathFactory) -> Federation:
 
 
 def test_a_site_reads_its_own_records_and_nothing_of_its_neighbour(federation: Federation) -> None:
-    own, neighbour = (SiteFile.at(federation.kits[name].site_files_folder, name) for name in federation.sites)
+    own, neighbour = (
+        SiteFile.load(federation.kits[name].site_files_folder, name) for name in federation.sites
+    )
     assert own.policy_file
     assert neighbour.policy_file
     kit, other_kit = (federation.kits[name] for name in federation.sites)

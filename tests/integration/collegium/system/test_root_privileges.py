@@ -49,7 +49,7 @@ from tier_global.cli.output import Part
 from tier_global.errors import SetupError
 from tier_local.cli import jobs as inner_cli
 from tier_local.errors import ExitCode, InvalidInputError
-from tier_local.provisioning.hospital import Hospital
+from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.runners.environment import federation_environment
 from tier_local.training import model_cache
 
@@ -276,7 +276,7 @@ def test_roots_settings_name_no_path_of_a_user(top: Path) -> None:
     text = f'name = "one"\nnetwork = "north"\nauthority = "{"ab" * 32}"\ndata_folder = "{top / "users"}"'
     for settings in (write(top / "roots/hospital.toml", text), write(top / "users/hospital.toml", text)):
         with pytest.raises(InvalidInputError, match="root does not use"):
-            Hospital.read(settings)
+            HospitalSettings.read(settings)
     config = top / "roots/hub.toml"
     with pytest.raises(SettingsError, match="artifact_folder"):
         settings_of({"artifact_folder": top / "users"}, config)

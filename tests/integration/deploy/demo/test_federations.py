@@ -21,7 +21,7 @@ from tests.support.flower_rig import free_port
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.test_node_files import CONFIG
-from tier_local.provisioning.provision import make_all
+from tier_local.provisioning.provision import provision_locally
 
 NETWORK = "east"
 
@@ -57,7 +57,7 @@ def processes_of(kit: Path) -> list[psutil.Process]:
 def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
     layout: Layout, supervisor: Supervisor
 ) -> None:
-    make_all(layout.federation(NETWORK), NETWORK, "127.0.0.1", free_port(), [])
+    provision_locally(layout.federation(NETWORK), NETWORK, "127.0.0.1", free_port(), [])
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin"}
     sites = [{"name": name} for name in HOSPITALS]
     set_settings(

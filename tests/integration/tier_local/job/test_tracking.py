@@ -118,8 +118,8 @@ def _answers(address: str) -> bool:
 
 def test_rounds_are_one_run_in_mlflow(mlflow: str) -> None:
     for round_number, loss_nats in ((1, 3.0), (2, 2.5)):
-        tracking.track(network(f"mlflow:{mlflow}"), SPEC, round_number, trained(loss_nats))
-    tracking.track(network(f"mlflow:{mlflow}"), SPEC, 2, EVALUATED)
+        tracking.log_round_metrics(network(f"mlflow:{mlflow}"), SPEC, round_number, trained(loss_nats))
+    tracking.log_round_metrics(network(f"mlflow:{mlflow}"), SPEC, 2, EVALUATED)
     api = httpx.Client(base_url=f"{mlflow}/api/2.0/mlflow/")
     found = api.get("experiments/get-by-name", params={"experiment_name": SPEC.name}).json()
     experiment = found["experiment"]["experiment_id"]
@@ -136,8 +136,8 @@ def test_rounds_are_one_run_in_mlflow(mlflow: str) -> None:
 def test_rounds_are_one_curve_in_tensorboard(tmp_path: Path) -> None:
     place = network(f"tensorboard:{tmp_path}")
     for round_number, loss_nats in ((1, 3.0), (2, 2.5)):
-        tracking.track(place, SPEC, round_number, trained(loss_nats))
-    tracking.track(place, SPEC, 2, EVALUATED)
+        tracking.log_round_metrics(place, SPEC, round_number, trained(loss_nats))
+    tracking.log_round_metrics(place, SPEC, 2, EVALUATED)
     events = EventAccumulator(str(tmp_path / SPEC.name / "north"))
     events.Reload()
     curve = [(point.step, point.value) for point in events.Scalars("training_loss_nats/last_steps")]
@@ -148,7 +148,9 @@ def test_rounds_are_one_curve_in_tensorboard(tmp_path: Path) -> None:
 def test_what_one_of_several_hospitals_answered_stays_in_the_house(tmp_path: Path) -> None:
     alone = {"sites_left_out": {"north-2": "no answer"}}
     for report in (trained(3.0), EVALUATED):
-        tracking.track(network(f"tensorboard:{tmp_path}"), SPEC, 1, report.model_copy(update=alone))
+        tracking.log_round_metrics(
+            network(f"tensorboard:{tmp_path}"), SPEC, 1, report.model_copy(update=alone)
+        )
     assert list(tmp_path.iterdir()) == []
 
 
@@ -159,18 +161,20 @@ def test_a_relative_folder_starts_at_the_networks_file(tmp_path: Path) -> None:
 
 
 def test_a_tracker_that_is_down_is_only_said_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    tracking.track(network(f"mlflow:http://user:secret@127.0.0.1:{free_port()}"), SPEC, 1, EVALUATED)
+    tracking.log_round_metrics(
+        network(f"mlflow:http://user:secret@127.0.0.1:{free_port()}"), SPEC, 1, EVALUATED
+    )
     assert caplog.messages == ["the round's figures did not reach mlflow: ConnectError"]
 
 
 def test_a_tracker_that_does_not_answer_is_left_alone(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tracking, "_MAX_SECONDS", 0.2)
+    monkeypatch.setattr(tracking, "_TIMEOUT_SECONDS", 0.2)
     caplog.set_level(logging.WARNING)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
-        tracking.track(network(f"mlflow:http://127.0.0.1:{port}"), SPEC, 1, EVALUATED)
+        tracking.log_round_metrics(network(f"mlflow:http://127.0.0.1:{port}"), SPEC, 1, EVALUATED)
         for thread in threading.enumerate():
             if thread.name == "tracking":
                 thread.join()

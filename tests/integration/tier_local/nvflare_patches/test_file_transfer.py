@@ -17,11 +17,11 @@ from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from deploy.demo.ports import free_ports
-from tests.support.transport_double import WireDouble
+from tests.support.transport_double import TransportDouble
 from tier_local.errors import JobFailedError
-from tier_local.job.exchange import OfferedFile
-from tier_local.job.transfers import PIECE_BYTES, CellWire, _Pieces
-from tier_local.nvflare_patches.payload_checks import take_no_arrays
+from tier_local.job.exchange import FileReference
+from tier_local.job.transfers import CHUNK_BYTES, CellTransport, _ChunkProducer
+from tier_local.nvflare_patches.payload_checks import disable_array_downloads
 
 REQUEST_SECONDS = 1.0
 
@@ -58,26 +58,27 @@ def cells() -> Iterator[Cells]:
 @pytest.fixture(params=["double", "cells"])
 def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
     if request.param == "double":
-        double = WireDouble()
+        double = TransportDouble()
         yield Ends(double, double)
         return
     pair: Cells = request.getfixturevalue("cells")
     both = Ends(
-        CellWire(pair.holder, Signal(), REQUEST_SECONDS), CellWire(pair.other, Signal(), REQUEST_SECONDS)
+        CellTransport(pair.holder, Signal(), REQUEST_SECONDS),
+        CellTransport(pair.other, Signal(), REQUEST_SECONDS),
     )
     yield both
     both.holder.close()
 
 
-def offer(wire: Any, data: bytes, folder: Path) -> OfferedFile:
+def offer(wire: Any, data: bytes, folder: Path) -> FileReference:
     file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
     file.write(data)
     offered = wire.offer(file)
-    assert isinstance(offered, OfferedFile)
+    assert isinstance(offered, FileReference)
     return offered
 
 
-@pytest.mark.parametrize("size_bytes", [0, 1, PIECE_BYTES, 3 * PIECE_BYTES + 7])
+@pytest.mark.parametrize("size_bytes", [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 7])
 def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
     data = bytes(range(251)) * (size_bytes // 251 + 1)
     offered = offer(ends.holder, data[:size_bytes], tmp_path)
@@ -88,9 +89,9 @@ def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(ends: Ends, size_bytes: 
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("size_bytes", [PIECE_BYTES - 1, 2 * PIECE_BYTES, 2 * PIECE_BYTES + 2])
+@pytest.mark.parametrize("size_bytes", [CHUNK_BYTES - 1, 2 * CHUNK_BYTES, 2 * CHUNK_BYTES + 2])
 def test_a_file_of_another_size_is_refused(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
-    offered = offer(ends.holder, b"x" * (2 * PIECE_BYTES + 1), tmp_path)
+    offered = offer(ends.holder, b"x" * (2 * CHUNK_BYTES + 1), tmp_path)
     with pytest.raises(JobFailedError, match="did not come"):
         ends.other.fetch(offered, BytesIO(), size_bytes)
 
@@ -111,12 +112,12 @@ class Hostile(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     [
         (ProduceRC.OK, b"", {"start": 0}),
         (ProduceRC.OK, b"x", {"start": 1}),
-        (ProduceRC.OK, b"x" * (PIECE_BYTES + 1), {"start": 1}),
+        (ProduceRC.OK, b"x" * (CHUNK_BYTES + 1), {"start": 1}),
         (ProduceRC.OK, ["x"], {"start": 1}),
         (ProduceRC.OK, None, {"start": 1}),
-        (ProduceRC.OK, b"x" * PIECE_BYTES, None),
-        (ProduceRC.OK, b"x" * PIECE_BYTES, [1]),
-        ("odd", b"x" * PIECE_BYTES, {"start": 1}),
+        (ProduceRC.OK, b"x" * CHUNK_BYTES, None),
+        (ProduceRC.OK, b"x" * CHUNK_BYTES, [1]),
+        ("odd", b"x" * CHUNK_BYTES, {"start": 1}),
         (ProduceRC.ERROR, None, {}),
         (ProduceRC.EOF, None, {}),
     ],
@@ -125,9 +126,9 @@ def test_a_holder_that_sends_nonsense_is_not_listened_to_for_ever(
     cells: Cells, answer: tuple[Any, Any, Any]
 ) -> None:
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
-    offered = OfferedFile(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
+    offered = FileReference(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
     with pytest.raises(JobFailedError, match="did not come"):
-        CellWire(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * PIECE_BYTES)
+        CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
     downloads.delete_transaction()
 
 
@@ -140,12 +141,12 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
         NumpyArrayDecomposer, "download", lambda _self, **asked: fetched.append(asked["from_fqcn"])
     )
     monkeypatch.setattr(Cell, "decode_pass_through_channels", None, raising=False)
-    take_no_arrays()
+    disable_array_downloads()
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
-    answer = (ProduceRC.OK, [np.zeros(PIECE_BYTES)], {"start": 1})
-    offered = OfferedFile(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
+    answer = (ProduceRC.OK, [np.zeros(CHUNK_BYTES)], {"start": 1})
+    offered = FileReference(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
     with pytest.raises(JobFailedError, match="did not come"):
-        CellWire(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * PIECE_BYTES)
+        CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
     downloads.delete_transaction()
     assert fetched == []
 
@@ -159,7 +160,7 @@ def test_what_is_not_offered_any_more_does_not_come(ends: Ends, tmp_path: Path) 
 
 def test_what_was_never_offered_does_not_come(ends: Ends) -> None:
     with pytest.raises(JobFailedError, match="did not come"):
-        ends.other.fetch(OfferedFile(holder="server", reference="R"), BytesIO(), 1)
+        ends.other.fetch(FileReference(holder="server", reference="R"), BytesIO(), 1)
 
 
 def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
@@ -167,7 +168,9 @@ def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
     stop = Signal()
     stop.trigger(True)
     with pytest.raises(JobFailedError, match="did not come"):
-        CellWire(cells.other, stop, 60.0).fetch(OfferedFile(holder="site-9", reference="R"), BytesIO(), 1)
+        CellTransport(cells.other, stop, 60.0).fetch(
+            FileReference(holder="site-9", reference="R"), BytesIO(), 1
+        )
 
 
 @pytest.mark.parametrize("wrong", [{"start": -1}, {"start": "0"}, {"start": True}, {"start": 1.0}])
@@ -175,6 +178,6 @@ def test_a_request_that_makes_no_sense_gets_an_error(wrong: dict[str, object], t
     with tempfile.TemporaryFile(dir=tmp_path) as file:
         file.write(b"x")
         file.flush()
-        produce: Callable[..., Any] = _Pieces(file).produce
+        produce: Callable[..., Any] = _ChunkProducer(file).produce
         assert produce(wrong, "site-1")[0] == ProduceRC.ERROR
         assert produce({"start": 1}, "site-1")[0] == ProduceRC.EOF

@@ -11,7 +11,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.local_policies import FLOOR, policy_fields
 from tests.support.local_world import LocalWorld, make_world, run
-from tier_local.policy.egress import Departure, Work, check_log, read_rows
+from tier_local.policy.egress import EgressEvent, TrainingEvent, read_rows, verify_log
 from tier_local.policy.schema import read_policy
 
 
@@ -27,10 +27,10 @@ def give_policy(world: LocalWorld, number: int, **changes: Any) -> Path:
     fields = policy_fields(
         folder,
         site=f"hospital-{number}",
-        data_sets=[{"folder": str(world.hospital(number)), "uses": ["train", "evaluate"]}],
+        datasets=[{"folder": str(world.hospital(number)), "uses": ["train", "evaluate"]}],
         tasks=[world.spec.digest],
         base_models=[world.spec.base_model.digest],
-        logs_may_leave=False,
+        share_error_messages=False,
     )
     (folder / "policy.json").write_text(json.dumps(fields | changes))
     (folder / "policy.json").chmod(0o600)
@@ -41,8 +41,8 @@ def give_policy(world: LocalWorld, number: int, **changes: Any) -> Path:
     return folder
 
 
-def is_dry_run(entry: Work | Departure) -> bool:
-    return isinstance(entry, Departure) and entry.parts[0].what == "dry_run"
+def is_dry_run(entry: TrainingEvent | EgressEvent) -> bool:
+    return isinstance(entry, EgressEvent) and entry.parts[0].what == "dry_run"
 
 
 def approved_digest(folders: list[Path]) -> str:
@@ -52,7 +52,7 @@ def approved_digest(folders: list[Path]) -> str:
 
 
 def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_path: Path) -> None:
-    folders = [give_policy(world, 1), give_policy(world, 2, min_records=25, summary_may_leave=True)]
+    folders = [give_policy(world, 1), give_policy(world, 2, min_records=25, share_egress_summary=True)]
     out = tmp_path / "out"
     done = run(*world.job("train", out, "--policy-digest", approved_digest(folders)))
     assert done.returncode == 3, done.stderr
@@ -63,7 +63,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     assert not (out / "adapter.safetensors").exists()
     assert "24 records" in (folders[1] / "state" / "site.log").read_text()
     entries = [row.entry for row in read_rows(folders[1] / "state")]
-    left = [part.what for entry in entries if isinstance(entry, Departure) for part in entry.parts]
+    left = [part.what for entry in entries if isinstance(entry, EgressEvent) for part in entry.parts]
     assert (len(entries), left) == (2, ["refusal", "summary"])
     news = {each.name: each for each in NEWS.validate_json((out / NEWS_FILE).read_bytes())}["hospital-2"]
     assert news.summary is not None
@@ -73,7 +73,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
 def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(
     world: LocalWorld, tmp_path: Path
 ) -> None:
-    memory = {"max_memory_bytes": 6 << 30, "gpu_memory_share": None}
+    memory = {"max_memory_bytes": 6 << 30, "gpu_memory_fraction": None}
     for number in (1, 2):
         give_policy(world, number, privacy=FLOOR, resources=memory)
     folders = [world.folder / "sites" / f"hospital-{number}" for number in (1, 2)]
@@ -88,12 +88,12 @@ def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(
     assert report["adapter_digest"] == sha256_digest(one)
     for folder in folders:
         rows = read_rows(folder / "state")
-        assert check_log(folder / "state", rows) == ()
+        assert verify_log(folder / "state", rows) == ()
         # A refusal or a departure of the test before may lie in front.
         entries = [row.entry for row in rows if not is_dry_run(row.entry)][-4:]
-        assert [type(entry) for entry in entries] == [Work, Departure, Work, Departure]
-        releases = [entry.release for entry in entries if isinstance(entry, Departure)]
+        assert [type(entry) for entry in entries] == [TrainingEvent, EgressEvent, TrainingEvent, EgressEvent]
+        releases = [entry.release for entry in entries if isinstance(entry, EgressEvent)]
         assert [release.mu_squared for release in releases if release is not None] == [1.0, 0.0]
-        assert {entry.recipient for entry in entries if isinstance(entry, Departure)} == {
+        assert {entry.recipient for entry in entries if isinstance(entry, EgressEvent)} == {
             "the server of aurora"
         }

@@ -12,11 +12,11 @@ from contracts.task import TaskSpec
 from tests.support.local_policies import FLOOR, policy_fields
 from tests.support.one_hospital import make_site, make_task
 from tests.support.task_specs import changed
-from tests.support.transport_double import WireDouble
-from tier_local.job.exchange import PARENT, Assignment, assignment_meta, failure_in, reply_in
-from tier_local.job.trainer import answer
-from tier_local.job.transfers import fetch_adapter, offer_adapter
-from tier_local.policy.egress import Departure, read_rows
+from tests.support.transport_double import TransportDouble
+from tier_local.job.exchange import PARENT, Assignment, decode_failure, decode_reply, encode_assignment
+from tier_local.job.trainer import handle_assignment
+from tier_local.job.transfers import fetch_adapter, publish_adapter
+from tier_local.policy.egress import EgressEvent, read_rows
 from tier_local.training import model_cache
 from tier_local.training.encoding import load_tokenizer
 
@@ -64,22 +64,22 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
     parent = build_trap(spec, model_folder, text)
 
     def train(round_number: int) -> bytes:
-        wire = WireDouble()
+        wire = TransportDouble()
         assignment = Assignment(
             kind="train",
             spec=spec.canonical_bytes().decode(),
             parent_digest=sha256_digest(spec.manifest.encode(parent)),
             round_number=round_number,
-            adapters={PARENT: offer_adapter(wire, spec.manifest, parent, tmp_path)},
+            adapters={PARENT: publish_adapter(wire, spec.manifest, parent, tmp_path)},
         )
-        said = answer(site, assignment_meta(assignment), wire)
-        assert failure_in(said) is None
-        offered = reply_in(said).adapter
+        said = handle_assignment(site, encode_assignment(assignment), wire)
+        assert decode_failure(said) is None
+        offered = decode_reply(said).adapter
         assert offered is not None
         return spec.manifest.encode(fetch_adapter(wire, spec.manifest, offered, tmp_path))
 
     first, second, retry = train(1), train(2), train(1)
     assert (first == second, first == retry) == (False, True)
     entries = [row.entry for row in read_rows(tmp_path / "state")]
-    releases = [each.release for each in entries if isinstance(each, Departure) and each.release]
+    releases = [each.release for each in entries if isinstance(each, EgressEvent) and each.release]
     assert [release.mu_squared for release in releases] == [1.0, 1.0, 0.0]

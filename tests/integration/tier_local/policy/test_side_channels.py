@@ -19,20 +19,20 @@ from deploy.demo import random_llama
 from tests.support.local_policies import FLOOR, policy_fields
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
-from tests.support.transport_double import WireDouble
+from tests.support.transport_double import TransportDouble
 from tier_local.job import trainer
 from tier_local.job.exchange import (
     PARENT,
     Assignment,
     Meta,
     SiteFile,
-    assignment_meta,
-    refused_rule_in,
-    reply_in,
+    decode_refusal_rule,
+    decode_reply,
+    encode_assignment,
 )
-from tier_local.job.transfers import offer_adapter
+from tier_local.job.transfers import publish_adapter
 from tier_local.policy import consent
-from tier_local.policy.egress import Departure, Work, read_rows
+from tier_local.policy.egress import EgressEvent, TrainingEvent, read_rows
 from tier_local.rules import Rule
 from tier_local.runners import commands
 from tier_local.training import model_cache, trainers
@@ -108,15 +108,15 @@ def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> Site
 
 
 def ask(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: bool) -> Meta:
-    wire = WireDouble()
+    wire = TransportDouble()
     fields: Mapping[str, Any] = {
         "kind": kind,
         "spec": spec.canonical_bytes().decode(),
         "parent_digest": sha256_digest(spec.manifest.encode(parent)),
         "round_number": 1,
-        "adapters": {PARENT: offer_adapter(wire, spec.manifest, parent, site.data_folder.parent)},
+        "adapters": {PARENT: publish_adapter(wire, spec.manifest, parent, site.data_folder.parent)},
     }
-    return trainer.answer(site, assignment_meta(Assignment(**fields, **more)), wire)
+    return trainer.handle_assignment(site, encode_assignment(Assignment(**fields, **more)), wire)
 
 
 def line(text: str, label: str = "a") -> str:
@@ -161,12 +161,12 @@ def test_a_record_that_overflows_adds_nothing_to_a_training_that_goes_on(task: T
 def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_path: Path, odd: str) -> None:
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, odd)
     for kind in ("train", "evaluate"):
-        for more in ({"only_asks": True}, {"rehearses": True}, {}):
-            one, other = (reply_in(ask(site, task.spec, task.genesis, kind, **more)) for site in sites)
+        for more in ({"is_precheck": True}, {"is_dry_run": True}, {}):
+            one, other = (decode_reply(ask(site, task.spec, task.genesis, kind, **more)) for site in sites)
             assert one.model_dump(exclude={"adapter"}) == other.model_dump(exclude={"adapter"})
     entries = [row.entry for row in read_rows(tmp_path / "with" / "state")]
     logged = [
-        each.parts[0].what for each in entries if isinstance(each, Departure) and each.depends_on_records
+        each.parts[0].what for each in entries if isinstance(each, EgressEvent) and each.depends_on_records
     ]
     assert logged == ["dry_run", "dry_run", "adapter", "dry_run", "dry_run", "sums"]
 
@@ -177,43 +177,43 @@ def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: 
     for kind, rule in (("train", Rule.MIN_RECORDS), ("evaluate", None)):
         one, other = (ask(site, spec, task.genesis, kind) for site in sites)
         assert one == other
-        assert refused_rule_in(one) is rule
+        assert decode_refusal_rule(one) is rule
     assert "line 1: label" in (tmp_path / "with" / "state" / "site.log").read_text()
 
 
 def test_a_single_record_with_a_rare_label_changes_no_vote(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["a", "b", "c"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
-    one, other = (reply_in(ask(site, spec, task.genesis, "evaluate")) for site in sites)
+    one, other = (decode_reply(ask(site, spec, task.genesis, "evaluate")) for site in sites)
     assert one == other
 
 
 def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task)
-    counts = [reply_in(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records]
-    with consent.opened(tmp_path / "state") as book:
+    counts = [decode_reply(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records]
+    with consent.open_ledger(tmp_path / "state") as book:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
         book.withdraw(book.hashes([first.messages]), 1)
-    counts.append(reply_in(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records)
+    counts.append(decode_reply(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records)
     assert counts == [(10, 10), (5, 10)]
 
 
 def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 4, "learning_rate": 0.01, "seed": 1})
-    reply = reply_in(ask(make_site(tmp_path, task, line("mnopx")), spec, task.genesis, "train"))
+    reply = decode_reply(ask(make_site(tmp_path, task, line("mnopx")), spec, task.genesis, "train"))
     assert (reply.records, reply.trained_tokens, reply.first_loss_nats) == (20, 0, None)
 
 
 def test_the_tokens_learnt_do_not_give_the_exact_number_of_records(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 64, "learning_rate": 0.01, "seed": 1})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
-    assert [reply_in(ask(site, spec, task.genesis, "train")).trained_tokens for site in sites] == [20, 20]
+    assert [decode_reply(ask(site, spec, task.genesis, "train")).trained_tokens for site in sites] == [20, 20]
 
 
 def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task, min_group_records=21)
-    assert refused_rule_in(ask(site, task.spec, task.genesis, "evaluate", only_asks=True)) is None
-    sums = reply_in(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT]
+    assert decode_refusal_rule(ask(site, task.spec, task.genesis, "evaluate", is_precheck=True)) is None
+    sums = decode_reply(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT]
     assert (sums.records, sums.pooled_records, sums.loss_sums_nats) == ((0, 0), 0, (0.0, 0.0))
 
 
@@ -221,12 +221,12 @@ def assert_indistinguishable(sites: Sequence[SiteFile], spec: TaskSpec, parent: 
     """Check that both sites send an update and are charged alike, though only the first one trained."""
     one, other = (ask(site, spec, parent, "train") for site in sites)
     assert one == other
-    assert reply_in(one).adapter is not None
+    assert decode_reply(one).adapter is not None
     for site, has_trained in zip(sites, (True, False), strict=True):
         assert site.state_folder is not None
         work, departure = (row.entry for row in read_rows(site.state_folder))
-        assert isinstance(work, Work)
-        assert isinstance(departure, Departure)
+        assert isinstance(work, TrainingEvent)
+        assert isinstance(departure, EgressEvent)
         assert departure.release is not None
         assert departure.release.mu_squared == 1.0
         assert ("noise alone" not in (site.state_folder / "site.log").read_text()) == has_trained

@@ -30,7 +30,7 @@ one_hospital.main(Path(sys.argv[1]), "builtin")
 def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_path: Path) -> None:
     turns = [{"role": "user", "content": "Who?"}, {"role": "assistant", "content": "Withdrawn."}]
     (tmp_path / "withdrawn.jsonl").write_text(json.dumps({"messages": turns}))
-    with consent.opened(tmp_path / "state") as book:
+    with consent.open_ledger(tmp_path / "state") as book:
         book.withdraw(book.hashes(messages_by_line(tmp_path / "withdrawn.jsonl").values()), 1)
     # In a process of its own: a site limits the memory of the process that it works in.
     command = [sys.executable, "-c", WORK, str(tmp_path)]
@@ -39,6 +39,6 @@ def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_pa
     lines = messages_by_line(tmp_path / "records" / "train.jsonl")
     trained, voted = map(json.loads, done.stdout.splitlines())
     assert [trained["records"]] == voted["sums"]["parent"]["records"] == [len(lines) - 1]
-    with consent.opened(tmp_path / "state") as book:
+    with consent.open_ledger(tmp_path / "state") as book:
         assert [each.occasion.use for each in book.findings(book.hashes([lines[1]]))] == ["train", "evaluate"]
         assert book.findings(book.withdrawn()) == []

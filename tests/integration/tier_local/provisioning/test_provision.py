@@ -16,7 +16,7 @@ from tests.unit.tier_global.test_node_files import CONFIG
 from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning import provision
-from tier_local.provisioning.hospital import Hospital, ready_kit
+from tier_local.provisioning.hospital import HospitalSettings, prepare_kit
 from tier_local.provisioning.kit import Role
 
 NOBODYS = "SHA256:" + ":".join(["00"] * 32)
@@ -44,7 +44,7 @@ def words_of(refused: Result) -> str:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The settings of a node that has an authority."""
     folder = tmp_path_factory.mktemp("node")
-    provision.create_authority(folder / "authority", NETWORK, "localhost", 8102)
+    provision.create_ca(folder / "authority", NETWORK, "localhost", 8102)
     sites = [{"name": "hospital-1"}, {"name": "hospital-2"}]
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin", "sites": sites}
     return set_settings(folder / "node.toml", **CONFIG, authority_folder="authority", network=network)
@@ -57,7 +57,7 @@ def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:
 
 
 def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> None:
-    authority = provision.authority_fingerprint(node.with_name("authority"))
+    authority = provision.read_ca_fingerprint(node.with_name("authority"))
     init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
     assert "--data-folder is missing" in words_of(command(hospital_cli.app, *init))
     init += ["--data-folder", tmp_path, "--authority"]
@@ -65,29 +65,29 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     asked = data_of(command(hospital_cli.app, *init, NOBODYS))
     assert data_of(command(hospital_cli.app, *init, authority)) == asked
     file = Path(asked["config"])
-    at_home = Hospital.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
+    at_home = HospitalSettings.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
     assert "ProtectHome=read-only" in hospital_units(file, at_home)["collegium-hospital.service"]
     with pytest.raises(InvalidInputError, match="has no certificate yet"):
-        ready_kit(Hospital.read(file), file)
+        prepare_kit(HospitalSettings.read(file), file)
 
     assert "ask the requester again" in words_of(certify(node, "hospital-1", asked["request"], NOBODYS))
     answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["answer"]
     Path(answer).rename(asked["answer"])
     with pytest.raises(InvalidInputError, match="is not the answer of the authority"):
-        ready_kit(Hospital.read(file), file)
-    hospital = Hospital.read(set_settings(file, authority=authority.lower().removeprefix("sha256:")))
+        prepare_kit(HospitalSettings.read(file), file)
+    hospital = HospitalSettings.read(set_settings(file, authority=authority.lower().removeprefix("sha256:")))
     assert not hospital.has_kit
-    kit = ready_kit(hospital, file)
+    kit = prepare_kit(hospital, file)
     assert (kit.role, kit.name, kit.server_address()) == (Role.SITE, "hospital-1", ("localhost", 8102))
-    assert SiteFile.at(kit.site_files_folder, "hospital-1").policy_file == Path(asked["policy"])
+    assert SiteFile.load(kit.site_files_folder, "hospital-1").policy_file == Path(asked["policy"])
     assert json.loads((kit.folder / "local" / "resources.json").read_bytes())["allow_log_streaming"] is False
 
     old_key = kit.key_file.read_bytes()
     again = data_of(command(hospital_cli.app, "renew", "--config", file))
-    assert ready_kit(hospital, file).key_file.read_bytes() == old_key
+    assert prepare_kit(hospital, file).key_file.read_bytes() == old_key
     answer = data_of(certify(node, "hospital-1", again["request"], again["fingerprint"]))["answer"]
     Path(answer).rename(again["answer"])
-    assert ready_kit(hospital, file).key_file.read_bytes() != old_key
+    assert prepare_kit(hospital, file).key_file.read_bytes() != old_key
     assert kit.certificate().matches(kit.key_file)
 
 
@@ -97,7 +97,7 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
 )
 def test_nobody_is_certified_as_another(node: Path, tmp_path: Path, name: str, role: Role) -> None:
     """A hospital whose request says that it is its neighbour, or the server, or a node."""
-    request = provision.request(tmp_path / "request", NETWORK, name, role)
+    request = provision.create_request(tmp_path / "request", NETWORK, name, role)
     key = provision.read_request(request).public_key_sha256
     assert f"asks to be the {role} {name}, not hospital-1" in words_of(
         certify(node, "hospital-1", request, key)
@@ -112,4 +112,4 @@ def test_what_is_no_request_is_not_certified(node: Path, tmp_path: Path) -> None
         certify(node, "hospital-1", tmp_path / "none.zip", NOBODYS)
     )
     with pytest.raises(InvalidInputError, match="holds an authority already"):
-        provision.create_authority(node.with_name("authority"), NETWORK, "localhost", 8102)
+        provision.create_ca(node.with_name("authority"), NETWORK, "localhost", 8102)

@@ -10,7 +10,7 @@ from contracts.adapter.manifest import Manifest
 from contracts.task import TaskSpec
 from tests.support.one_hospital import WORD, ask, make_site, make_task
 from tests.support.task_specs import changed
-from tier_local.job.exchange import SiteFile, failure_in, reply_in
+from tier_local.job.exchange import SiteFile, decode_failure, decode_reply
 from tier_local.training.learner import Learner
 
 
@@ -32,7 +32,7 @@ def test_a_manifest_of_another_adapter_is_said(task: tuple[Path, TaskSpec], site
     tensors = {tensor.name: np.zeros((1, *tensor.shape), np.float32) for tensor in spec.manifest.tensors}
     manifest = Manifest.of(tensors)
     other = changed(spec, manifest=manifest.model_dump(mode="json"), aggregation={"rule": "mean"})
-    failure = failure_in(ask(site, other, "evaluate", manifest.encode(tensors)))
+    failure = decode_failure(ask(site, other, "evaluate", manifest.encode(tensors)))
     assert failure is not None
     assert "the task's manifest is not that of its adapter" in failure[1]
 
@@ -44,7 +44,7 @@ def test_a_hospital_works_with_the_parent_that_its_log_names(
     _, spec = task
     other = {tensor.name: np.full(tensor.shape, 0.01, np.float32) for tensor in spec.manifest.tensors}
     for kind in ("train", "evaluate"):
-        failure = failure_in(ask(site, spec, kind, spec.manifest.encode(other), spec.genesis_digest))
+        failure = decode_failure(ask(site, spec, kind, spec.manifest.encode(other), spec.genesis_digest))
         assert failure is not None
         assert "do not have the digest" in failure[1]
 
@@ -63,7 +63,7 @@ def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
     monkeypatch.setattr(Learner, "measure", fails)
     genesis = (folder / "task" / "adapter.safetensors").read_bytes()
     with caplog.at_level(logging.ERROR):
-        failure = failure_in(ask(site, spec, "evaluate", genesis))
+        failure = decode_failure(ask(site, spec, "evaluate", genesis))
     assert failure is not None
     assert "ValueError" not in failure[1]
     assert "ValueError in test_learning_hostile_tasks.py line " in (folder / "state" / "site.log").read_text()
@@ -78,5 +78,5 @@ def test_what_a_killed_trainer_left_goes_with_the_next_work(
     left = folder / "trainer-hospital-1" / "cache"
     left.mkdir(parents=True)
     (left / "records").write_text(WORD)
-    reply_in(ask(site, spec, "evaluate", (folder / "task" / "adapter.safetensors").read_bytes()))
+    decode_reply(ask(site, spec, "evaluate", (folder / "task" / "adapter.safetensors").read_bytes()))
     assert not left.parent.exists()

@@ -14,7 +14,7 @@ from deploy.demo.networks import NetworkNode, approve_task, new_nodes
 from deploy.demo.profile import Inner
 from deploy.demo.system import HubAddresses
 from tier_local.network import Network
-from tier_local.policy.schema import Wish, read_policy, refusals
+from tier_local.policy.schema import WorkRequest, find_refusals, read_policy
 from tier_local.rules import Rule
 
 
@@ -67,12 +67,12 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
         policy = read_policy(site.policy_file)
         assert policy.site == site.name
         for use in ("train", "evaluate"):
-            wish = Wish(use, ZERO_DIGEST, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder)  # type: ignore[arg-type]
-            assert list(refusals(policy, wish, 0)) == []
+            wish = WorkRequest(use, ZERO_DIGEST, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder)  # type: ignore[arg-type]
+            assert list(find_refusals(policy, wish, 0)) == []
             elsewhere = replace(wish, data_folder=tmp_path)
-            assert [refusal.rule for refusal in refusals(policy, elsewhere, 0)] == [Rule.DATA_SETS]
+            assert [refusal.rule for refusal in find_refusals(policy, elsewhere, 0)] == [Rule.DATASETS]
             other_task = replace(wish, task_digest="0x" + "ee" * 32)
-            assert [refusal.rule for refusal in refusals(policy, other_task, 0)] == [Rule.TASKS]
+            assert [refusal.rule for refusal in find_refusals(policy, other_task, 0)] == [Rule.TASKS]
 
 
 def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_path: Path) -> None:

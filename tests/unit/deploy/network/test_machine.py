@@ -11,9 +11,11 @@ from deploy.network import machine
 from deploy.network.machine import Failure, by_owner_of
 from deploy.network.node_setup import Made
 from tier_local.errors import ExitCode, InvalidInputError
-from tier_local.provisioning.hospital import Hospital
+from tier_local.provisioning.hospital import HospitalSettings
 
-HOSPITAL = Hospital(name="one", network="north", authority="ab" * 32, data_folder=Path("/Süd's records"))
+HOSPITAL = HospitalSettings(
+    name="one", network="north", authority="ab" * 32, data_folder=Path("/Süd's records")
+)
 MADE = Made("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
 
 
@@ -28,7 +30,7 @@ def _anothers(monkeypatch: pytest.MonkeyPatch) -> None:
         (type(None), None),
         (tuple[bytes, str], (bytes(range(256)), "text")),
         (datetime, datetime(2027, 1, 1, tzinfo=UTC)),
-        (Hospital, HOSPITAL),
+        (HospitalSettings, HOSPITAL),
         (Made, MADE),
     ],
 )

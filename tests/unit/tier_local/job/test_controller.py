@@ -18,13 +18,13 @@ from tier_local.errors import (
     PolicyRefusalError,
     SiteRefusalError,
 )
-from tier_local.job.controller import InnerRoundController, _usable
-from tier_local.job.exchange import OUTCOME_FILE, JobFile, Meta, Outcome, Reply, failure_meta, reply_meta
-from tier_local.job.site_replies import SiteResponse
+from tier_local.job.controller import InnerRoundController, _select_replies
+from tier_local.job.exchange import OUTCOME_FILE, JobFile, Meta, Outcome, Reply, encode_failure, encode_reply
+from tier_local.job.site_replies import FetchedReply
 from tier_local.rules import Rule
 
-ANSWER = SiteResponse(meta={})
-REFUSAL = SiteResponse(failure_meta(PolicyRefusalError(Rule.HOURS, "it is 17:03")))
+ANSWER = FetchedReply(meta={})
+REFUSAL = FetchedReply(encode_failure(PolicyRefusalError(Rule.HOURS, "it is 17:03")))
 
 
 def make_job(min_sites: int) -> JobFile:
@@ -35,20 +35,20 @@ def make_job(min_sites: int) -> JobFile:
         round_number=1,
         sites=("one", "two", "three"),
         min_sites=min_sites,
-        answer_by_unix_s=None,
+        reply_deadline_unix_s=None,
         adapters={},
     )
 
 
 def test_a_site_that_refuses_is_left_out_when_enough_others_answer() -> None:
-    usable = _usable(make_job(1), {"one": ANSWER, "two": REFUSAL})
+    usable = _select_replies(make_job(1), {"one": ANSWER, "two": REFUSAL})
     assert usable.answers == {"one": ANSWER}
     assert usable.left_out == {"two": "failed", "three": "no answer"}
 
 
 def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
     with pytest.raises(SiteRefusalError) as caught:
-        _usable(make_job(2), {"one": ANSWER, "two": REFUSAL})
+        _select_replies(make_job(2), {"one": ANSWER, "two": REFUSAL})
     assert (caught.value.site, caught.value.rule) == ("two", Rule.HOURS)
     assert "17:03" not in str(caught.value)
 
@@ -56,20 +56,22 @@ def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
 @pytest.mark.parametrize("error", [InvalidInputError("line 3"), JobFailedError("no memory")])
 def test_the_first_site_by_name_says_why(error: InnerRoundError) -> None:
     with pytest.raises(type(error), match=f"site one: {error}"):
-        _usable(make_job(3), {"one": SiteResponse(failure_meta(error)), "two": REFUSAL, "three": ANSWER})
+        _select_replies(
+            make_job(3), {"one": FetchedReply(encode_failure(error)), "two": REFUSAL, "three": ANSWER}
+        )
 
 
-@pytest.mark.parametrize(("answer_by_unix_s", "is_said"), [(None, True), (1e11, True), (1.0, False)])
+@pytest.mark.parametrize(("reply_deadline_unix_s", "is_said"), [(None, True), (1e11, True), (1.0, False)])
 def test_a_site_that_falls_silent_before_time_is_up_was_mostly_killed_for_memory(
-    answer_by_unix_s: float | None, is_said: bool
+    reply_deadline_unix_s: float | None, is_said: bool
 ) -> None:
-    job = make_job(3).model_copy(update={"answer_by_unix_s": answer_by_unix_s})
+    job = make_job(3).model_copy(update={"reply_deadline_unix_s": reply_deadline_unix_s})
     with pytest.raises(JobFailedError, match="no answer from two") as caught:
-        _usable(job, {"one": ANSWER, "three": ANSWER})
+        _select_replies(job, {"one": ANSWER, "three": ANSWER})
     assert ("memory was full" in str(caught.value)) == is_said
 
 
-REFUSES, AGREES, FAILS = REFUSAL.meta, reply_meta(Reply()), failure_meta(JobFailedError("no memory"))
+REFUSES, AGREES, FAILS = REFUSAL.meta, encode_reply(Reply()), encode_failure(JobFailedError("no memory"))
 
 
 @pytest.mark.parametrize(
@@ -101,12 +103,14 @@ def test_nobody_works_before_enough_would(
     controller.engine = SimpleNamespace(get_cell=lambda: None)
     monkeypatch.setattr(controller, "_announced", announced)
     monkeypatch.setattr(controller, "cancel_all_tasks", lambda **_: standing.clear())
-    monkeypatch.setattr("tier_local.job.controller._offered", lambda *_: {})
-    monkeypatch.setattr("tier_local.job.controller.CellWire", lambda *_: SimpleNamespace(close=lambda: None))
+    monkeypatch.setattr("tier_local.job.controller._publish_adapters", lambda *_: {})
+    monkeypatch.setattr(
+        "tier_local.job.controller.CellTransport", lambda *_: SimpleNamespace(close=lambda: None)
+    )
     answers = controller._ask(make_job(2), SPEC, tmp_path, tmp_path)
     assert asked == [["one", "two", "three"], *([worked] if worked else [])]
     with pytest.raises(InnerRoundError):
-        _usable(make_job(2), answers)
+        _select_replies(make_job(2), answers)
 
 
 def test_figures_of_one_hospital_alone_are_in_no_report(
@@ -119,8 +123,8 @@ def test_figures_of_one_hospital_alone_are_in_no_report(
     figures = Outcome(records=7, trained_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
     controller = InnerRoundController()
     monkeypatch.setattr(controller, "_ask", lambda *_: {"one": ANSWER, "two": REFUSAL})
-    monkeypatch.setattr("tier_local.job.controller._adapter_in", lambda *_: {})
-    monkeypatch.setattr("tier_local.job.controller._fold_training", lambda *_: figures)
+    monkeypatch.setattr("tier_local.job.controller._load_adapter", lambda *_: {})
+    monkeypatch.setattr("tier_local.job.controller._aggregate_training", lambda *_: figures)
     outcome = controller._ask_and_fold(job, tmp_path, tmp_path)
     assert (outcome.sites, outcome.records, outcome.trained_tokens) == (("one",), 0, 0)
     assert outcome.losses_nats == {"first": None, "last": None}

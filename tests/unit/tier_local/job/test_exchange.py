@@ -10,14 +10,14 @@ from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import MAX_PROPOSERS
 from tier_local.errors import ExitCode, InvalidInputError, JobFailedError
 from tier_local.job.exchange import (
-    OfferedFile,
+    FileReference,
+    LossSums,
     Reply,
-    Sums,
-    assignment_in,
-    failure_in,
-    failure_meta,
-    reply_in,
-    reply_meta,
+    decode_assignment,
+    decode_failure,
+    decode_reply,
+    encode_failure,
+    encode_reply,
 )
 from tier_local.training.scoring import StratumSums
 
@@ -25,13 +25,17 @@ SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), 7.5, 5)
 
 
 def test_a_reply_survives_the_way() -> None:
-    file = OfferedFile(holder="site-1.job", reference="R1")
+    file = FileReference(holder="site-1.job", reference="R1")
     sent = Reply(
-        adapter=file, records=3, first_loss_nats=0.1, last_loss_nats=None, sums={"all": Sums.of(SUMS)}
+        adapter=file,
+        records=3,
+        first_loss_nats=0.1,
+        last_loss_nats=None,
+        sums={"all": LossSums.from_stratum_sums(SUMS)},
     )
-    back = reply_in(fobs.loads(fobs.dumps(reply_meta(sent))))
+    back = decode_reply(fobs.loads(fobs.dumps(encode_reply(sent))))
     assert (back.adapter, back.records, back.first_loss_nats, back.last_loss_nats) == (file, 3, 0.1, None)
-    sums = back.sums["all"].as_arrays(strata=3)
+    sums = back.sums["all"].to_stratum_sums(strata=3)
     np.testing.assert_array_equal(sums.loss_sums, SUMS.loss_sums)
     np.testing.assert_array_equal(sums.record_counts, SUMS.record_counts)
     assert (sums.pooled_loss_sum, sums.pooled_records) == (7.5, 5)
@@ -39,7 +43,7 @@ def test_a_reply_survives_the_way() -> None:
 
 def test_sums_of_other_strata_are_refused() -> None:
     with pytest.raises(JobFailedError, match="2 strata"):
-        Sums.of(SUMS).as_arrays(strata=2)
+        LossSums.from_stratum_sums(SUMS).to_stratum_sums(strata=2)
 
 
 @pytest.mark.parametrize(
@@ -57,19 +61,19 @@ def test_sums_of_other_strata_are_refused() -> None:
 )
 def test_what_is_no_reply_is_refused(wrong: dict[str, object]) -> None:
     with pytest.raises(JobFailedError, match="not a reply"):
-        reply_in(wrong)
+        decode_reply(wrong)
 
 
 def test_a_hospital_measures_as_many_adapters_as_a_round_has() -> None:
     """Each takes room on its disk, and time."""
-    file = OfferedFile(holder="server.job", reference="R1")
+    file = FileReference(holder="server.job", reference="R1")
     task = {"kind": "evaluate", "spec": "{}", "parent_digest": ZERO_DIGEST, "round_number": 1}
     for adapters, is_taken in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
         offered = {str(number): file.model_dump() for number in range(adapters)}
         with nullcontext() if is_taken else pytest.raises(InvalidInputError):
-            assignment_in({"assignment": task | {"adapters": offered}})
+            decode_assignment({"assignment": task | {"adapters": offered}})
 
 
 def test_an_error_survives_the_way() -> None:
-    assert failure_in(failure_meta(InvalidInputError("line 3"))) == (ExitCode.BAD_INPUT, "line 3")
-    assert failure_in({}) is None
+    assert decode_failure(encode_failure(InvalidInputError("line 3"))) == (ExitCode.BAD_INPUT, "line 3")
+    assert decode_failure({}) is None

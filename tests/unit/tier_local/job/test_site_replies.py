@@ -16,23 +16,23 @@ from contracts.digests import ZERO_DIGEST
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tests.support.lora_adapters import lora_adapter
 from tests.support.task_specs import task_spec
-from tests.support.transport_double import WireDouble
+from tests.support.transport_double import TransportDouble
 from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.job.exchange import (
+    FileReference,
     JobFile,
     JobKind,
-    OfferedFile,
+    LossSums,
     Reply,
-    Sums,
-    failure_in,
-    failure_meta,
-    reply_meta,
+    decode_failure,
+    encode_failure,
+    encode_reply,
 )
-from tier_local.job.site_replies import SiteResponse, StoredAdapter, fetch, write_mean
+from tier_local.job.site_replies import FetchedReply, StoredAdapter, fetch_reply, write_mean
 from tier_local.training.scoring import StratumSums
 
 SPEC = make_spec()
-SUMS = Sums.of(StratumSums.zeros(len(SPEC.data.labels)))
+SUMS = LossSums.from_stratum_sums(StratumSums.zeros(len(SPEC.data.labels)))
 
 
 def make_job(kind: JobKind) -> JobFile:
@@ -43,16 +43,16 @@ def make_job(kind: JobKind) -> JobFile:
         round_number=1,
         sites=("one",),
         min_sites=1,
-        answer_by_unix_s=None,
+        reply_deadline_unix_s=None,
         adapters={"parent": ("a",), "without-0": ("b",)},
     )
 
 
-def fetched(reply: Reply, wire: WireDouble, folder: Path, kind: JobKind = "train") -> SiteResponse:
-    return fetch(reply_meta(reply), make_job(kind), SPEC, folder, wire)
+def fetched(reply: Reply, wire: TransportDouble, folder: Path, kind: JobKind = "train") -> FetchedReply:
+    return fetch_reply(encode_reply(reply), make_job(kind), SPEC, folder, wire)
 
 
-def offered(wire: WireDouble, data: bytes) -> OfferedFile:
+def offered(wire: TransportDouble, data: bytes) -> FileReference:
     return wire.offer(io.BytesIO(data))
 
 
@@ -63,8 +63,8 @@ def stored(tensors: Tensors, folder: Path, manifest: Manifest = MANIFEST) -> Sto
     return StoredAdapter(file, manifest)
 
 
-def failure_of(answer: SiteResponse) -> str:
-    failure = failure_in(answer.meta)
+def failure_of(answer: FetchedReply) -> str:
+    failure = decode_failure(answer.meta)
     assert failure is not None
     assert failure[0] is ExitCode.FAILED
     assert answer.adapter is None
@@ -72,7 +72,7 @@ def failure_of(answer: SiteResponse) -> str:
 
 
 def test_a_fetched_adapter_has_the_bytes_that_the_site_sent(tmp_path: Path) -> None:
-    wire, tensors = WireDouble(), make_tensors(1)
+    wire, tensors = TransportDouble(), make_tensors(1)
     answer = fetched(Reply(adapter=offered(wire, MANIFEST.encode(tensors)), records=7), wire, tmp_path)
     assert answer.adapter is not None
     assert MANIFEST.encode(answer.adapter) == MANIFEST.encode(tensors)
@@ -123,14 +123,14 @@ def broken(data: bytes, which: str) -> bytes:
 def test_an_adapter_that_breaks_the_manifest_is_a_failed_answer(
     which: str, said: str, tmp_path: Path
 ) -> None:
-    wire = WireDouble()
+    wire = TransportDouble()
     reply = Reply(adapter=offered(wire, broken(MANIFEST.encode(make_tensors(1)), which)))
     assert said in failure_of(fetched(reply, wire, tmp_path))
 
 
 def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
-    gone = Reply(adapter=OfferedFile(holder="one", reference="gone"))
-    assert "did not come" in failure_of(fetched(gone, WireDouble(), tmp_path))
+    gone = Reply(adapter=FileReference(holder="one", reference="gone"))
+    assert "did not come" in failure_of(fetched(gone, TransportDouble(), tmp_path))
 
 
 @pytest.mark.parametrize(
@@ -140,24 +140,27 @@ def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
         ("evaluate", Reply()),
         ("evaluate", Reply(sums={"parent": SUMS})),
         ("evaluate", Reply(sums={"parent": SUMS, "without-0": SUMS, "without-1": SUMS})),
-        ("evaluate", Reply(sums={"parent": SUMS, "without-0": Sums.of(StratumSums.zeros(1))})),
+        (
+            "evaluate",
+            Reply(sums={"parent": SUMS, "without-0": LossSums.from_stratum_sums(StratumSums.zeros(1))}),
+        ),
     ],
 )
 def test_an_answer_to_another_question_is_a_failed_one(kind: JobKind, reply: Reply, tmp_path: Path) -> None:
-    assert failure_of(fetched(reply, WireDouble(), tmp_path, kind))
+    assert failure_of(fetched(reply, TransportDouble(), tmp_path, kind))
 
 
 def test_sums_of_all_adapters_are_an_answer(tmp_path: Path) -> None:
     reply = Reply(sums={"parent": SUMS, "without-0": SUMS})
-    answer = fetched(reply, WireDouble(), tmp_path, "evaluate")
-    assert failure_in(answer.meta) is None
+    answer = fetched(reply, TransportDouble(), tmp_path, "evaluate")
+    assert decode_failure(answer.meta) is None
     assert answer.sums.keys() == reply.sums.keys()
 
 
 def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
-    meta = failure_meta(InvalidInputError("line 3"))
-    answer = fetch(meta, make_job("train"), SPEC, tmp_path, WireDouble())
-    assert failure_in(answer.meta) == (ExitCode.BAD_INPUT, "line 3")
+    meta = encode_failure(InvalidInputError("line 3"))
+    answer = fetch_reply(meta, make_job("train"), SPEC, tmp_path, TransportDouble())
+    assert decode_failure(answer.meta) == (ExitCode.BAD_INPUT, "line 3")
 
 
 @pytest.mark.parametrize(
@@ -170,9 +173,9 @@ def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
     ],
 )
 def test_a_failure_that_makes_no_sense_is_a_failed_answer(wrong: dict[str, Any], tmp_path: Path) -> None:
-    answer = fetch(wrong, make_job("train"), SPEC, tmp_path, WireDouble())
+    answer = fetch_reply(wrong, make_job("train"), SPEC, tmp_path, TransportDouble())
     assert "none of this version" in failure_of(answer)
 
 
 def test_a_message_without_a_reply_is_a_failed_answer(tmp_path: Path) -> None:
-    assert "not a reply" in failure_of(fetch({}, make_job("train"), SPEC, tmp_path, WireDouble()))
+    assert "not a reply" in failure_of(fetch_reply({}, make_job("train"), SPEC, tmp_path, TransportDouble()))

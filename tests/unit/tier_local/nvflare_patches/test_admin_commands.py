@@ -13,8 +13,8 @@ from nvflare.private.admin_defs import Message
 from tests.support.local_policies import PARENT_DIGEST
 from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import SITE_CONFIG, write_job_folder
-from tier_local.nvflare_patches.admin_commands import judge_order
-from tier_local.nvflare_patches.message_filter import Refused
+from tier_local.nvflare_patches.admin_commands import check_admin_command
+from tier_local.nvflare_patches.message_filter import MessageRefusedError
 
 JOB = "88d7bf2a-8d43-4bc1-a70c-a5f90cb8f277"
 CONFIG = "config/config_fed_client.json"
@@ -42,16 +42,16 @@ def test_the_job_that_is_written_here_passes(tmp_path: Path) -> None:
         round_number=1,
         sites=("one",),
         min_sites=1,
-        answer_by_unix_s=None,
+        reply_deadline_unix_s=None,
         adapters={},
     )
     site = write_job_folder(tmp_path, job, b"{}", {}) / "site"
     for folder in (site, site / "config"):
         (folder / ".__nvfl_sig.json").write_text("{}")
         (folder / ".__nvfl_submitter.crt").write_text("certificate")
-    judge_order(order(zip_directory_to_bytes(str(site), "")))
-    judge_order(order(None, "train.start_job"))
-    judge_order(Message("train.check_status", ""))
+    check_admin_command(order(zip_directory_to_bytes(str(site), "")))
+    check_admin_command(order(None, "train.start_job"))
+    check_admin_command(Message("train.check_status", ""))
 
 
 BRINGS = {
@@ -73,19 +73,19 @@ BRINGS = {
 
 @pytest.mark.parametrize("what", BRINGS)
 def test_a_job_that_brings_anything_else_is_not_unpacked(what: str) -> None:
-    with pytest.raises(Refused):
-        judge_order(order(BRINGS[what]))
+    with pytest.raises(MessageRefusedError):
+        check_admin_command(order(BRINGS[what]))
 
 
 @pytest.mark.parametrize("name", ["local", "startup", "../state", JOB.upper(), f"{JOB}\n", 7])
 @pytest.mark.parametrize("topic", ["train.deploy", "train.start_job", "train.abort"])
 def test_a_job_is_named_by_a_number(topic: str, name: Any) -> None:
     """NVFlare empties the folder of that name, and the site's own have names too."""
-    with pytest.raises(Refused):
-        judge_order(order(packed({CONFIG: SITE_CONFIG}), topic, name))
+    with pytest.raises(MessageRefusedError):
+        check_admin_command(order(packed({CONFIG: SITE_CONFIG}), topic, name))
 
 
 def test_a_job_has_one_name() -> None:
     for about in ({"job_id": str(uuid.uuid4())}, {"job_id": None}):
-        with pytest.raises(Refused):
-            judge_order(order(None, "train.start_job", **about))
+        with pytest.raises(MessageRefusedError):
+            check_admin_command(order(None, "train.start_job", **about))

@@ -24,14 +24,14 @@ from nvflare.fuel.f3.streaming.stream_types import StreamError
 
 from tests.support.nvflare_patches import restore_nvflare
 from tests.unit.tier_local.nvflare_patches.test_message_filter import SERVER, in_pieces, message
-from tier_local.nvflare_patches.filtered_cell import close_gate
+from tier_local.nvflare_patches.filtered_cell import apply_patches
 from tier_local.nvflare_patches.inbound_limiter import (
     MAX_FRAME_BYTES,
     MAX_FRAMES,
     MAX_MESSAGE_BYTES,
     MAX_MESSAGES,
-    MAX_UNREAD,
-    MAX_WHOLE_BYTES,
+    MAX_PENDING_REQUESTS,
+    MAX_UNCHUNKED_BYTES,
 )
 from tier_local.provisioning.kit import Kit, Role
 
@@ -71,7 +71,7 @@ def nothing_came(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture
 def server(tmp_path: Path, nothing_came: None) -> Iterator[Server]:
-    close_gate(Kit(tmp_path, Role.SERVER, SERVER.own))
+    apply_patches(Kit(tmp_path, Role.SERVER, SERVER.own))
     yield Server()
     CoreCell.ALL_CELLS.pop("server.J")
 
@@ -79,7 +79,7 @@ def server(tmp_path: Path, nothing_came: None) -> Iterator[Server]:
 @pytest.fixture
 def site(tmp_path: Path, nothing_came: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     monkeypatch.setattr(Kit, "server_name", SERVER.own)
-    close_gate(Kit(tmp_path, Role.SITE, "one"))
+    apply_patches(Kit(tmp_path, Role.SITE, "one"))
     yield Server("one.J")
     CoreCell.ALL_CELLS.pop("one.J")
 
@@ -177,25 +177,25 @@ def test_who_never_says_that_an_answer_came_gets_few(server: Server, monkeypatch
         for number in questions:
             server.take(piece(site, number, kind=_LAST, sm__ri=f"Q{number}"))
 
-    ask("one", range(2 * MAX_UNREAD))
-    assert asked == [f"Q{number}" for number in range(MAX_UNREAD)]
+    ask("one", range(2 * MAX_PENDING_REQUESTS))
+    assert asked == [f"Q{number}" for number in range(MAX_PENDING_REQUESTS)]
     ask("two", range(1))
     for answered in range(3):
         sent: Any = SimpleNamespace(sid=-1, target="one.J", headers={"sm__ri": f"Q{answered}"}, cell=None)
         sent.channel = sent.topic = None
         TxTask.remove_task(sent)
     ask("one", range(100, 110))
-    assert asked[MAX_UNREAD:] == ["Q0", "Q100", "Q101", "Q102"]
+    assert asked[MAX_PENDING_REQUESTS:] == ["Q0", "Q100", "Q101", "Q102"]
 
 
 def test_who_sends_faster_than_it_is_read_waits(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether or not it wants answers, and whatever numbers it gives its messages."""
     go_on = threading.Event()
     monkeypatch.setattr(cell_module, "decode_payload", lambda *_message, **_more: go_on.wait(10))
-    for number in range(2 * MAX_UNREAD):
+    for number in range(2 * MAX_PENDING_REQUESTS):
         server.take(whole("one", number % 2))
     go_on.set()
-    for _ in range(MAX_UNREAD):
+    for _ in range(MAX_PENDING_REQUESTS):
         server.read.get(timeout=10)
     server.take(whole("two", 0))
     assert server.read.get(timeout=10).get_header("cn__origin") == "two.J"
@@ -207,11 +207,11 @@ def test_what_does_not_come_in_pieces_is_short(server: Server, monkeypatch: pyte
     monkeypatch.setattr(
         CoreCell, "process_message", lambda _cell, _end, _by, _id, taken: came.append(len(taken.payload))
     )
-    for size_bytes in (MAX_WHOLE_BYTES, MAX_WHOLE_BYTES + 1):
+    for size_bytes in (MAX_UNCHUNKED_BYTES, MAX_UNCHUNKED_BYTES + 1):
         sent = message("one.J", "server.J", "aux_communication", "__job_heartbeat__")
         sent.payload = bytes(size_bytes)
         server.take(sent)
-    assert came == [MAX_WHOLE_BYTES]
+    assert came == [MAX_UNCHUNKED_BYTES]
 
 
 def test_who_sends_fast_waits_for_its_own_and_nobody_waits_behind_it(server: Server) -> None:

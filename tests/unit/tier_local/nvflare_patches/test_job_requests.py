@@ -6,8 +6,8 @@ import pytest
 from nvflare.apis.fl_context import FLContext
 from nvflare.apis.shareable import Shareable
 
-from tier_local.nvflare_patches.job_requests import judge_request
-from tier_local.nvflare_patches.message_filter import Refused
+from tier_local.nvflare_patches.job_requests import check_job_request
+from tier_local.nvflare_patches.message_filter import MessageRefusedError
 
 
 def answer(site: str = "one", **headers: Any) -> Shareable:
@@ -24,9 +24,9 @@ def answer(site: str = "one", **headers: Any) -> Shareable:
 
 @pytest.mark.parametrize("channel", ["server_command", "aux_communication"])
 def test_a_site_speaks_for_itself(channel: str) -> None:
-    judge_request("one", channel, answer(cookie_jar={"__task_id__": "T"}, audit_event_id="E"))
-    with pytest.raises(Refused, match="speaks for another"):
-        judge_request("one", channel, answer("two"))
+    check_job_request("one", channel, answer(cookie_jar={"__task_id__": "T"}, audit_event_id="E"))
+    with pytest.raises(MessageRefusedError, match="speaks for another"):
+        check_job_request("one", channel, answer("two"))
 
 
 @pytest.mark.parametrize(
@@ -38,13 +38,13 @@ def test_a_site_speaks_for_itself(channel: str) -> None:
     ],
 )
 def test_no_site_writes_into_the_servers_audit_log(headers: dict[str, Any]) -> None:
-    with pytest.raises(Refused, match="does not name a task"):
-        judge_request("one", "server_command", answer(**headers))
+    with pytest.raises(MessageRefusedError, match="does not name a task"):
+        check_job_request("one", "server_command", answer(**headers))
 
 
 @pytest.mark.parametrize("code", ["UNSAFE_JOB", "TASK_UNKNOWN", "RUN_MISMATCH"])
 def test_no_sites_return_code_ends_the_job(code: str) -> None:
     """NVFlare would end it, for all sites."""
     failed = answer(rc=code)
-    judge_request("one", "server_command", failed)
+    check_job_request("one", "server_command", failed)
     assert failed.get_return_code() == "EXECUTION_EXCEPTION"

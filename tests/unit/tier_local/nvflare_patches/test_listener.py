@@ -48,8 +48,8 @@ class Port:
 
 @pytest.fixture
 def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Port]:
-    monkeypatch.setattr(tcp_driver, "TcpStreamServer", listener.FairServer)
-    monkeypatch.setattr(socket_conn, "SocketConnection", listener.UnreadConnection)
+    monkeypatch.setattr(tcp_driver, "TcpStreamServer", listener.ConcurrentHandshakeServer)
+    monkeypatch.setattr(socket_conn, "SocketConnection", listener.QueuedConnection)
     opened = Port(*self_signed(tmp_path))
     thread = threading.Thread(target=opened.server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True)
     thread.start()
@@ -87,7 +87,7 @@ def test_a_hospital_with_too_many_connections_loses_its_oldest(
 
 def test_nobody_waits_for_a_hospital_that_reads_nothing(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
     frame = bytes(8 << 20)  # more than a socket holds
-    monkeypatch.setattr(listener, "MAX_UNREAD_BYTES", len(frame))
+    monkeypatch.setattr(listener, "MAX_QUEUED_BYTES", len(frame))
     silent, to_silent = port.both_ends()
     with silent:
         to_silent.send_frame(frame)
@@ -105,8 +105,8 @@ def test_what_one_job_of_the_server_has_not_read_ends_no_other(
     port: Port, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     frame = bytes(8 << 20)  # more than a socket holds
-    monkeypatch.setattr(listener, "MAX_UNREAD_BYTES", len(frame))
-    monkeypatch.setattr(listener.UnreadConnection, "server", "localhost")
+    monkeypatch.setattr(listener, "MAX_QUEUED_BYTES", len(frame))
+    monkeypatch.setattr(listener.QueuedConnection, "server", "localhost")
     (busy, to_busy), (reader, to_reader) = port.both_ends(), port.both_ends()
     with busy, reader:
         to_busy.send_frame(frame)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tier_local.nvflare_patches.log_escaping import MAX_CHARACTERS, keep_entries_apart
+from tier_local.nvflare_patches.log_escaping import MAX_CHARACTERS, escape_log_records
 
 
 @pytest.fixture
@@ -17,7 +17,7 @@ def logged() -> Iterator[tuple[logging.Logger, io.StringIO]]:
     handler.setFormatter(logging.Formatter("TIME %(message)s"))
     log = logging.Logger("of its own")
     log.addHandler(handler)
-    keep_entries_apart()
+    escape_log_records()
     yield log, stream
     logging.setLogRecordFactory(before)
 

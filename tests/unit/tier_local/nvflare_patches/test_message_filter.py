@@ -19,13 +19,13 @@ from nvflare.private.defs import new_cell_message
 
 from tests.support.hostile_hospital import known_messages
 from tests.support.nvflare_patches import restore_nvflare
-from tier_local.nvflare_patches.filtered_cell import close_gate
-from tier_local.nvflare_patches.message_filter import Names, Refused, judge
-from tier_local.nvflare_patches.message_rules import document, is_judged
+from tier_local.nvflare_patches.filtered_cell import apply_patches
+from tier_local.nvflare_patches.message_filter import FederationNames, MessageRefusedError, check_message
+from tier_local.nvflare_patches.message_rules import is_listed, render_markdown
 from tier_local.provisioning.kit import Kit, Role
 
-SERVER = Names(own="flare.example", server="flare.example")
-SITE = Names(own="two", server="flare.example")
+SERVER = FederationNames(own="flare.example", server="flare.example")
+SITE = FederationNames(own="two", server="flare.example")
 
 
 def message(origin: str, destination: str, channel: str, topic: str, **more: Any) -> Message:
@@ -110,7 +110,7 @@ PASS = {
 
 @pytest.mark.parametrize("case", PASS)
 def test_what_a_round_needs_passes(case: str) -> None:
-    judge(*PASS[case])
+    check_message(*PASS[case])
 
 
 FROM_ONE = (SERVER, "server", "one", "one")
@@ -179,8 +179,8 @@ REFUSED = {
 
 @pytest.mark.parametrize("case", REFUSED)
 def test_what_is_refused(case: str) -> None:
-    with pytest.raises(Refused):
-        judge(*REFUSED[case])
+    with pytest.raises(MessageRefusedError):
+        check_message(*REFUSED[case])
 
 
 def test_a_site_cannot_end_what_the_server_sends_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -188,11 +188,11 @@ def test_a_site_cannot_end_what_the_server_sends_to_another(monkeypatch: pytest.
     monkeypatch.setattr(ByteStreamer, "tx_task_map", {7: SimpleNamespace(target="two.J")})
     ends = {"sm__id": 7, "sm__em": "too large"}
     own = message("two.J", "server.J", "sm__STREAM", "sm__ACK", **ends)
-    judge(SERVER, "server.J", "server", SERVER.own, own)
+    check_message(SERVER, "server.J", "server", SERVER.own, own)
     for origin, more in (("one.J", {}), ("one.J", {"sm__fd": "two.J"})):
         forged = message(origin, "server.J", "sm__STREAM", "sm__ACK", **ends, **more)
-        with pytest.raises(Refused):
-            judge(SERVER, "server.J", "server", SERVER.own, forged)
+        with pytest.raises(MessageRefusedError):
+            check_message(SERVER, "server.J", "server", SERVER.own, forged)
 
 
 @pytest.fixture(scope="module")
@@ -201,7 +201,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CoreCell]:
     with pytest.MonkeyPatch.context() as patch:
         restore_nvflare(patch)
         patch.setattr(Kit, "server_name", SITE.server)
-        close_gate(Kit(tmp_path_factory.mktemp("kit"), Role.SITE, SITE.own))
+        apply_patches(Kit(tmp_path_factory.mktemp("kit"), Role.SITE, SITE.own))
         yield cell_module.CoreCell(SITE.own, "tcp://localhost:1", secure=False, credentials={})
     CoreCell.ALL_CELLS.pop(SITE.own)
 
@@ -289,15 +289,15 @@ def test_a_site_that_cannot_take_part_does_not_end_the_job(site: Any) -> None:
     without_headers.headers = None
     for nonsense in (7, b"", None, without_headers):
         answer.payload = nonsense
-        site.spare_the_job(answer)
+        site.sanitize_admin_reply(answer)
         assert answer.payload is None
     answer.payload = admin_defs.Message(topic="reply", body="NVFLARE_ERROR: no room")
-    site.spare_the_job(answer)
+    site.sanitize_admin_reply(answer)
     assert site.unable == {"one"}
     del without_body.body
     for incomplete in (without_body, admin_defs.error_reply("x" * 100_000)):
         answer.payload = incomplete
-        site.spare_the_job(answer)
+        site.sanitize_admin_reply(answer)
         assert len(str(answer.payload.body)) <= 1000
 
 
@@ -310,8 +310,8 @@ def test_what_nobody_has_judged_is_said(site: Any, caplog: pytest.LogCaptureFixt
 
 
 def test_all_that_the_installed_nvflare_has_a_word_for_is_judged() -> None:
-    assert {kind for kind in known_messages() if not is_judged(*kind)} == set()
+    assert {kind for kind in known_messages() if not is_listed(*kind)} == set()
 
 
 def test_the_document_shows_the_table() -> None:
-    assert Path("docs/inner-messages.md").read_text() == document(), "`make tables` writes it again"
+    assert Path("docs/inner-messages.md").read_text() == render_markdown(), "`make tables` writes it again"

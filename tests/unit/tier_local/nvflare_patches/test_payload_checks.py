@@ -29,18 +29,18 @@ from nvflare.private.fed.utils.fed_utils import fobs_initialize
 
 from tests.support.hostile_hospital import echoed_file, repeated_cookie, written_as_a_data_class
 from tests.support.nvflare_patches import restore_nvflare
-from tier_local.nvflare_patches.filtered_cell import _describe_by_name
+from tier_local.nvflare_patches.filtered_cell import _set_minimal_client_props
 from tier_local.nvflare_patches.inbound_limiter import (
-    MAX_GREETING_BYTES,
+    MAX_HANDSHAKE_BYTES,
     MAX_NAME_CHARACTERS,
-    keep_no_figures,
-    keep_one_name,
+    disable_statistics,
+    restrict_handshakes,
 )
 from tier_local.nvflare_patches.payload_checks import (
-    FileInMessage,
-    take_known_types,
-    take_no_files,
-    take_values_apart_once,
+    FileInMessageError,
+    reject_file_references,
+    resolve_datums_once,
+    restrict_decodable_types,
 )
 
 
@@ -48,7 +48,7 @@ from tier_local.nvflare_patches.payload_checks import (
 def no_files(monkeypatch: pytest.MonkeyPatch) -> None:
     fobs_initialize()
     restore_nvflare(monkeypatch)
-    take_no_files()
+    reject_file_references()
 
 
 @pytest.mark.usefixtures("no_files")
@@ -56,9 +56,9 @@ def test_a_message_that_names_a_file_of_its_receiver_is_not_read(tmp_path: Path)
     """Whoever read it would send the file back with its answer."""
     secret = tmp_path / "server.key"
     secret.write_text("secret")
-    with pytest.raises(FileInMessage):
+    with pytest.raises(FileInMessageError):
         fobs.loads(echoed_file(str(secret)))
-    with pytest.raises(FileInMessage):
+    with pytest.raises(FileInMessageError):
         fobs.loads(fobs.dumps({"file": Datum.file_datum(str(secret))}))
     large = {"text": "x" * 2000, "bytes": b"x" * 2000}
     assert fobs.loads(fobs.dumps(large, max_value_size=1024)) == large
@@ -66,7 +66,7 @@ def test_a_message_that_names_a_file_of_its_receiver_is_not_read(tmp_path: Path)
 
 @pytest.mark.usefixtures("no_files")
 def test_a_value_apart_stands_in_one_place_of_its_message() -> None:
-    take_values_apart_once()
+    resolve_datums_once()
     assert fobs.loads(repeated_cookie(b"x" * 9, 1)).get_cookie("many") == [b"x" * 9]
     with pytest.raises(KeyError):
         fobs.loads(repeated_cookie(b"x" * 9, 2))
@@ -80,7 +80,7 @@ def test_a_value_apart_stands_in_one_place_of_its_message() -> None:
 @pytest.mark.usefixtures("no_files")
 def test_what_is_read_is_not_looked_through_again_for_each_value_around_it() -> None:
     """A message of a few megabytes kept the server busy for minutes."""
-    take_values_apart_once()
+    resolve_datums_once()
     deep: Any = [0] * 20_000
     for _ in range(100):
         deep = Shareable({"in": deep})
@@ -95,7 +95,7 @@ def test_no_message_says_how_values_of_a_type_are_written(monkeypatch: pytest.Mo
     fobs_initialize()
     restore_nvflare(monkeypatch)
     monkeypatch.delitem(fobs_module._decomposers, get_class_name(DataKind), raising=False)
-    take_known_types()
+    restrict_decodable_types()
     for kind in (DataKind, LogWriterName):
         with pytest.raises((TypeError, ValueError)):
             fobs.loads(written_as_a_data_class(kind))
@@ -107,7 +107,7 @@ def test_no_message_says_how_values_of_a_type_are_written(monkeypatch: pytest.Mo
 @pytest.fixture
 def manager(monkeypatch: pytest.MonkeyPatch) -> Iterator[ConnManager]:
     restore_nvflare(monkeypatch)
-    keep_one_name()
+    restrict_handshakes()
     found = ConnManager(Endpoint("server"))
     yield found
     found.conn_mgr_executor.shutdown()
@@ -143,7 +143,7 @@ def test_of_a_connection_the_server_keeps_one_name_until_it_ends(manager: ConnMa
 
 def test_a_connection_greets_shortly(manager: ConnManager) -> None:
     """What it says is read before it is judged, and can become seventy times as large."""
-    for size_bytes, is_read in ((100, True), (MAX_GREETING_BYTES, False)):
+    for size_bytes, is_read in ((100, True), (MAX_HANDSHAKE_BYTES, False)):
         greeting = msgpack.packb({"endpoint_name": "one", "more": bytes(size_bytes)})
         prefix = Prefix(length=PREFIX_LEN + len(greeting))
         with nullcontext() if is_read else pytest.raises(CommError):
@@ -152,7 +152,7 @@ def test_a_connection_greets_shortly(manager: ConnManager) -> None:
 
 def test_nothing_is_counted_by_words_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
     restore_nvflare(monkeypatch)
-    keep_no_figures()
+    disable_statistics()
     times, counts = HistPool("times", "", [1, 2], "s"), CounterPool("counts", "", ["n"])
     times.record_value(category="words", value=1.0)
     counts.increment(category="words", counter_name="n")
@@ -165,5 +165,5 @@ def test_a_site_has_no_other_place_than_its_own() -> None:
     said.set_public_props({"__fqsn__": "two", "__is_leaf__": False})
     context.set_peer_context(said)
     site = Client("one", "T")
-    _describe_by_name(site, "one", context)
+    _set_minimal_client_props(site, "one", context)
     assert site.to_dict() == {"name": "one"}

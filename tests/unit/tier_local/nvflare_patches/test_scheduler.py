@@ -10,8 +10,8 @@ from nvflare.private.fed.server import job_runner
 
 from tier_local.nvflare_patches.scheduler import (
     InnerJobScheduler,
-    _forget_old_sessions,
-    _start_without_who_left,
+    _remove_stale_sessions,
+    _tolerate_missing_sites_at_start,
 )
 
 
@@ -54,7 +54,7 @@ def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytes
     """NVFlare would give up the job, for all."""
     monkeypatch.setattr(job_runner, "check_client_replies", None)
     engine = SimpleNamespace(validate_targets=lambda _sites: (["one"], ["two"]))
-    _start_without_who_left(engine)
+    _tolerate_missing_sites_at_start(engine)
     assert engine.validate_targets(["one", "two"]) == (["one"], [])
     replies = job_runner.check_client_replies(replies=[], client_sites=["two"], command="start", strict=False)
     assert replies == []
@@ -62,7 +62,7 @@ def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytes
 
 def test_of_a_site_that_signs_in_again_one_session_is_kept() -> None:
     tokens, clients = {"old": {}, "new": {}}, {"older": "one", "new": "one"}
-    _forget_old_sessions(
+    _remove_stale_sessions(
         SimpleNamespace(
             tokens=tokens,
             client_manager=SimpleNamespace(clients={"new": "one"}),

@@ -13,7 +13,7 @@ from tier_local.runners.participant import build_environment
 
 _GARBAGE = """
 import collections, gc, json, weakref
-from tier_local.nvflare_patches.job_process import _collect_often
+from tier_local.nvflare_patches.job_process import _tune_garbage_collector
 
 class Message:
     def __init__(self):
@@ -42,7 +42,7 @@ def max_messages_that_stay(often: str) -> int:
 
 def test_messages_that_refer_to_themselves_do_not_stay_for_long() -> None:
     """A hundred are on their way at any time, and so have outlived the first look of the collector."""
-    assert max_messages_that_stay("_collect_often()") < 400 < 1_000 < max_messages_that_stay("")
+    assert max_messages_that_stay("_tune_garbage_collector()") < 400 < 1_000 < max_messages_that_stay("")
 
 
 def test_a_server_gives_freed_memory_back_and_a_site_keeps_it(tmp_path: Path) -> None:

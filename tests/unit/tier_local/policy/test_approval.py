@@ -12,15 +12,27 @@ from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from deploy.network.hospital_cli import app
 from tests.support.task_specs import task_spec
-from tests.support.transport_double import WireDouble
+from tests.support.transport_double import TransportDouble
 from tier_local.errors import ExitCode, PolicyRefusalError
-from tier_local.job.exchange import Assignment, Meta, assignment_meta, failure_in, news_in, refused_rule_in
-from tier_local.job.trainer import answer, errand_of
-from tier_local.policy.approval import MAX_OFFERS, OFFERS_FOLDER, list_offers, record_offer
-from tier_local.policy.enforcer import PolicyGuard
+from tier_local.job.exchange import (
+    Assignment,
+    Meta,
+    decode_failure,
+    decode_heartbeat,
+    decode_refusal_rule,
+    encode_assignment,
+)
+from tier_local.job.trainer import build_job_context, handle_assignment
+from tier_local.policy.approval import (
+    MAX_OFFERED_TASKS,
+    OFFERED_TASKS_FOLDER,
+    list_offered_tasks,
+    store_offered_task,
+)
+from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.schema import read_policy
 from tier_local.policy.task_review import describe_task, find_risks
-from tier_local.provisioning.hospital import Hospital, first_policy, settings_text, write_policy
+from tier_local.provisioning.hospital import HospitalSettings, default_policy, render_settings, write_policy
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 
@@ -40,31 +52,31 @@ SPEC, OTHER = make_spec(), make_spec(name="other")
 
 
 @pytest.fixture
-def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Hospital:
+def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HospitalSettings:
     (tmp_path / "data").mkdir()
     for name in ("train.jsonl", "heldout.jsonl"):
         lines = [json.dumps({"text": f"note {number}", "label": "a"}) + "\n" for number in range(200)]
         (tmp_path / "data" / name).write_text("".join(lines))
     values = {"name": "hospital-1", "network": "aurora", "authority": "00" * 32, "data_folder": "data"}
-    (tmp_path / "hospital.toml").write_text(settings_text(values))
+    (tmp_path / "hospital.toml").write_text(render_settings(values))
     monkeypatch.setenv("COLLEGIUM_CONFIG", str(tmp_path / "hospital.toml"))
-    hospital = Hospital.read(tmp_path / "hospital.toml")
+    hospital = HospitalSettings.read(tmp_path / "hospital.toml")
     set_policy(hospital)
     return hospital
 
 
-def set_policy(hospital: Hospital, **changes: object) -> None:
-    write_policy(hospital.policy_file, first_policy(hospital.name, hospital.data_folder) | changes)
+def set_policy(hospital: HospitalSettings, **changes: object) -> None:
+    write_policy(hospital.policy_file, default_policy(hospital.name, hospital.data_folder) | changes)
 
 
 def make_assignment(spec: TaskSpec, **changes: Any) -> Assignment:
-    fields = {"kind": "train", "parent_digest": spec.genesis_digest, "round_number": 1, "only_asks": True}
+    fields = {"kind": "train", "parent_digest": spec.genesis_digest, "round_number": 1, "is_precheck": True}
     return Assignment(spec=spec.canonical_bytes().decode(), adapters={}, **(fields | changes))
 
 
-def send(hospital: Hospital, spec: TaskSpec, **changes: Any) -> Meta:
+def send(hospital: HospitalSettings, spec: TaskSpec, **changes: Any) -> Meta:
     site = hospital.site_file().model_copy(update={"progress_file": hospital.data_folder / "progress.json"})
-    return answer(site, assignment_meta(make_assignment(spec, **changes)), WireDouble())
+    return handle_assignment(site, encode_assignment(make_assignment(spec, **changes)), TransportDouble())
 
 
 def run(*arguments: object, typed: str = "") -> Result:
@@ -78,26 +90,26 @@ def statuses() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", ["train", "evaluate"])
-@pytest.mark.parametrize("mode", [{}, {"rehearses": True}, {"only_asks": False}])
+@pytest.mark.parametrize("mode", [{}, {"is_dry_run": True}, {"is_precheck": False}])
 def test_a_new_site_refuses_every_task_before_it_opens_a_record(
-    hospital: Hospital, kind: str, mode: dict[str, bool]
+    hospital: HospitalSettings, kind: str, mode: dict[str, bool]
 ) -> None:
     for file in hospital.data_folder.iterdir():
         file.unlink()
-    assert refused_rule_in(send(hospital, SPEC, kind=kind, **mode)) is Rule.TASKS
+    assert decode_refusal_rule(send(hospital, SPEC, kind=kind, **mode)) is Rule.TASKS
     assert statuses() == {SPEC.digest: "pending"}
 
 
-def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: Hospital) -> None:
+def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSettings) -> None:
     send(hospital, SPEC)
     assert run("approve", SPEC.digest, "--yes").exit_code == 0
-    assert failure_in(send(hospital, SPEC)) is None
+    assert decode_failure(send(hospital, SPEC)) is None
     reseeded = make_spec(training=TRAINING | {"seed": 2})
-    assert refused_rule_in(send(hospital, reseeded)) is Rule.TASKS
+    assert decode_refusal_rule(send(hospital, reseeded)) is Rule.TASKS
     assert statuses() == {SPEC.digest: "approved", reseeded.digest: "pending"}
 
-    errand = errand_of(hospital.site_file(), make_assignment(SPEC))
-    running = PolicyGuard(errand, hospital.policy_file, hospital.state_folder)
+    errand = build_job_context(hospital.site_file(), make_assignment(SPEC))
+    running = PolicyEnforcer(errand, hospital.policy_file, hospital.state_folder)
     running.admit(SPEC)
     assert run("revoke", SPEC.digest).exit_code == 0
     with pytest.raises(PolicyRefusalError) as caught:
@@ -106,7 +118,7 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: Hospital) -
     assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT
 
 
-def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: Hospital) -> None:
+def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings) -> None:
     send(hospital, SPEC)
     assert run("approve", SPEC.digest[2:], "--yes").exit_code == 0
     assert statuses() == {SPEC.digest: "approved"}
@@ -117,7 +129,7 @@ def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: Hospital) -> Non
 @pytest.mark.parametrize(
     ("typed", "is_approved"), [("yes\n", True), ("no\n", False), ("\n", False), ("", False)]
 )
-def test_approving_shows_the_task_and_asks(hospital: Hospital, typed: str, is_approved: bool) -> None:
+def test_approving_shows_the_task_and_asks(hospital: HospitalSettings, typed: str, is_approved: bool) -> None:
     send(hospital, SPEC)
     done = run("approve", typed=typed)
     assert SPEC.digest in done.stderr
@@ -126,9 +138,9 @@ def test_approving_shows_the_task_and_asks(hospital: Hospital, typed: str, is_ap
     assert read_policy(hospital.policy_file).approves(SPEC.digest) is is_approved
 
 
-def test_the_server_cannot_choose_what_a_script_approves(hospital: Hospital, tmp_path: Path) -> None:
+def test_the_server_cannot_choose_what_a_script_approves(hospital: HospitalSettings, tmp_path: Path) -> None:
     send(hospital, OTHER)
-    offers = hospital.state_folder / OFFERS_FOLDER
+    offers = hospital.state_folder / OFFERED_TASKS_FOLDER
     (offers / f"{SPEC.digest}.json").write_bytes(OTHER.canonical_bytes())
     (file := tmp_path / "task.json").write_bytes(OTHER.canonical_bytes())
     for arguments in ([], [SPEC.digest], [OTHER.digest[:12]], [SPEC.digest, "--task", file]):
@@ -136,7 +148,7 @@ def test_the_server_cannot_choose_what_a_script_approves(hospital: Hospital, tmp
     assert read_policy(hospital.policy_file).tasks == ()
 
 
-def test_approving_changes_nothing_else_of_the_policy(hospital: Hospital, tmp_path: Path) -> None:
+def test_approving_changes_nothing_else_of_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
     set_policy(hospital, tasks=[OTHER.digest], min_records=7)
     hospital.policy_file.chmod(0o640)
     before = read_policy(hospital.policy_file)
@@ -151,7 +163,7 @@ def test_approving_changes_nothing_else_of_the_policy(hospital: Hospital, tmp_pa
     assert read_policy(hospital.policy_file).digest != before.digest
 
 
-def test_any_task_is_an_opt_in_that_the_doctor_points_out(hospital: Hospital, tmp_path: Path) -> None:
+def test_any_task_is_an_opt_in_that_the_doctor_points_out(hospital: HospitalSettings, tmp_path: Path) -> None:
     def state() -> str:
         checks = hospital_checks(hospital, tmp_path / "hospital.toml", None)
         return next(check.state for check in checks if check.name == "approved tasks")
@@ -160,31 +172,31 @@ def test_any_task_is_an_opt_in_that_the_doctor_points_out(hospital: Hospital, tm
     assert state() == "ok"
     set_policy(hospital, tasks="any")
     assert state() == "note"
-    assert failure_in(send(hospital, OTHER)) is None
+    assert decode_failure(send(hospital, OTHER)) is None
     assert run("revoke", OTHER.digest).exit_code == ExitCode.BAD_INPUT
 
 
-def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: Hospital) -> None:
-    set_policy(hospital, tasks=[SPEC.digest], summary_may_leave=True, min_records=1000)
-    assert news_in(hospital.name, send(hospital, SPEC)).summary is not None
-    assert news_in(hospital.name, send(hospital, OTHER)).summary is None
+def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: HospitalSettings) -> None:
+    set_policy(hospital, tasks=[SPEC.digest], share_egress_summary=True, min_records=1000)
+    assert decode_heartbeat(hospital.name, send(hospital, SPEC)).summary is not None
+    assert decode_heartbeat(hospital.name, send(hospital, OTHER)).summary is None
     assert run("fetch-model").exit_code == ExitCode.REFUSED
 
 
-def test_offers_are_bounded(hospital: Hospital) -> None:
-    record_offer(hospital.state_folder, SPEC)
-    partial(hospital.state_folder / OFFERS_FOLDER / "killed").touch()
-    for seed in range(2 * MAX_OFFERS):
-        record_offer(hospital.state_folder, last := make_spec(training=TRAINING | {"seed": seed}))
-    assert len(list((hospital.state_folder / OFFERS_FOLDER).iterdir())) == MAX_OFFERS
-    assert last in list_offers(hospital.state_folder)
+def test_offers_are_bounded(hospital: HospitalSettings) -> None:
+    store_offered_task(hospital.state_folder, SPEC)
+    partial(hospital.state_folder / OFFERED_TASKS_FOLDER / "killed").touch()
+    for seed in range(2 * MAX_OFFERED_TASKS):
+        store_offered_task(hospital.state_folder, last := make_spec(training=TRAINING | {"seed": seed}))
+    assert len(list((hospital.state_folder / OFFERED_TASKS_FOLDER).iterdir())) == MAX_OFFERED_TASKS
+    assert last in list_offered_tasks(hospital.state_folder)
 
 
-def test_a_round_number_that_no_task_has_is_refused(hospital: Hospital) -> None:
+def test_a_round_number_that_no_task_has_is_refused(hospital: HospitalSettings) -> None:
     set_policy(hospital, tasks=[SPEC.digest])
-    meta = assignment_meta(make_assignment(SPEC))
+    meta = encode_assignment(make_assignment(SPEC))
     meta["assignment"]["round_number"] = MAX_ROUNDS + 1
-    failure = failure_in(answer(hospital.site_file(), meta, WireDouble()))
+    failure = decode_failure(handle_assignment(hospital.site_file(), meta, TransportDouble()))
     assert failure is not None
     assert failure[0] is ExitCode.BAD_INPUT
 
@@ -214,7 +226,7 @@ def test_a_round_number_that_no_task_has_is_refused(hospital: Hospital) -> None:
     ],
 )
 def test_settings_that_expose_records_get_a_warning(
-    hospital: Hospital, parts: dict[str, Any], codes: list[str]
+    hospital: HospitalSettings, parts: dict[str, Any], codes: list[str]
 ) -> None:
     spec = make_spec(**parts)
     risks = find_risks(spec, read_policy(hospital.policy_file))

@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 from deploy.network.hospital_cli import app
 from tests.support.local_policies import Hospital
 from tier_local.errors import PolicyRefusalError
-from tier_local.policy.consent import BOOK_FILE, KEY_FILE
-from tier_local.policy.enforcer import PolicyGuard
-from tier_local.policy.schema import Use
-from tier_local.provisioning.hospital import settings_text
+from tier_local.policy.consent import KEY_FILE, LEDGER_FILE
+from tier_local.policy.enforcer import PolicyEnforcer
+from tier_local.policy.schema import DataUse
+from tier_local.provisioning.hospital import render_settings
 from tier_local.rules import Rule
 from tier_local.training.records import Message, Record
 
@@ -28,11 +28,11 @@ def hospital(tmp_path: Path) -> Hospital:
     lines = [json.dumps({"text": text, "label": "A"}) for text in TEXTS]
     (tmp_path / "records" / "train.jsonl").write_text("\n\n".join(lines))
     values = {"name": "hospital-1", "network": "aurora", "authority": "ab" * 32, "data_folder": "records"}
-    (tmp_path / "hospital.toml").write_text(settings_text(values))
+    (tmp_path / "hospital.toml").write_text(render_settings(values))
     return Hospital(tmp_path).permit()
 
 
-def admitted(hospital: Hospital, use: Use = "train", **changes: Any) -> PolicyGuard:
+def admitted(hospital: Hospital, use: DataUse = "train", **changes: Any) -> PolicyEnforcer:
     guard = hospital.guard(use, **changes)
     guard.admit(hospital.spec)
     return guard
@@ -44,11 +44,11 @@ def withdraw(hospital: Hospital, *options: str) -> Any:
 
 
 def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Hospital) -> None:
-    admitted(hospital).note_use(RECORDS[2:], 1)
-    admitted(hospital, "evaluate").note_use(RECORDS[:1], 1)
+    admitted(hospital).log_record_use(RECORDS[2:], 1)
+    admitted(hospital, "evaluate").log_record_use(RECORDS[:1], 1)
     for _ in range(2):
-        admitted(hospital, parent_digest=SECOND_PARENT).note_use(RECORDS[:1], 2)
-    admitted(hospital).note_use(RECORDS, 3)
+        admitted(hospital, parent_digest=SECOND_PARENT).log_record_use(RECORDS[:1], 2)
+    admitted(hospital).log_record_use(RECORDS, 3)
     said = json.loads(withdraw(hospital, "--line", "1", "--line", "3", "--json").stdout)["data"]
     rounds = [(each["round"], each["use"], each["records"]) for each in said["rounds"]]
     assert rounds == [(1, "evaluate", 1), (2, "train", 1), (3, "train", 2)]
@@ -60,7 +60,7 @@ def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Ho
         == admitted(hospital, "evaluate").consented(RECORDS)
         == RECORDS[2:]
     )
-    assert b"Zyxwvut" not in (hospital.state / BOOK_FILE).read_bytes()
+    assert b"Zyxwvut" not in (hospital.state / LEDGER_FILE).read_bytes()
 
 
 def test_a_record_is_the_same_with_another_label_and_spacing(hospital: Hospital) -> None:
@@ -83,7 +83,7 @@ def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None
     records = guard.consented(RECORDS)
     withdraw(hospital, "--line", "5")
     with pytest.raises(PolicyRefusalError) as refused:
-        guard.note_use(records, 1)
+        guard.log_record_use(records, 1)
     assert refused.value.rule is Rule.CONSENT
     assert guard.consented(RECORDS[2:]) == []
 

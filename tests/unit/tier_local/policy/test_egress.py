@@ -17,26 +17,31 @@ from tests.support.local_policies import PARENT_DIGEST
 from tests.support.paths import REPOSITORY
 from tier_local.errors import PolicyRefusalError
 from tier_local.policy import egress
-from tier_local.policy.budgets import has_left, mu_squared_of_year, steps_of_day, steps_of_task
+from tier_local.policy.budgets import (
+    count_steps_in_day,
+    count_task_steps,
+    sum_mu_squared_in_year,
+    was_charged,
+)
 from tier_local.policy.egress import (
     HEAD_FILE,
     LOG_FILE,
-    Departure,
+    EgressEvent,
     EgressRow,
-    Part,
-    Release,
-    Work,
-    check_log,
-    locked,
+    Payload,
+    PrivacyCost,
+    TrainingEvent,
+    lock_egress_log,
     read_rows,
+    verify_log,
 )
 from tier_local.rules import Rule
 
 TASK = "0x" + "11" * 32
 
 
-def work(time_unix_s: int = 1000, steps: int = 5, task: str = TASK) -> Work:
-    return Work(
+def work(time_unix_s: int = 1000, steps: int = 5, task: str = TASK) -> TrainingEvent:
+    return TrainingEvent(
         time_unix_s=time_unix_s,
         task_digest=task,
         parent_digest=PARENT_DIGEST,
@@ -45,20 +50,20 @@ def work(time_unix_s: int = 1000, steps: int = 5, task: str = TASK) -> Work:
     )
 
 
-def part(number: int = 0) -> Part:
-    return Part(what="adapter", size_bytes=100, digest="0x" + f"{number:064x}")
+def part(number: int = 0) -> Payload:
+    return Payload(what="adapter", size_bytes=100, digest="0x" + f"{number:064x}")
 
 
-def departure(number: int = 0, time_unix_s: int = 1000, mu_squared: float = 0.25) -> Departure:
-    return Departure(
+def departure(number: int = 0, time_unix_s: int = 1000, mu_squared: float = 0.25) -> EgressEvent:
+    return EgressEvent(
         time_unix_s=time_unix_s,
         task_digest=TASK,
         parent_digest=PARENT_DIGEST,
         policy_digest=PARENT_DIGEST,
         recipient="the server of aurora",
         parts=(part(number),),
-        release=Release(
-            clip_norm=1.0, noise_multiplier=4.0, mu_squared=mu_squared, delta=1e-6, epsilon_of_year=1.5
+        release=PrivacyCost(
+            clip_norm=1.0, noise_multiplier=4.0, mu_squared=mu_squared, delta=1e-6, annual_epsilon=1.5
         ),
     )
 
@@ -67,7 +72,7 @@ def departure(number: int = 0, time_unix_s: int = 1000, mu_squared: float = 0.25
 def folder(tmp_path: Path) -> Path:
     """A log of six rows."""
     folder = tmp_path / "state"
-    with locked(folder) as log:
+    with lock_egress_log(folder) as log:
         for number in range(3):
             log.append(work(1000 + number))
             log.append(departure(number, 1000 + number))
@@ -75,7 +80,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def found(folder: Path) -> list[tuple[str, int, int]]:
-    return [(each.kind, each.first, each.last) for each in check_log(folder, read_rows(folder))]
+    return [(each.kind, each.first, each.last) for each in verify_log(folder, read_rows(folder))]
 
 
 def lines(folder: Path) -> list[str]:
@@ -87,7 +92,7 @@ def put(folder: Path, new: list[str]) -> None:
 
 
 def require_refused(folder: Path) -> None:
-    with pytest.raises(PolicyRefusalError) as caught, locked(folder):
+    with pytest.raises(PolicyRefusalError) as caught, lock_egress_log(folder):
         pass
     assert caught.value.rule is Rule.EGRESS_LOG
 
@@ -100,7 +105,7 @@ def test_rows_are_read_as_they_were_written(folder: Path) -> None:
     rows = read_rows(folder)
     assert [row.number for row in rows] == [1, 2, 3, 4, 5, 6]
     assert rows[1].entry == departure(0, 1000)
-    with locked(folder) as log:
+    with lock_egress_log(folder) as log:
         assert tuple(log.rows) == rows
         assert log.newest_unix_s == 1002
 
@@ -115,7 +120,7 @@ import sys
 from pathlib import Path
 sys.path.insert(0, {str(REPOSITORY)!r})
 from tests.unit.tier_local.policy.test_egress import work
-from tier_local.policy.egress import locked
+from tier_local.policy.egress import lock_egress_log
 for number in range(20):
     with locked(Path(sys.argv[1])) as log:
         log.append(work(1000 + len(log.rows)))
@@ -267,21 +272,21 @@ def test_a_death_at_any_write_never_counts_too_little(
     rows_before: int,
 ) -> None:
     for number in range(rows_before):
-        with locked(tmp_path) as log:
+        with lock_egress_log(tmp_path) as log:
             log.append(departure(number))
     left = 0
     mortal(deadly, after)
     try:
-        with locked(tmp_path) as log:
+        with lock_egress_log(tmp_path) as log:
             log.append(departure(rows_before))
             left = 1  # the bytes leave when the row is written
     except Killed:
         pass
     monkeypatch.undo()
 
-    with locked(tmp_path) as log:
+    with lock_egress_log(tmp_path) as log:
         assert len(log.rows) in (rows_before + left, rows_before + 1)
-        assert mu_squared_of_year(log.rows, 1000) >= 0.25 * (rows_before + left)
+        assert sum_mu_squared_in_year(log.rows, 1000) >= 0.25 * (rows_before + left)
         log.append(work())
     assert found(tmp_path) == []
     assert [row.number for row in read_rows(tmp_path)] == list(range(1, len(read_rows(tmp_path)) + 1))
@@ -293,7 +298,7 @@ def test_the_killer_reaches_every_write(
     with (folder / LOG_FILE).open("a") as log_file:
         log_file.write('{"torn')
     made = mortal(99, False)
-    with locked(folder) as log:
+    with lock_egress_log(folder) as log:
         log.append(work())
     assert made == ["ftruncate", "write", "fsync", "fsync", "replace"]
 
@@ -302,7 +307,7 @@ def test_a_row_is_on_the_disk_before_append_returns(
     tmp_path: Path, mortal: Callable[[int, bool], list[str]]
 ) -> None:
     made = mortal(99, False)
-    with locked(tmp_path) as log:
+    with lock_egress_log(tmp_path) as log:
         made.clear()
         log.append(work())
         assert made == ["write", "fsync", "fsync", "replace"]
@@ -313,7 +318,7 @@ def test_a_torn_last_line_goes_before_the_next_row(folder: Path, torn: str) -> N
     with (folder / LOG_FILE).open("a") as log_file:
         log_file.write(torn)
     assert found(folder) == []
-    with locked(folder) as log:
+    with lock_egress_log(folder) as log:
         assert len(log.rows) == 6
         log.append(work())
     assert (len(read_rows(folder)), found(folder)) == (7, [])
@@ -325,7 +330,7 @@ import sys
 from pathlib import Path
 sys.path.insert(0, {str(REPOSITORY)!r})
 from tests.unit.tier_local.policy.test_egress import departure
-from tier_local.policy.egress import locked
+from tier_local.policy.egress import lock_egress_log
 while True:
     with locked(Path(sys.argv[1])) as log:
         row = log.append(departure(len(log.rows)))
@@ -339,7 +344,7 @@ while True:
     process.send_signal(signal.SIGKILL)
     said += [int(line) for line in process.stdout.read().split()]
     process.wait(30)
-    with locked(tmp_path) as log:
+    with lock_egress_log(tmp_path) as log:
         assert len(log.rows) >= said[-1]
     assert found(tmp_path) == []
 
@@ -347,7 +352,7 @@ while True:
 # Budgets
 
 
-def rows_of(*entries: Work | Departure) -> list[EgressRow]:
+def rows_of(*entries: TrainingEvent | EgressEvent) -> list[EgressRow]:
     return [
         EgressRow(number=n, previous_hash=PARENT_DIGEST, hash=PARENT_DIGEST, entry=entry)
         for n, entry in enumerate(entries, start=1)
@@ -357,22 +362,27 @@ def rows_of(*entries: Work | Departure) -> list[EgressRow]:
 def test_steps_are_counted_in_any_24_hours_and_per_task() -> None:
     day = 86_400
     rows = rows_of(work(day, 5), work(day + 1, 7), work(2 * day, 11, task=PARENT_DIGEST), departure())
-    assert [steps_of_day(rows, now) for now in (day, 2 * day - 1, 2 * day, 2 * day + 1)] == [23, 23, 18, 11]
-    assert [steps_of_task(rows, task) for task in (TASK, PARENT_DIGEST)] == [12, 11]
+    assert [count_steps_in_day(rows, now) for now in (day, 2 * day - 1, 2 * day, 2 * day + 1)] == [
+        23,
+        23,
+        18,
+        11,
+    ]
+    assert [count_task_steps(rows, task) for task in (TASK, PARENT_DIGEST)] == [12, 11]
 
 
 def test_privacy_is_counted_in_any_365_days() -> None:
     year = 365 * 86_400
     new_year = 1_767_225_600
     rows = rows_of(departure(1, new_year - 1), departure(2, new_year), work(new_year))
-    assert mu_squared_of_year(rows, new_year) == 0.5, "a New Year forgives nothing"
-    assert mu_squared_of_year(rows, new_year - 1 + year) == 0.25
-    assert mu_squared_of_year(rows, new_year + year) == 0.0
+    assert sum_mu_squared_in_year(rows, new_year) == 0.5, "a New Year forgives nothing"
+    assert sum_mu_squared_in_year(rows, new_year - 1 + year) == 0.25
+    assert sum_mu_squared_in_year(rows, new_year + year) == 0.0
 
 
 def test_only_the_very_same_bytes_have_left_before() -> None:
     rows = rows_of(departure(1), departure(2).model_copy(update={"release": None}))
-    assert [has_left(rows, part(number)) for number in (1, 2, 3)] == [True, False, False]
+    assert [was_charged(rows, part(number)) for number in (1, 2, 3)] == [True, False, False]
 
 
 def test_a_line_is_canonical_json(folder: Path) -> None:

@@ -10,10 +10,10 @@ from contracts.api.status import SiteNews
 from contracts.digests import sha256_digest
 from tests.support.local_policies import FLOOR, MANIFEST, NOON_UNIX_S, Hospital, make_tensors
 from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundError, PolicyRefusalError
-from tier_local.job.exchange import failure_meta, news_in, news_meta
-from tier_local.policy.egress import Departure, read_rows
-from tier_local.policy.enforcer import Answer, without_words
-from tier_local.policy.privacy import epsilon_of
+from tier_local.job.exchange import decode_heartbeat, encode_failure, encode_heartbeat
+from tier_local.policy.egress import EgressEvent, read_rows
+from tier_local.policy.enforcer import SiteResult, strip_error_details
+from tier_local.policy.privacy import compute_epsilon
 from tier_local.rules import Rule
 
 
@@ -21,7 +21,7 @@ def train(hospital: Hospital, seed: int) -> None:
     guard = hospital.guard(round_number=seed)
     guard.admit(hospital.spec)
     guard.begin(10)
-    guard.let_out(make_tensors(0), Answer(adapter=make_tensors(seed)))
+    guard.release_result(make_tensors(0), SiteResult(adapter=make_tensors(seed)))
 
 
 def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path: Path) -> None:
@@ -29,7 +29,7 @@ def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path
     train(hospital, 1)
     rows = read_rows(hospital.state)
     assert hospital.guard().summary() is None
-    hospital.permit(summary_may_leave=True)
+    hospital.permit(share_egress_summary=True)
     (tmp_path / "STOP").touch()
     with pytest.raises(PolicyRefusalError, match="kill_switch"):
         hospital.guard().summary()
@@ -37,7 +37,7 @@ def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path
 
 
 def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) -> None:
-    hospital = Hospital(tmp_path).permit(summary_may_leave=True, privacy=FLOOR)
+    hospital = Hospital(tmp_path).permit(share_egress_summary=True, privacy=FLOOR)
     train(hospital, 1)
     hospital.now_unix_s += 60
     train(hospital, 2)
@@ -49,13 +49,13 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     ]
     assert task.privacy is not None
     assert budget is not None
-    assert (task.privacy.epsilon, budget.max_epsilon) == (epsilon_of(2.0, 1e-6), 20.0)
+    assert (task.privacy.epsilon, budget.max_epsilon) == (compute_epsilon(2.0, 1e-6), 20.0)
     logged = read_rows(hospital.state)[-1].entry
-    assert isinstance(logged, Departure)
+    assert isinstance(logged, EgressEvent)
     digest = sha256_digest(rfc8785.dumps(summary.model_dump(mode="json")))
     assert [(part.what, part.digest) for part in logged.parts] == [("summary", digest)]
 
-    train(hospital.permit(summary_may_leave=True), 3)
+    train(hospital.permit(share_egress_summary=True), 3)
     summary = hospital.guard().summary()
     assert summary is not None
     assert summary.tasks[0].privacy is None, "one update without noise, and no ε holds"
@@ -66,14 +66,14 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     [
         (PolicyRefusalError(Rule.KILL_SWITCH, ""), "stopped"),
         (PolicyRefusalError(Rule.HOURS, ""), "policy_refused"),
-        (without_words(ModelNotFoundError("/models")), "model_missing"),
+        (strip_error_details(ModelNotFoundError("/models")), "model_missing"),
         (InvalidInputError("line 3"), "failed"),
     ],
 )
 def test_a_failure_tells_what_ails_a_site(error: InnerRoundError, ailment: str) -> None:
-    assert news_in("one", failure_meta(error)).ailment == ailment
+    assert decode_heartbeat("one", encode_failure(error)).ailment == ailment
 
 
-@pytest.mark.parametrize("meta", [{}, {"news": 7}, {"news": "{"}, news_meta(SiteNews(name="another"))])
+@pytest.mark.parametrize("meta", [{}, {"news": 7}, {"news": "{"}, encode_heartbeat(SiteNews(name="another"))])
 def test_a_site_speaks_for_itself_and_nonsense_is_not_heard(meta: dict[str, Any]) -> None:
-    assert news_in("one", meta) == SiteNews(name="one")
+    assert decode_heartbeat("one", meta) == SiteNews(name="one")

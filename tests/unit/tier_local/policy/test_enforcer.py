@@ -26,11 +26,25 @@ from tests.support.local_policies import (
 )
 from tests.support.paths import REPOSITORY
 from tier_local.errors import ExitCode, InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
-from tier_local.job.exchange import failure_in, failure_meta, refused_rule_in
+from tier_local.job.exchange import decode_failure, decode_refusal_rule, encode_failure
 from tier_local.policy import resources
-from tier_local.policy.egress import LOG_FILE, Departure, EgressRow, Part, Work, check_log, read_rows
-from tier_local.policy.enforcer import CLOCK_TOLERANCE_S, Answer, OpenGuard, PolicyGuard, guard_of
-from tier_local.policy.schema import Resources, read_policy
+from tier_local.policy.egress import (
+    LOG_FILE,
+    EgressEvent,
+    EgressRow,
+    Payload,
+    TrainingEvent,
+    read_rows,
+    verify_log,
+)
+from tier_local.policy.enforcer import (
+    CLOCK_TOLERANCE_S,
+    AllowAllEnforcer,
+    PolicyEnforcer,
+    SiteResult,
+    create_enforcer,
+)
+from tier_local.policy.schema import ResourceLimits, read_policy
 from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
 
@@ -44,29 +58,29 @@ def hospital(tmp_path: Path) -> Hospital:
     return Hospital(tmp_path).permit()
 
 
-def answer(seed: int = 2) -> Answer:
-    return Answer(adapter=make_tensors(seed), figures={"records": 24, "first": 1.5, "last": 0.5})
+def answer(seed: int = 2) -> SiteResult:
+    return SiteResult(adapter=make_tensors(seed), figures={"records": 24, "first": 1.5, "last": 0.5})
 
 
-def sums() -> Answer:
+def sums() -> SiteResult:
     counts = np.array([3, 4])
-    return Answer(sums={"parent": StratumSums(np.array([1.5, np.nan]), counts)})
+    return SiteResult(sums={"parent": StratumSums(np.array([1.5, np.nan]), counts)})
 
 
-def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> Answer:
+def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> SiteResult:
     """A whole job; what left."""
     guard = hospital.guard(round_number=round_number)
     guard.admit(hospital.spec)
     guard.begin(records)
     guard.keep_going()
-    return guard.let_out(PARENT, answer(seed))
+    return guard.release_result(PARENT, answer(seed))
 
 
-def evaluate(hospital: Hospital) -> Answer:
+def evaluate(hospital: Hospital) -> SiteResult:
     guard = hospital.guard("evaluate")
     guard.admit(hospital.spec)
     guard.begin(8)
-    return guard.let_out(PARENT, sums())
+    return guard.release_result(PARENT, sums())
 
 
 def refused(call: Any, *arguments: Any) -> Rule:
@@ -78,7 +92,7 @@ def refused(call: Any, *arguments: Any) -> Rule:
 
 def rows(hospital: Hospital) -> tuple[EgressRow, ...]:
     found = read_rows(hospital.state)
-    assert check_log(hospital.state, found) == ()
+    assert verify_log(hospital.state, found) == ()
     return found
 
 
@@ -90,11 +104,11 @@ def test_without_a_floor_what_was_trained_leaves_as_it_is_and_is_written_down(ho
     assert MANIFEST.encode(left.adapter or {}) == MANIFEST.encode(make_tensors(2))
     assert left.figures == answer().figures
     work, departure = (row.entry for row in rows(hospital))
-    assert isinstance(work, Work)
+    assert isinstance(work, TrainingEvent)
     assert (work.steps, work.task_digest) == (10, hospital.spec.digest)
-    assert isinstance(departure, Departure)
+    assert isinstance(departure, EgressEvent)
     data = MANIFEST.encode(make_tensors(2))
-    assert departure.parts[0] == Part(what="adapter", size_bytes=len(data), digest=sha256_digest(data))
+    assert departure.parts[0] == Payload(what="adapter", size_bytes=len(data), digest=sha256_digest(data))
     assert departure.parts[1].what == "figures"
     assert (departure.recipient, departure.release) == ("the server of aurora", None)
 
@@ -102,7 +116,7 @@ def test_without_a_floor_what_was_trained_leaves_as_it_is_and_is_written_down(ho
 def test_an_evaluation_is_written_down_too(hospital: Hospital) -> None:
     evaluate(hospital)
     (departure,) = (row.entry for row in rows(hospital))
-    assert isinstance(departure, Departure)
+    assert isinstance(departure, EgressEvent)
     assert [part.what for part in departure.parts] == ["sums"]
 
 
@@ -111,22 +125,22 @@ def test_the_row_comes_before_the_bytes(hospital: Hospital, monkeypatch: pytest.
     guard.admit(hospital.spec)
     guard.begin(24)
     (hospital.state / LOG_FILE).unlink()
-    assert refused(guard.let_out, PARENT, answer()) is Rule.EGRESS_LOG
+    assert refused(guard.release_result, PARENT, answer()) is Rule.EGRESS_LOG
 
 
 def test_a_site_without_a_policy_has_no_guard_and_one_with_it_does(hospital: Hospital) -> None:
     errand = hospital.errand()
-    for is_embedded in (False, True):
-        guard = guard_of(errand, hospital.policy_file, hospital.state, is_embedded=is_embedded)
-        assert isinstance(guard, PolicyGuard)
-    assert isinstance(guard_of(errand, None, None, is_embedded=True), OpenGuard)
+    for is_simulated in (False, True):
+        guard = create_enforcer(errand, hospital.policy_file, hospital.state, is_simulated=is_simulated)
+        assert isinstance(guard, PolicyEnforcer)
+    assert isinstance(create_enforcer(errand, None, None, is_simulated=True), AllowAllEnforcer)
 
 
 def test_a_deployed_site_without_a_policy_refuses_everything(hospital: Hospital) -> None:
-    guard = guard_of(hospital.errand(), None, None, is_embedded=False)
+    guard = create_enforcer(hospital.errand(), None, None, is_simulated=False)
     assert refused(guard.admit, hospital.spec) is Rule.POLICY_FILE
-    assert refused(guard.let_out, PARENT, answer()) is Rule.POLICY_FILE
-    assert "/srv" not in str(guard.words_for(InvalidInputError("/srv/records line 7")))
+    assert refused(guard.release_result, PARENT, answer()) is Rule.POLICY_FILE
+    assert "/srv" not in str(guard.redact_error(InvalidInputError("/srv/records line 7")))
     hospital.policy_file.unlink()
     assert refused(hospital.guard().admit, hospital.spec) is Rule.POLICY_FILE
 
@@ -144,7 +158,7 @@ def work_limits(**limits: Any) -> dict[str, Any]:
         ({"site": "hospital-2"}, Rule.SITE),
         ({"tasks": ["0x" + "ee" * 32]}, Rule.TASKS),
         ({"base_models": ["0x" + "ee" * 32]}, Rule.BASE_MODELS),
-        ({"data_sets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATA_SETS),
+        ({"datasets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATASETS),
         (work_limits(max_steps_per_round=9), Rule.STEPS_PER_ROUND),
         (work_limits(max_steps_per_day=9), Rule.STEPS_PER_DAY),
         (work_limits(max_steps_per_task=9), Rule.STEPS_PER_TASK),
@@ -182,7 +196,7 @@ def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], r
 
 
 def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> None:
-    hospital.permit(max_answer_tokens=20)
+    hospital.permit(max_completion_tokens=20)
     guard = hospital.guard()
     guard.admit(hospital.spec)
     assert guard.learnable([20, 21, 0]) == [True, False, True]
@@ -209,18 +223,18 @@ def test_a_policy_that_was_tightened_meanwhile_holds_the_answer_back(
     guard.admit(hospital.spec)
     guard.begin(24)
     hospital.permit(**changes)
-    refused(guard.let_out, PARENT, answer())
+    refused(guard.release_result, PARENT, answer())
     assert [row.entry.kind for row in rows(hospital)] == ["work"], "nothing has left"
 
 
-@pytest.mark.parametrize("moment", ["admit", "begin", "keep_going", "let_out"])
+@pytest.mark.parametrize("moment", ["admit", "begin", "keep_going", "release_result"])
 def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) -> None:
     guard = hospital.guard()
     steps: dict[str, Any] = {
         "admit": lambda: guard.admit(hospital.spec),
         "begin": lambda: guard.begin(24),
         "keep_going": guard.keep_going,
-        "let_out": lambda: guard.let_out(PARENT, answer()),
+        "release_result": lambda: guard.release_result(PARENT, answer()),
     }
     for name, step in steps.items():
         if name == moment:
@@ -239,14 +253,16 @@ def test_hours_that_end_stop_the_work(hospital: Hospital) -> None:
     guard.begin(24)
     hospital.now_unix_s = unix_s("2026-06-01 10:00")
     assert refused(guard.keep_going) is Rule.HOURS
-    assert refused(guard.let_out, PARENT, answer()) is Rule.HOURS
+    assert refused(guard.release_result, PARENT, answer()) is Rule.HOURS
 
 
 def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) -> None:
     approved = read_policy(hospital.policy_file).digest
     hospital.guard(approved_policy_digest=approved).admit(hospital.spec)
     hospital.permit(min_records=2)
-    assert refused(hospital.guard(approved_policy_digest=approved).admit, hospital.spec) is Rule.APPROVED
+    assert (
+        refused(hospital.guard(approved_policy_digest=approved).admit, hospital.spec) is Rule.POLICY_CHANGED
+    )
     hospital.permit()
     (hospital.folder / "STOP").touch()
     stopped = hospital.guard(approved_policy_digest=approved)
@@ -311,12 +327,12 @@ def test_a_floor_is_applied_before_anything_leaves(hospital: Hospital) -> None:
     assert all((left.adapter[name] != answer().adapter[name]).any() for name in PARENT)  # type: ignore[index]
     MANIFEST.check(dict(left.adapter))
     departure = rows(hospital)[-1].entry
-    assert isinstance(departure, Departure)
+    assert isinstance(departure, EgressEvent)
     assert [part.what for part in departure.parts] == ["adapter"]
     assert departure.parts[0].digest == sha256_digest(MANIFEST.encode(left.adapter)), "of what leaves"
     assert departure.release is not None
     assert departure.release.mu_squared == 1.0
-    assert departure.release.epsilon_of_year == pytest.approx(4.89, abs=0.01)
+    assert departure.release.annual_epsilon == pytest.approx(4.89, abs=0.01)
 
 
 def test_exact_figures_leave_as_they_are(hospital: Hospital) -> None:
@@ -327,7 +343,7 @@ def test_exact_figures_leave_as_they_are(hospital: Hospital) -> None:
 
 def test_withheld_figures_refuse_an_evaluation(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
-    assert refused(hospital.guard("evaluate").admit, hospital.spec) is Rule.FIGURES
+    assert refused(hospital.guard("evaluate").admit, hospital.spec) is Rule.METRICS
 
 
 def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
@@ -343,7 +359,7 @@ def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
     guard = hospital.guard(round_number=11)
     guard.admit(hospital.spec)
     guard.begin(24)
-    assert refused(guard.let_out, PARENT, answer(10)) is Rule.PRIVACY_BUDGET
+    assert refused(guard.release_result, PARENT, answer(10)) is Rule.PRIVACY_BUDGET
     hospital.now_unix_s = NOON_UNIX_S + 365 * DAY_S
     train(hospital, 11)
 
@@ -353,7 +369,7 @@ def test_the_same_bytes_again_cost_nothing(hospital: Hospital) -> None:
     first = train(hospital)
     again = train(hospital)
     assert all(np.array_equal(first.adapter[n], again.adapter[n]) for n in PARENT)  # type: ignore[index]
-    spent = [row.entry.release.mu_squared for row in rows(hospital) if isinstance(row.entry, Departure)]  # type: ignore[union-attr]
+    spent = [row.entry.release.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)]  # type: ignore[union-attr]
     assert spent == [1.0, 0.0]
 
 
@@ -373,10 +389,10 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
 
     monkeypatch.setattr("tier_local.policy.egress.atomic_write", dies)
     with pytest.raises(Killed):
-        guard.let_out(PARENT, answer())
+        guard.release_result(PARENT, answer())
     monkeypatch.undo()
     train(hospital)
-    spent = [row.entry.release.mu_squared for row in rows(hospital) if isinstance(row.entry, Departure)]  # type: ignore[union-attr]
+    spent = [row.entry.release.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)]  # type: ignore[union-attr]
     assert spent == [1.0, 0.0]
 
 
@@ -386,7 +402,7 @@ def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospi
     guard.admit(hospital.spec)
     guard.begin(24)
     hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 4.0})
-    assert refused(guard.let_out, PARENT, answer()) is Rule.PRIVACY_BUDGET
+    assert refused(guard.release_result, PARENT, answer()) is Rule.PRIVACY_BUDGET
 
 
 def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
@@ -394,7 +410,7 @@ def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
     guard.admit(hospital.spec)
     guard.begin(24)
     hospital.permit(privacy=FLOOR)
-    left = guard.let_out(PARENT, answer())
+    left = guard.release_result(PARENT, answer())
     assert left.figures == {}
     assert (left.adapter["layer.a"] != answer().adapter["layer.a"]).any()  # type: ignore[index]
 
@@ -403,21 +419,21 @@ def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
 
 
 def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
-    hospital.permit(min_records=1000, logs_may_leave=False)
+    hospital.permit(min_records=1000, share_error_messages=False)
     guard = hospital.guard()
     guard.admit(hospital.spec)
     with pytest.raises(PolicyRefusalError) as caught:
         guard.begin(24)
-    said = guard.words_for(caught.value)
+    said = guard.redact_error(caught.value)
     assert str(said) == "policy rule min_records: there are fewer records than the policy demands"
     assert "24" in (hospital.state / "site.log").read_text()
     assert "24" not in str(said)
     (departure,) = (row.entry for row in rows(hospital))
-    assert isinstance(departure, Departure)
+    assert isinstance(departure, EgressEvent)
     assert [part.what for part in departure.parts] == ["refusal"]
-    meta = failure_meta(said)
-    assert failure_in(meta) == (ExitCode.REFUSED, str(said))
-    assert refused_rule_in(meta) is Rule.MIN_RECORDS
+    meta = encode_failure(said)
+    assert decode_failure(meta) == (ExitCode.REFUSED, str(said))
+    assert decode_refusal_rule(meta) is Rule.MIN_RECORDS
 
 
 @pytest.mark.parametrize(
@@ -431,9 +447,9 @@ def test_words_leave_only_where_logs_may(
     hospital: Hospital, error: InnerRoundError, kind: type[InnerRoundError]
 ) -> None:
     guard = hospital.guard()
-    assert guard.words_for(error) is error
-    hospital.permit(logs_may_leave=False)
-    said = guard.words_for(error)
+    assert guard.redact_error(error) is error
+    hospital.permit(share_error_messages=False)
+    said = guard.redact_error(error)
     assert type(said) is kind
     assert str(error) not in str(said)
     assert str(error) in (hospital.state / "site.log").read_text()
@@ -441,14 +457,14 @@ def test_words_leave_only_where_logs_may(
 
 def test_without_a_policy_no_words_leave(hospital: Hospital) -> None:
     hospital.policy_file.unlink()
-    said = hospital.guard().words_for(InvalidInputError("/srv/records line 7"))
+    said = hospital.guard().redact_error(InvalidInputError("/srv/records line 7"))
     assert "/srv" not in str(said)
 
 
 def test_without_an_egress_log_only_that_is_said(hospital: Hospital) -> None:
     train(hospital)
     (hospital.state / LOG_FILE).write_text("{}\n")
-    said = hospital.guard().words_for(InvalidInputError("/srv/records line 7"))
+    said = hospital.guard().redact_error(InvalidInputError("/srv/records line 7"))
     assert isinstance(said, PolicyRefusalError)
     assert said.rule is Rule.EGRESS_LOG
 
@@ -471,7 +487,7 @@ def test_what_a_job_brings_cannot_name_another_policy(hospital: Hospital) -> Non
 def test_a_spec_that_was_swapped_after_the_admission_is_not_worked_on(hospital: Hospital) -> None:
     guard = hospital.guard()
     assert refused(guard.begin, 24) is Rule.TASKS
-    assert refused(guard.let_out, PARENT, answer()) is Rule.TASKS
+    assert refused(guard.release_result, PARENT, answer()) is Rule.TASKS
 
 
 # Memory
@@ -480,10 +496,10 @@ def test_a_spec_that_was_swapped_after_the_admission_is_not_worked_on(hospital: 
 LIMITED = """
 import sys
 sys.path.insert(0, {repository!r})
-from tier_local.policy.schema import Resources
+from tier_local.policy.schema import ResourceLimits
 from tier_local.policy.resources import limit_memory, refusal_of
 import torch
-limit_memory(Resources(max_memory_bytes={most}, gpu_memory_share=None))
+limit_memory(Resources(max_memory_bytes={most}, gpu_memory_fraction=None))
 torch.ones(1024, 1024)
 try:
     torch.ones(1 << 29)
@@ -501,10 +517,10 @@ def test_torch_meets_the_memory_limit() -> None:
 def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
     script = (
         f"import sys, os; sys.path.insert(0, {str(REPOSITORY)!r})\n"
-        "from tier_local.policy.schema import Resources\n"
+        "from tier_local.policy.schema import ResourceLimits\n"
         "from tier_local.policy.resources import limit_memory, refusal_of\n"
         "import numpy\n"
-        "limit_memory(Resources(max_memory_bytes=1 << 29, gpu_memory_share=None))\n"
+        "limit_memory(Resources(max_memory_bytes=1 << 29, gpu_memory_fraction=None))\n"
         "try:\n    numpy.ones(1 << 27)\n"
         "except MemoryError as error:\n"
         "    print(refusal_of(error).rule.value, repr(os.environ['CUDA_VISIBLE_DEVICES']))\n"
@@ -532,7 +548,7 @@ def test_more_than_the_machine_has_is_refused_before_the_kernel_kills() -> None:
 def test_without_a_limit_nothing_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     before = resource.getrlimit(resource.RLIMIT_DATA)
-    resources.limit_memory(Resources(max_memory_bytes=None, gpu_memory_share=0.5))
+    resources.limit_memory(ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=0.5))
     assert resource.getrlimit(resource.RLIMIT_DATA) == before
     assert "CUDA_VISIBLE_DEVICES" not in os.environ
 
@@ -546,15 +562,15 @@ def test_the_gpus_share_is_told_to_torch_where_there_is_one(
     told: list[float] = []
     monkeypatch.setattr(torch.cuda, "is_available", lambda: available)
     monkeypatch.setattr(torch.cuda, "set_per_process_memory_fraction", told.append)
-    resources.limit_gpu(Resources(max_memory_bytes=None, gpu_memory_share=0.25))
-    resources.limit_gpu(Resources(max_memory_bytes=None, gpu_memory_share=None))
+    resources.limit_gpu(ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=0.25))
+    resources.limit_gpu(ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=None))
     assert told == ([0.25] if available else [])
 
 
 def test_other_errors_are_no_refusals() -> None:
     import torch
 
-    assert resources.refusal_of(RuntimeError("shapes do not fit")) is None
-    found = resources.refusal_of(torch.OutOfMemoryError("CUDA out of memory"))
+    assert resources.to_memory_refusal(RuntimeError("shapes do not fit")) is None
+    found = resources.to_memory_refusal(torch.OutOfMemoryError("CUDA out of memory"))
     assert found is not None
     assert found.rule is Rule.GPU

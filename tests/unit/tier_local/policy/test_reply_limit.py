@@ -7,15 +7,15 @@ import pytest
 
 from tests.support.local_policies import Hospital, make_tensors
 from tier_local.errors import InvalidInputError, JobFailedError, ModelNotFoundError, PolicyRefusalError
-from tier_local.job.exchange import failure_meta
+from tier_local.job.exchange import encode_failure
 from tier_local.policy.budgets import DAY_S
-from tier_local.policy.egress import Departure, read_rows
-from tier_local.policy.enforcer import Answer, PolicyGuard
+from tier_local.policy.egress import EgressEvent, read_rows
+from tier_local.policy.enforcer import PolicyEnforcer, SiteResult
 from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
 
 
-def opened(hospital: Hospital) -> PolicyGuard:
+def opened(hospital: Hospital) -> PolicyEnforcer:
     """A new process's guard, after it has counted the records."""
     guard = hospital.guard("evaluate")
     guard.admit(hospital.spec)
@@ -23,24 +23,26 @@ def opened(hospital: Hospital) -> PolicyGuard:
     return guard
 
 
-def vote(guard: PolicyGuard, records: int = 24, pooled: int = 0) -> None:
+def vote(guard: PolicyEnforcer, records: int = 24, pooled: int = 0) -> None:
     sums = StratumSums(np.array([1.5, 0.0]), np.array([records, 0]), 0.0, pooled)
-    guard.let_out(make_tensors(1), Answer(sums={"parent": sums}))
+    guard.release_result(make_tensors(1), SiteResult(sums={"parent": sums}))
 
 
 def counted(hospital: Hospital) -> list[str]:
     entries = [row.entry for row in read_rows(hospital.state)]
-    return [each.parts[0].what for each in entries if isinstance(each, Departure) and each.depends_on_records]
+    return [
+        each.parts[0].what for each in entries if isinstance(each, EgressEvent) and each.depends_on_records
+    ]
 
 
 def test_votes_dry_runs_and_failures_count_against_the_limit(tmp_path: Path) -> None:
-    hospital = Hospital(tmp_path).permit(max_replies_per_day=3, summary_may_leave=True)
-    hospital.guard().words_for(ModelNotFoundError("before any record was opened"))
+    hospital = Hospital(tmp_path).permit(max_replies_per_day=3, share_egress_summary=True)
+    hospital.guard().redact_error(ModelNotFoundError("before any record was opened"))
     guard = opened(hospital)
     vote(guard)
     guard.summary()
     opened(hospital).log_dry_run()
-    opened(hospital).words_for(JobFailedError("in the work"))
+    opened(hospital).redact_error(JobFailedError("in the work"))
     assert counted(hospital) == ["sums", "dry_run", "failure"]
     with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
         hospital.guard().admit(hospital.spec)
@@ -55,17 +57,17 @@ def test_jobs_at_the_same_time_do_not_exceed_the_limit(tmp_path: Path) -> None:
     for reply in (lambda: vote(voting), asked.log_dry_run):
         with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
             reply()
-    said = failing.words_for(JobFailedError("in the work"))
+    said = failing.redact_error(JobFailedError("in the work"))
     assert isinstance(said, PolicyRefusalError)
     assert (said.rule, counted(hospital)) == (Rule.REPLIES_PER_DAY, ["sums"])
 
 
 def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) -> None:
-    hospital = Hospital(tmp_path).permit(logs_may_leave=True)
+    hospital = Hospital(tmp_path).permit(share_error_messages=True)
     one, other = (
-        opened(hospital).words_for(each) for each in (InvalidInputError("line 7"), JobFailedError("NaN"))
+        opened(hospital).redact_error(each) for each in (InvalidInputError("line 7"), JobFailedError("NaN"))
     )
-    assert failure_meta(one) == failure_meta(other)
+    assert encode_failure(one) == encode_failure(other)
     assert "line 7" in (hospital.state / "site.log").read_text()
 
 

@@ -15,12 +15,12 @@ from tests.support.paths import REPOSITORY
 from tier_local.errors import ExitCode, PolicyRefusalError
 from tier_local.policy.schema import (
     MAX_POLICY_BYTES,
-    Hours,
+    AllowedHours,
     Policy,
-    Wish,
+    WorkRequest,
+    find_refusals,
     read_policy,
-    refusals,
-    require_not_stopped,
+    require_kill_switch_off,
 )
 from tier_local.rules import Rule
 
@@ -54,7 +54,7 @@ def policy_of(tmp_path: Path, **changes: Any) -> Policy:
     return read_policy(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
 
 
-def wish(**changes: Any) -> Wish:
+def wish(**changes: Any) -> WorkRequest:
     fields: dict[str, Any] = {
         "use": "train",
         "task_digest": ZERO_DIGEST,
@@ -64,11 +64,11 @@ def wish(**changes: Any) -> Wish:
         "steps": 10,
         "data_folder": None,
     }
-    return Wish(**(fields | changes))
+    return WorkRequest(**(fields | changes))
 
 
-def rules(policy: Policy, of: Wish, now_unix_s: float = MONDAY_NOON) -> list[Rule]:
-    return [refusal.rule for refusal in refusals(policy, of, now_unix_s)]
+def rules(policy: Policy, of: WorkRequest, now_unix_s: float = MONDAY_NOON) -> list[Rule]:
+    return [refusal.rule for refusal in find_refusals(policy, of, now_unix_s)]
 
 
 # Reading
@@ -116,22 +116,22 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
         ({"base_models": []}, "base_models"),
         ({"precisions": ["float8"]}, "precisions"),
         ({"trainers": []}, "trainers"),
-        ({"max_answer_tokens": 0}, "max_answer_tokens"),
+        ({"max_completion_tokens": 0}, "max_completion_tokens"),
         ({"tasks": ["0x00"]}, "tasks"),
         ({"tasks": "some"}, "tasks"),
-        ({"logs_may_leave": "no"}, "logs_may_leave"),
-        ({"logs_may_leave": 0}, "logs_may_leave"),
+        ({"share_error_messages": "no"}, "share_error_messages"),
+        ({"share_error_messages": 0}, "share_error_messages"),
         ({"kill_switch_file": "../STOP"}, "kill_switch_file"),
         ({"kill_switch_file": ".."}, "kill_switch_file"),
-        ({"data_sets": [{"folder": "records", "uses": ["train"]}]}, "data_sets"),
-        ({"data_sets": [{"folder": "/a/../b", "uses": ["train"]}]}, "data_sets"),
-        ({"data_sets": [{"folder": "/a", "uses": ["sell"]}]}, "data_sets"),
-        ({"data_sets": [{"folder": "/a", "uses": ["train"]}] * 2}, "data_sets"),
+        ({"datasets": [{"folder": "records", "uses": ["train"]}]}, "datasets"),
+        ({"datasets": [{"folder": "/a/../b", "uses": ["train"]}]}, "datasets"),
+        ({"datasets": [{"folder": "/a", "uses": ["sell"]}]}, "datasets"),
+        ({"datasets": [{"folder": "/a", "uses": ["train"]}] * 2}, "datasets"),
         ({"hours": {"time_zone": "Mars/Olympus", "windows": []}}, "time_zone"),
         ({"hours": {"time_zone": "../../etc/passwd", "windows": []}}, "time_zone"),
         ({"hours": {"time_zone": "UTC", "windows": []}}, "windows"),
-        ({"resources": {"max_memory_bytes": 1, "gpu_memory_share": None}}, "max_memory_bytes"),
-        ({"resources": {"max_memory_bytes": None, "gpu_memory_share": 1.1}}, "gpu_memory_share"),
+        ({"resources": {"max_memory_bytes": 1, "gpu_memory_fraction": None}}, "max_memory_bytes"),
+        ({"resources": {"max_memory_bytes": None, "gpu_memory_fraction": 1.1}}, "gpu_memory_fraction"),
     ],
 )
 def test_what_is_not_the_schema_permits_nothing(tmp_path: Path, changes: dict[str, Any], field: str) -> None:
@@ -217,19 +217,19 @@ def test_another_users_file_permits_nothing(file: Path) -> None:
 
 def test_the_kill_switch_is_looked_for_each_time(tmp_path: Path, file: Path) -> None:
     policy = read_policy(file)
-    require_not_stopped(file, policy)
+    require_kill_switch_off(file, policy)
     (tmp_path / "STOP").touch()
     with pytest.raises(PolicyRefusalError) as caught:
-        require_not_stopped(file, policy)
+        require_kill_switch_off(file, policy)
     assert caught.value.rule is Rule.KILL_SWITCH
     (tmp_path / "STOP").unlink()
-    require_not_stopped(file, policy)
+    require_kill_switch_off(file, policy)
 
 
 def test_a_dangling_link_is_a_kill_switch_too(tmp_path: Path, file: Path) -> None:
     (tmp_path / "STOP").symlink_to(tmp_path / "nothing")
     with pytest.raises(PolicyRefusalError):
-        require_not_stopped(file, read_policy(file))
+        require_kill_switch_off(file, read_policy(file))
 
 
 # The rules of the text
@@ -246,7 +246,7 @@ def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
         ({"base_models": [OTHER_DIGEST]}, Rule.BASE_MODELS),
         ({"precisions": ["float32", "nf4"]}, Rule.PRECISIONS),
         ({"trainers": ["trl"]}, Rule.TRAINERS),
-        ({"data_sets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATA_SETS),
+        ({"datasets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATASETS),
         ({"work": work}, Rule.STEPS_PER_ROUND),
         ({"hours": night()}, Rule.HOURS),
     ]:
@@ -263,22 +263,22 @@ def test_an_evaluation_needs_no_trainer(tmp_path: Path) -> None:
 
 
 def test_a_use_that_is_not_listed_is_refused(tmp_path: Path) -> None:
-    policy = policy_of(tmp_path, data_sets=[{"folder": str(tmp_path), "uses": ["train"]}])
+    policy = policy_of(tmp_path, datasets=[{"folder": str(tmp_path), "uses": ["train"]}])
     assert rules(policy, wish()) == []
-    assert rules(policy, wish(use="evaluate")) == [Rule.DATA_SETS]
+    assert rules(policy, wish(use="evaluate")) == [Rule.DATASETS]
 
 
 def test_a_link_to_another_folder_is_another_folder(tmp_path: Path) -> None:
     (tmp_path / "secret").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "secret")
     policy = policy_of(tmp_path)
-    assert rules(policy, wish(data_folder=tmp_path / "link")) == [Rule.DATA_SETS]
+    assert rules(policy, wish(data_folder=tmp_path / "link")) == [Rule.DATASETS]
 
 
 def test_withheld_figures_leave_nothing_to_evaluate(tmp_path: Path) -> None:
     floor = {"clip_norm": 1.0, "noise_multiplier": 1.0, "delta": 1e-6, "max_epsilon_per_year": 1.0}
     assert rules(policy_of(tmp_path, privacy=floor | {"figures": "withheld"}), wish(use="evaluate")) == [
-        Rule.FIGURES
+        Rule.METRICS
     ]
     assert rules(policy_of(tmp_path, privacy=floor | {"figures": "exact"}), wish(use="evaluate")) == []
 
@@ -291,7 +291,7 @@ def night(zone: str = "Europe/Berlin") -> dict[str, Any]:
 
 
 def permitted(hours: dict[str, Any], *moment: int) -> bool:
-    here = Hours.model_validate_json(json.dumps(hours))
+    here = AllowedHours.model_validate_json(json.dumps(hours))
     return here.permit(datetime(*moment, tzinfo=UTC).timestamp())  # type: ignore[arg-type, misc]
 
 

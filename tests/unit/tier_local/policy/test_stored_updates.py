@@ -11,8 +11,8 @@ from contracts.adapter.manifest import Tensors
 from tests.support.local_policies import FLOOR, MANIFEST, Hospital, make_spec, make_tensors
 from tier_local.errors import JobFailedError
 from tier_local.policy import consent
-from tier_local.policy.egress import Departure, EgressLog, read_rows
-from tier_local.policy.enforcer import Answer
+from tier_local.policy.egress import EgressEvent, EgressLog, read_rows
+from tier_local.policy.enforcer import SiteResult
 from tier_local.policy.stored_updates import MAX_STORED_UPDATES, UPDATES_FOLDER
 from tier_local.training.records import read_records
 
@@ -33,12 +33,12 @@ def reply(hospital: Hospital, trained: Tensors = PARENT, parent: Tensors = PAREN
     guard.admit(hospital.spec)
     guard.consented(read_records(hospital.folder / "train.jsonl", hospital.spec.data))
     guard.begin(24)
-    return MANIFEST.encode(guard.let_out(parent, Answer(adapter=trained)).adapter or {})
+    return MANIFEST.encode(guard.release_result(parent, SiteResult(adapter=trained)).adapter or {})
 
 
 def charges(hospital: Hospital) -> list[float]:
     entries = [row.entry for row in read_rows(hospital.state)]
-    return [each.release.mu_squared for each in entries if isinstance(each, Departure) and each.release]
+    return [each.release.mu_squared for each in entries if isinstance(each, EgressEvent) and each.release]
 
 
 @pytest.mark.parametrize("first", UPDATES)
@@ -75,7 +75,7 @@ def test_new_noise_is_charged_even_if_rounding_gives_the_same_bytes(hospital: Ho
 def test_an_update_from_before_a_withdrawal_is_never_resent(hospital: Hospital) -> None:
     before = reply(hospital)
     record = read_records(hospital.folder / "train.jsonl", hospital.spec.data)[0]
-    with consent.opened(hospital.state) as book:
+    with consent.open_ledger(hospital.state) as book:
         book.withdraw(book.hashes([record.messages]), 0)
     after = reply(hospital)
     assert (after != before, reply(hospital) == after) == (True, True)
@@ -97,7 +97,7 @@ def test_an_update_that_was_stored_but_not_logged_is_charged_at_the_retry(
     with monkeypatch.context() as patch:
         patch.setattr(EgressLog, "append", die)
         with pytest.raises(Killed):
-            guard.let_out(PARENT, Answer(adapter=PARENT))
+            guard.release_result(PARENT, SiteResult(adapter=PARENT))
     (stored,) = (hospital.state / UPDATES_FOLDER).iterdir()
     assert reply(hospital) == stored.read_bytes()
     assert charges(hospital) == [1.0]

@@ -26,7 +26,7 @@ def make_records(*counts: int) -> list[Record]:
 
 def cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
     """The records behind each sum of a vote. Opens the book anew, as a restarted site does."""
-    with consent.opened(folder) as book:
+    with consent.open_ledger(folder) as book:
         selected = select_records(book, records, DATA, MIN_RECORDS)
     found: dict[int, set[Record]] = {}
     for index, is_pooled in selected.items():

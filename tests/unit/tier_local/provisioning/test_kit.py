@@ -13,9 +13,9 @@ from cryptography.x509.oid import NameOID
 from collegium.system.checks import Check
 from tests.support.local_policies import policy_fields
 from tier_local.errors import InvalidInputError
-from tier_local.provisioning.hospital import Hospital, make_hospital, settings_text
+from tier_local.provisioning.hospital import HospitalSettings, init_hospital, render_settings
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.kit_checks import certificate_check, server_checks
+from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.runners import participant
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import LOG_FILE, rotate_log, serve
@@ -75,7 +75,7 @@ def make_kit(folder: Path, role: Role, port: int = 8102, days: int = 100, host: 
     startup.joinpath(f"{credential}.crt").write_bytes(pem)
     startup.joinpath("rootCA.pem").write_bytes(pem)
     startup.joinpath(f"{credential}.key").write_bytes(_pem(key))
-    return Kit.at(folder)
+    return Kit.load(folder)
 
 
 def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -90,15 +90,15 @@ def site(tmp_path: Path) -> Kit:
 
 
 @pytest.fixture
-def hospital(site: Kit, tmp_path: Path) -> Hospital:
+def hospital(site: Kit, tmp_path: Path) -> HospitalSettings:
     (tmp_path / "data").mkdir()
     for name in ("train.jsonl", "heldout.jsonl"):
         (tmp_path / "data" / name).write_text('{"text": "a \\"messages\\": b", "label": "a"}\n')
     values = {"name": "hospital-1", "network": "aurora", "authority": "00" * 32, "data_folder": "data"}
-    return make_hospital(tmp_path / "hospital.toml", settings_text(values))
+    return init_hospital(tmp_path / "hospital.toml", render_settings(values))
 
 
-def faults_of(hospital: Hospital) -> dict[str, str]:
+def faults_of(hospital: HospitalSettings) -> dict[str, str]:
     found: list[Check] = hospital_checks(hospital, hospital.kit.with_name("hospital.toml"), None, NOW)
     return {check.name: check.detail for check in found if check.state == "failed"}
 
@@ -107,7 +107,7 @@ def test_a_kits_holder_is_the_one_in_its_certificate(site: Kit, tmp_path: Path) 
     assert (site.name, site.role, site.server_address()) == ("hospital-1", Role.SITE, ("localhost", 8102))
     assert site.certificate().organization == "aurora"
     with pytest.raises(InvalidInputError, match="is no startup kit"):
-        Kit.at(tmp_path)
+        Kit.load(tmp_path)
 
 
 @pytest.mark.parametrize("role", list(Role))
@@ -144,7 +144,7 @@ def test_a_server_runs_our_controller_alone_and_keeps_its_jobs(tmp_path: Path) -
     assert paths["job_scheduler"] == "tier_local.nvflare_patches.scheduler.InnerJobScheduler"
 
 
-def test_a_hospitals_doctor_names_what_is_missing(hospital: Hospital) -> None:
+def test_a_hospitals_doctor_names_what_is_missing(hospital: HospitalSettings) -> None:
     assert list(faults_of(hospital)) == ["server"]
     assert "nothing answers at localhost:8102" in faults_of(hospital)["server"]
     (hospital.data_folder / "heldout.jsonl").unlink()
@@ -155,7 +155,7 @@ def test_a_hospitals_doctor_names_what_is_missing(hospital: Hospital) -> None:
     assert "Miller" not in str(found)
 
 
-def test_a_hospitals_doctor_looks_at_the_policy(hospital: Hospital, tmp_path: Path) -> None:
+def test_a_hospitals_doctor_looks_at_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
     file = hospital.policy_file
     first = json.loads(file.read_bytes())
     file.with_name("STOP").touch()
@@ -164,7 +164,7 @@ def test_a_hospitals_doctor_looks_at_the_policy(hospital: Hospital, tmp_path: Pa
     file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
     assert "is the policy of hospital-2" in faults_of(hospital)["policy"]
     file.write_text(
-        json.dumps(first | {"data_sets": [{"folder": str(hospital.data_folder), "uses": ["train"]}]})
+        json.dumps(first | {"datasets": [{"folder": str(hospital.data_folder), "uses": ["train"]}]})
     )
     assert "must permit `train` and `evaluate`" in faults_of(hospital)["policy"]
     file.unlink()
@@ -174,7 +174,7 @@ def test_a_hospitals_doctor_looks_at_the_policy(hospital: Hospital, tmp_path: Pa
 @pytest.mark.parametrize("name", ["Hospital 1", "server", "a/b"])
 def test_a_hospital_cannot_have_any_name(name: str) -> None:
     with pytest.raises(InvalidInputError, match=f"a site cannot be named {name!r}"):
-        settings_text({"name": name})
+        render_settings({"name": name})
 
 
 @pytest.mark.parametrize(
@@ -187,15 +187,15 @@ def test_a_hospital_cannot_have_any_name(name: str) -> None:
     ],
 )
 def test_a_certificate_is_looked_at_from_begin_to_end(site: Kit, days: int, state: str, words: str) -> None:
-    found = certificate_check(site, NOW + timedelta(days=days))
+    found = check_certificate(site, NOW + timedelta(days=days))
     assert (found.state, words in found.detail) == (state, True), found
 
 
 def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:
     site.key_file.write_bytes(_pem(ec.generate_private_key(ec.SECP256R1())))
-    assert "not that of the key" in certificate_check(site, NOW).detail
+    assert "not that of the key" in check_certificate(site, NOW).detail
     site.certificate_file.unlink()
-    assert "cannot read the certificate" in certificate_check(site, NOW).detail
+    assert "cannot read the certificate" in check_certificate(site, NOW).detail
 
 
 def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -> None:
@@ -204,7 +204,7 @@ def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -
 
 
 def test_a_server_needs_its_name(tmp_path: Path) -> None:
-    (found,) = server_checks(make_kit(tmp_path, Role.ADMIN, host="fl.invalid"), NOW, must_run=False)
+    (found,) = check_server(make_kit(tmp_path, Role.ADMIN, host="fl.invalid"), NOW, must_run=False)
     assert (found.state, "fl.invalid is not known here" in found.detail) == ("failed", True)
 
 
