@@ -15,17 +15,17 @@ from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 from hexbytes import HexBytes
 
-__all__ = ["Account", "created_address", "repriced"]
+__all__ = ["Account", "compute_contract_address", "reprice_transaction"]
 
 _SIGNATURE_FIELDS = frozenset({"v", "r", "s"})
-_FIRST_BYTE_WITHOUT_TYPE = 0xC0
-_INTERPRETERS_LIMIT = 1000
-sys.setrecursionlimit(_INTERPRETERS_LIMIT)
+_LEGACY_MIN_FIRST_BYTE = 0xC0
+_DEFAULT_RECURSION_LIMIT = 1000
+sys.setrecursionlimit(_DEFAULT_RECURSION_LIMIT)
 
 
-def repriced(raw: bytes, max_wei: int, tip_wei: int) -> dict[str, Any]:
+def reprice_transaction(raw: bytes, max_wei: int, tip_wei: int) -> dict[str, Any]:
     """The fields of a signed transaction at other prices and without its signature, to be signed again."""
-    if raw[0] >= _FIRST_BYTE_WITHOUT_TYPE:
+    if raw[0] >= _LEGACY_MIN_FIRST_BYTE:
         nonce, _, gas, to, value, data, v, *_ = rlp.decode(raw)
         numbers = {"nonce": int.from_bytes(nonce), "gas": int.from_bytes(gas), "value": int.from_bytes(value)}
         # EIP-155 keeps the chain in v.
@@ -40,6 +40,6 @@ def repriced(raw: bytes, max_wei: int, tip_wei: int) -> dict[str, Any]:
     return unsigned | {"maxFeePerGas": max_wei, "maxPriorityFeePerGas": tip_wei}
 
 
-def created_address(sender: str, nonce: int) -> str:
+def compute_contract_address(sender: str, nonce: int) -> str:
     """The address of the contract that an account's transaction with this nonce creates."""
     return to_checksum_address(keccak(rlp.encode([bytes.fromhex(sender[2:]), nonce]))[12:])

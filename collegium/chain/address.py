@@ -6,11 +6,11 @@ from urllib.parse import unquote
 
 import httpx
 
-_SHORTEST_SECRET = 6
+_MIN_SECRET_LENGTH = 6
 """Shorter parts of a path or a query are words such as ``v3``."""
 
 
-class Address:
+class EndpointUrl:
     """``url`` is None where the text is no http(s) address. Only ``host`` may be shown."""
 
     def __init__(self, text: str) -> None:
@@ -24,11 +24,13 @@ class Address:
         self.host = url.netloc.decode() if is_usable else "a wrong address"
         login = base64.b64encode(f"{url.username}:{url.password}".encode()).decode() if url.userinfo else ""
         self.headers = {"Authorization": f"Basic {login}"} if login else {}
-        parts = [each for each in re.split("[/?&=]", url.raw_path.decode()) if len(each) >= _SHORTEST_SECRET]
+        parts = [
+            each for each in re.split("[/?&=]", url.raw_path.decode()) if len(each) >= _MIN_SECRET_LENGTH
+        ]
         secrets = {*parts, *map(unquote, parts), url.username, url.password, url.userinfo.decode(), login}
         self._secrets = sorted(filter(None, secrets), key=len, reverse=True)
 
-    def without_secrets(self, text: str) -> str:
+    def redact(self, text: str) -> str:
         """What a provider said, which may repeat the key."""
         for secret in self._secrets:
             text = re.sub(re.escape(secret), "…", text, flags=re.IGNORECASE)

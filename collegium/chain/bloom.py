@@ -7,29 +7,29 @@ from typing import Any
 from eth_utils.crypto import keccak
 
 _BITS = 2048
-_PAIRS = (0, 2, 4)
+_HASH_OFFSETS = (0, 2, 4)
 """Where in an item's hash its three bits are named."""
 
 
-def bloom_of(logs: Iterable[Mapping[str, Any]]) -> int:
+def compute_bloom(logs: Iterable[Mapping[str, Any]]) -> int:
     """The filter that a block with exactly these logs (as JSON-RPC gives them) has in its header."""
     bloom = 0
     for log in logs:
         for item in (log["address"], *log["topics"]):
-            bloom |= _bits_of(item)
+            bloom |= _bloom_bits(item)
     return bloom
 
 
-def may_have_logs_of(addresses: Iterable[str], header: Mapping[str, Any]) -> bool:
+def may_contain_logs(addresses: Iterable[str], header: Mapping[str, Any]) -> bool:
     """Whether a block may have logs of one of these contracts; otherwise it certainly has none."""
     bloom = int(header["logsBloom"], 16)
-    return any(bloom & bits == bits for bits in map(_bits_of, addresses))
+    return any(bloom & bits == bits for bits in map(_bloom_bits, addresses))
 
 
 @lru_cache(maxsize=4096)
-def _bits_of(item: str) -> int:
+def _bloom_bits(item: str) -> int:
     digest = keccak(hexstr=item)
     bits = 0
-    for at in _PAIRS:
+    for at in _HASH_OFFSETS:
         bits |= 1 << (int.from_bytes(digest[at : at + 2], "big") % _BITS)
     return bits

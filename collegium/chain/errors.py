@@ -5,15 +5,15 @@ class ChainError(Exception):
     """The chain could not be asked, or answered with something unusable; trying again may help."""
 
 
-class NoAnswer(ChainError):
+class RpcUnavailableError(ChainError):
     """The endpoint is away, or what it sent is no answer to the request."""
 
 
-class TimedOut(NoAnswer):
+class RpcTimeoutError(RpcUnavailableError):
     """The whole answer did not come in time."""
 
 
-class QuotaUsedUp(NoAnswer):
+class RpcRateLimitError(RpcUnavailableError):
     """The provider takes no more requests for now; ``wait_s`` is infinite where nobody knows how long."""
 
     def __init__(self, message: str, wait_s: float) -> None:
@@ -21,11 +21,11 @@ class QuotaUsedUp(NoAnswer):
         self.wait_s = wait_s
 
 
-class RpcRefused(ChainError):
+class RpcRejectedError(ChainError):
     """The endpoint will not do this request, or its answer is too large; it may do a smaller one."""
 
 
-class CallRefused(ChainError):
+class ContractRevertError(ChainError):
     """The contract refuses the call; ``reason`` is the name of its custom error."""
 
     def __init__(self, reason: str) -> None:

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from collegium.chain.client import Rpc
-from collegium.chain.errors import CallRefused, ChainError, RpcRefused
-from collegium.chain.values import data_bytes
+from collegium.chain.errors import ChainError, ContractRevertError, RpcRejectedError
+from collegium.chain.values import parse_bytes
 
 EVM_VERSION = "cancun"
 """The version that the contracts are compiled for: ``evm_version`` in foundry.toml."""
@@ -50,7 +50,7 @@ def require_evm_version(rpc: Rpc) -> None:
         if _execute(rpc, _CANCUN_CODE, "latest") == _EXPECTED:
             return
         cause = "the result is wrong"
-    except (RpcRefused, CallRefused) as error:
+    except (RpcRejectedError, ContractRevertError) as error:
         cause = str(error)
     raise UnsupportedEvmError(
         f"the contracts require the EVM version {EVM_VERSION.title()} or later, and this chain does not run "
@@ -70,8 +70,10 @@ def probe_block_semantics(rpc: Rpc, block: int) -> BlockSemantics:
     if number not in (block, block + 1):
         return BlockSemantics(numbers_match=False, hashes_match=False)
     (parent,) = rpc.headers([number - 1])
-    return BlockSemantics(hashes_match=data_bytes(parent.get("hash"), "hash of a block") == parent_hash)
+    return BlockSemantics(hashes_match=parse_bytes(parent.get("hash"), "hash of a block") == parent_hash)
 
 
 def _execute(rpc: Rpc, code: str, block: str, length: int | None = None) -> bytes:
-    return data_bytes(rpc.ask("eth_call", {"data": code}, block), "result of the EVM probe", length=length)
+    return parse_bytes(
+        rpc.request("eth_call", {"data": code}, block), "result of the EVM probe", length=length
+    )

@@ -14,10 +14,10 @@ from typing import Annotated, Any
 
 import typer
 
-from collegium.chain.accounts import created_address
+from collegium.chain.accounts import compute_contract_address
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
-from collegium.chain.values import data_bytes, fields, items, quantity
+from collegium.chain.values import parse_array, parse_bytes, parse_object, parse_quantity
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
@@ -130,15 +130,19 @@ def _find_creations(rpc: Rpc, deployment: Deployment) -> dict[str, bytes]:
     The constructor arguments are read there because getters do not keep them: members and helper change.
     """
     wanted, found = set(deployment.committed_contracts.values()), {}
-    blocks = range(deployment.block, rpc.number("eth_blockNumber") + 1)[:_MAX_SEARCHED_BLOCKS]
+    blocks = range(deployment.block, rpc.request_int("eth_blockNumber") + 1)[:_MAX_SEARCHED_BLOCKS]
     for start in range(0, len(blocks), _BLOCKS_PER_REQUEST):
         numbers = blocks[start : start + _BLOCKS_PER_REQUEST]
         for block in rpc.batch([("eth_getBlockByNumber", (hex(number), True)) for number in numbers]):
-            for entry in items(fields(block, "block").get("transactions"), "transactions of a block"):
-                if (transaction := fields(entry, "transaction")).get("to") is None:
-                    sender = "0x" + data_bytes(transaction.get("from"), "sender", length=20).hex()
-                    address = created_address(sender, quantity(transaction.get("nonce"), "nonce"))
-                    found[address] = data_bytes(transaction.get("input"), "data of a transaction")
+            for entry in parse_array(
+                parse_object(block, "block").get("transactions"), "transactions of a block"
+            ):
+                if (transaction := parse_object(entry, "transaction")).get("to") is None:
+                    sender = "0x" + parse_bytes(transaction.get("from"), "sender", length=20).hex()
+                    address = compute_contract_address(
+                        sender, parse_quantity(transaction.get("nonce"), "nonce")
+                    )
+                    found[address] = parse_bytes(transaction.get("input"), "data of a transaction")
         if wanted <= found.keys():
             return found
     raise ExplorerInputError(

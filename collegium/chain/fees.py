@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from collegium.chain.client import Rpc
-from collegium.chain.errors import RpcRefused
-from collegium.chain.values import fields, quantity
+from collegium.chain.errors import RpcRejectedError
+from collegium.chain.values import parse_object, parse_quantity
 
 
 @dataclass(frozen=True)
@@ -16,19 +16,19 @@ class GasPrices:
     block_gas_limit: int
 
 
-def gas_prices(rpc: Rpc) -> GasPrices:
+def fetch_gas_prices(rpc: Rpc) -> GasPrices:
     """The newest block's base fee, and the tip that the endpoint suggests. Raises ChainError."""
     try:
         tip, header = rpc.batch(
             [("eth_maxPriorityFeePerGas", ()), ("eth_getBlockByNumber", ("latest", False))]
         )
-    except RpcRefused:
+    except RpcRejectedError:
         tip, header = None, rpc.head()
-    base_fee = fields(header, "newest block").get("baseFeePerGas")
-    base_fee_wei = None if base_fee is None else quantity(base_fee, "base fee")
+    base_fee = parse_object(header, "newest block").get("baseFeePerGas")
+    base_fee_wei = None if base_fee is None else parse_quantity(base_fee, "base fee")
     if tip is not None and base_fee_wei:
-        tip_wei = quantity(tip, "tip")
+        tip_wei = parse_quantity(tip, "tip")
     else:
         # Also without a base fee: a least price that the chain's nodes have set shows only here.
-        tip_wei = max(0, rpc.number("eth_gasPrice") - (base_fee_wei or 0))
-    return GasPrices(base_fee_wei, tip_wei, quantity(header.get("gasLimit"), "gas limit"))
+        tip_wei = max(0, rpc.request_int("eth_gasPrice") - (base_fee_wei or 0))
+    return GasPrices(base_fee_wei, tip_wei, parse_quantity(header.get("gasLimit"), "gas limit"))

@@ -15,11 +15,11 @@ class ChainKeyError(ValueError):
     """A key file cannot be used; the message never holds the key."""
 
 
-class UnsafeKeyFile(ChainKeyError):
+class UnsafeKeyFileError(ChainKeyError):
     """Others than the owner may read or change the key file, or it is not a regular file."""
 
 
-class InvalidKeyFile(ChainKeyError):
+class InvalidKeyFileError(ChainKeyError):
     """The key file is missing or holds no key."""
 
 
@@ -34,26 +34,28 @@ def read_key(path: Path) -> str:
         # Opened once and judged by its descriptor, so that nobody can swap the file in between.
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as error:
-        raise InvalidKeyFile(f"key file {path} cannot be read: {error.strerror}") from error
+        raise InvalidKeyFileError(f"key file {path} cannot be read: {error.strerror}") from error
     try:
         require_private(path, os.fstat(descriptor))
         line = text_of(os.read(descriptor, _MAX_BYTES)).strip()
     except OSError as error:
-        raise InvalidKeyFile(f"key file {path}: {error.strerror}") from error
+        raise InvalidKeyFileError(f"key file {path}: {error.strerror}") from error
     finally:
         os.close(descriptor)
     if _KEY.fullmatch(line) is None:
-        raise InvalidKeyFile(f"key file {path} does not hold 0x and 64 hex digits")
+        raise InvalidKeyFileError(f"key file {path} does not hold 0x and 64 hex digits")
     return line
 
 
 def require_private(path: Path, status: os.stat_result) -> None:
     """Raise UnsafeKeyFile unless the file with this status is a plain one that only this user can use."""
     if not stat.S_ISREG(status.st_mode):
-        raise UnsafeKeyFile(f"key file {path} is not a regular file")
+        raise UnsafeKeyFileError(f"key file {path} is not a regular file")
     if status.st_uid != os.geteuid():
-        raise UnsafeKeyFile(f"key file {path} belongs to another user: run this as that user, or chown it")
+        raise UnsafeKeyFileError(
+            f"key file {path} belongs to another user: run this as that user, or chown it"
+        )
     if stat.S_IMODE(status.st_mode) & 0o077:
-        raise UnsafeKeyFile(
+        raise UnsafeKeyFileError(
             f"key file {path} can be read or changed by others; its mode must be 0600 (chmod 600)"
         )

@@ -7,12 +7,12 @@ from functools import partial
 from typing import Literal
 
 from collegium.chain.client import TIMEOUT_S, Rpc
-from collegium.chain.endpoint import MAX_IN_A_BATCH
-from collegium.chain.errors import CallRefused, ChainError, NoAnswer
+from collegium.chain.endpoint import MAX_BATCH_REQUESTS
+from collegium.chain.errors import ChainError, ContractRevertError, RpcUnavailableError
 from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
-from collegium.chain.fees import gas_prices
-from collegium.chain.logs import DEFAULT_RANGE_BLOCKS, log_ranges, logs_of_blocks
-from collegium.chain.values import quantity
+from collegium.chain.fees import fetch_gas_prices
+from collegium.chain.logs import DEFAULT_RANGE_BLOCKS, fetch_block_logs, iter_log_ranges
+from collegium.chain.values import parse_quantity
 from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import emitters
@@ -23,75 +23,77 @@ _OLD_BLOCK_S = 600
 _NO_TASK = (1 << 64) - 1
 
 Status = Literal["ok", "warning", "failed"]
-_Said = tuple[Status, str]
+_Outcome = tuple[Status, str]
 
 
 @dataclass(frozen=True)
-class Finding:
+class ProviderCheck:
     """One thing that was tried. With a warning it works; where it is not ok, the sentence has the remedy."""
 
     name: str
     status: Status
-    sentence: str
+    message: str
 
 
 def check_provider(
     rpc_url: str, deployment: Deployment | None, *, for_hub: bool = False, timeout_s: float = TIMEOUT_S
-) -> list[Finding]:
+) -> list[ProviderCheck]:
     """What a node and a verifier need of an endpoint, with ``for_hub`` what a hub needs too, and its clock.
 
     Without a deployment, what needs the contracts is left out. It raises nothing, and shows no key.
     """
     rpc = Rpc(rpc_url, deployment.chain_id if deployment else None, timeout_s=timeout_s)
-    findings: list[Finding] = []
+    findings: list[ProviderCheck] = []
     for name, check in _checks(rpc, deployment, for_hub):
         try:
-            findings.append(Finding(name, *check()))
+            findings.append(ProviderCheck(name, *check()))
         except ChainError as error:
-            is_all = isinstance(error, NoAnswer) or not findings
-            remedy = "" if is_all else "; Collegium needs that: name another endpoint"
-            findings.append(Finding(name, "failed", f"{error}{remedy}"))
+            is_fatal = isinstance(error, RpcUnavailableError) or not findings
+            remedy = "" if is_fatal else "; Collegium needs that: name another endpoint"
+            findings.append(ProviderCheck(name, "failed", f"{error}{remedy}"))
         # All that follows would fail for the same reason.
         if findings[-1].status == "failed" and name in ("endpoint", "contracts"):
             break
     return findings
 
 
-def _checks(rpc: Rpc, at: Deployment | None, for_hub: bool) -> Iterator[tuple[str, Callable[[], _Said]]]:
+def _checks(
+    rpc: Rpc, deployment: Deployment | None, for_hub: bool
+) -> Iterator[tuple[str, Callable[[], _Outcome]]]:
     yield "endpoint", partial(_endpoint, rpc)
     yield "clock", partial(_clock, rpc)
     if for_hub:
         yield "EVM version", partial(_evm_version, rpc)
         yield "batches", partial(_batches, rpc)
         yield "fees", partial(_fees, rpc)
-    if at is not None:
-        yield "contracts", partial(_contracts, rpc, at)
-        yield "logs", partial(_logs, rpc, at, for_hub)
+    if deployment is not None:
+        yield "contracts", partial(_contracts, rpc, deployment)
+        yield "logs", partial(_logs, rpc, deployment, for_hub)
         if for_hub:
-            yield "pending block", partial(_pending, rpc, at)
+            yield "pending block", partial(_pending, rpc, deployment)
 
 
-def _endpoint(rpc: Rpc) -> _Said:
-    chain_id, head = rpc.number("eth_chainId"), rpc.head()
-    number = quantity(head.get("number"), "number of a block")
-    said = f"the RPC endpoint at {rpc.endpoints.all[0].host} is chain {chain_id} at block {number}"
-    age_s = time.time() - rpc.clock_ahead_s() - quantity(head.get("timestamp"), "time of a block")
+def _endpoint(rpc: Rpc) -> _Outcome:
+    chain_id, head = rpc.request_int("eth_chainId"), rpc.head()
+    number = parse_quantity(head.get("number"), "number of a block")
+    summary = f"the RPC endpoint at {rpc.endpoints.all[0].host} is chain {chain_id} at block {number}"
+    age_s = time.time() - rpc.clock_ahead_s() - parse_quantity(head.get("timestamp"), "time of a block")
     if age_s > _OLD_BLOCK_S:
         return (
             "warning",
-            f"{said}, which is {age_s:.0f} s old; if the chain is not idle, let the endpoint catch up",
+            f"{summary}, which is {age_s:.0f} s old; if the chain is not idle, let the endpoint catch up",
         )
-    return "ok", said
+    return "ok", summary
 
 
-def _clock(rpc: Rpc) -> _Said:
+def _clock(rpc: Rpc) -> _Outcome:
     ahead_s = rpc.clock_ahead_s()
     if abs(ahead_s) <= NOTICED_S:
         return "ok", f"no difference of more than {NOTICED_S} s to the chain's clock is seen"
     return "failed" if abs(ahead_s) > ALLOWED_S else "warning", difference_in_words("the chain", ahead_s)
 
 
-def _evm_version(rpc: Rpc) -> _Said:
+def _evm_version(rpc: Rpc) -> _Outcome:
     try:
         require_evm_version(rpc)
     except UnsupportedEvmError as error:
@@ -99,30 +101,30 @@ def _evm_version(rpc: Rpc) -> _Said:
     return "ok", f"the chain runs the opcodes of {EVM_VERSION.title()}, which the contracts require"
 
 
-def _batches(rpc: Rpc) -> _Said:
-    rpc.headers([rpc.number("eth_blockNumber")] * MAX_IN_A_BATCH)
-    most = rpc.endpoints.all[0].max_in_a_batch.value
-    if most == 1:
+def _batches(rpc: Rpc) -> _Outcome:
+    rpc.headers([rpc.request_int("eth_blockNumber")] * MAX_BATCH_REQUESTS)
+    max_size = rpc.endpoints.all[0].max_batch_size.value
+    if max_size == 1:
         return "warning", "it takes no batches, so the hub catches up slowly; another endpoint may be faster"
-    return "ok", f"it takes {most} requests at once"
+    return "ok", f"it takes {max_size} requests at once"
 
 
-def _fees(rpc: Rpc) -> _Said:
-    prices = gas_prices(rpc)
+def _fees(rpc: Rpc) -> _Outcome:
+    prices = fetch_gas_prices(rpc)
     if prices.base_fee_wei is None:
         return "ok", f"the chain has no base fee, and gas costs {prices.tip_wei} wei"
     return "ok", f"the base fee is {prices.base_fee_wei} wei, and the usual tip {prices.tip_wei} wei"
 
 
-def _contracts(rpc: Rpc, at: Deployment) -> _Said:
-    if rpc.ask("eth_getCode", at.lens, "latest") == "0x":
+def _contracts(rpc: Rpc, deployment: Deployment) -> _Outcome:
+    if rpc.request("eth_getCode", deployment.lens, "latest") == "0x":
         return (
             "failed",
-            f"there is no contract at {at.lens}; check the deployment file, or let the endpoint catch up",
+            f"there is no contract at {deployment.lens}; check the deployment file, or let the endpoint catch up",
         )
     try:
-        rpc.call(at.lens, calldata("Lens", "taskOf", _NO_TASK))
-    except CallRefused as refusal:
+        rpc.call(deployment.lens, calldata("Lens", "taskOf", _NO_TASK))
+    except ContractRevertError as refusal:
         if refusal.reason == "TaskUnknown":
             return "ok", "the contracts answer, and say why they refuse a call"
     return (
@@ -131,18 +133,18 @@ def _contracts(rpc: Rpc, at: Deployment) -> _Said:
     )
 
 
-def _logs(rpc: Rpc, at: Deployment, for_hub: bool) -> _Said:
+def _logs(rpc: Rpc, deployment: Deployment, for_hub: bool) -> _Outcome:
     """The council's first event lies in the deployment's first blocks."""
-    blocks = range(at.block, rpc.number("eth_blockNumber") + 1)[:DEFAULT_RANGE_BLOCKS]
-    ranges = log_ranges(rpc, [at.council], [], blocks)
+    blocks = range(deployment.block, rpc.request_int("eth_blockNumber") + 1)[:DEFAULT_RANGE_BLOCKS]
+    ranges = iter_log_ranges(rpc, [deployment.council], [], blocks)
     part, logs = next(((part, logs) for part, logs in ranges if logs), (blocks, []))
     if not logs:
         return (
             "failed",
-            f"it has no logs of the blocks from {at.block} on; name an endpoint that keeps old logs",
+            f"it has no logs of the blocks from {deployment.block} on; name an endpoint that keeps old logs",
         )
-    headers = rpc.headers([quantity(logs[0]["blockNumber"], "block of a log")])
-    if for_hub and not logs_of_blocks(rpc, emitters(at), headers):
+    headers = rpc.headers([parse_quantity(logs[0]["blockNumber"], "block of a log")])
+    if for_hub and not fetch_block_logs(rpc, emitters(deployment), headers):
         return "failed", "its blocks' bloom filters lack the contracts' logs; name another endpoint"
     if len(part) < min(len(blocks), _FEW_BLOCKS):
         return (
@@ -152,10 +154,10 @@ def _logs(rpc: Rpc, at: Deployment, for_hub: bool) -> _Said:
     return "ok", f"it gives logs of {len(part)} blocks at once"
 
 
-def _pending(rpc: Rpc, at: Deployment) -> _Said:
-    rpc.estimates([{"to": at.tasks, "data": "0x" + calldata("Tasks", "taskCount").hex()}])
-    rpc.call(at.tasks, calldata("Tasks", "taskCount"), "pending")
-    if rpc.endpoints.all[0].knows_pending.value:
+def _pending(rpc: Rpc, deployment: Deployment) -> _Outcome:
+    rpc.estimate_gas([{"to": deployment.tasks, "data": "0x" + calldata("Tasks", "taskCount").hex()}])
+    rpc.call(deployment.tasks, calldata("Tasks", "taskCount"), "pending")
+    if rpc.endpoints.all[0].supports_pending.value:
         return "ok", "it answers for the pending block"
     return (
         "warning",

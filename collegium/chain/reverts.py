@@ -21,7 +21,7 @@ _MAX_WRAPPINGS = 3
 _MAX_CHARACTERS = 1_000
 
 
-def revert_reason(method: str, error: object) -> str | None:
+def parse_revert_reason(method: str, error: object) -> str | None:
     """The name of the contract's error, empty where none is known; None: it is the endpoint's own error."""
     if method not in _EXECUTING:
         return None
@@ -30,8 +30,8 @@ def revert_reason(method: str, error: object) -> str | None:
     for _ in range(_MAX_WRAPPINGS):
         if isinstance(error, dict):
             is_revert |= error.get("code") == _EXECUTION_REVERTED
-            said: list[Any] = [error.get("data"), error.get("message")]
-            texts += [each[:_MAX_CHARACTERS].lower() for each in said if isinstance(each, str)]
+            parts: list[Any] = [error.get("data"), error.get("message")]
+            texts += [each[:_MAX_CHARACTERS].lower() for each in parts if isinstance(each, str)]
             error = error.get("originalError", error.get("data"))
     is_revert |= any("revert" in text for text in texts)
     # Without a word of a revert, only data that begins with one of our errors is one.
@@ -40,7 +40,7 @@ def revert_reason(method: str, error: object) -> str | None:
     return next(filter(None, names), "" if is_revert else None)
 
 
-def error_name(selector: str) -> str:
+def lookup_error_name(selector: str) -> str:
     """The name of a custom error, its selector where no contract knows it, empty for the zero selector."""
     return "" if int(selector, 16) == 0 else _error_names().get(selector, selector)
 

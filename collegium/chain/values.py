@@ -13,14 +13,14 @@ _DATA = re.compile(r"0x[0-9a-fA-F]*")
 """Not in pairs: for each repetition of a group Python keeps a way back, of many times its size."""
 
 
-def quantity(value: object, what: str) -> int:
+def parse_quantity(value: object, what: str) -> int:
     """A number."""
     if not isinstance(value, str) or _QUANTITY.fullmatch(value) is None:
         raise _unusable(what, value)
     return int(value, 16)
 
 
-def data_bytes(value: object, what: str, *, length: int | None = None) -> bytes:
+def parse_bytes(value: object, what: str, *, length: int | None = None) -> bytes:
     """Bytes, of a certain length if one is given."""
     if not isinstance(value, str) or len(value) % 2 or _DATA.fullmatch(value) is None:
         raise _unusable(what, value)
@@ -30,14 +30,14 @@ def data_bytes(value: object, what: str, *, length: int | None = None) -> bytes:
     return data
 
 
-def fields(value: object, what: str) -> dict[str, Any]:
+def parse_object(value: object, what: str) -> dict[str, Any]:
     """A JSON object."""
     if not isinstance(value, dict):
         raise _unusable(what, value)
     return value
 
 
-def items(value: object, what: str) -> list[Any]:
+def parse_array(value: object, what: str) -> list[Any]:
     """A JSON array."""
     if not isinstance(value, list):
         raise _unusable(what, value)
@@ -45,7 +45,7 @@ def items(value: object, what: str) -> list[Any]:
 
 
 @contextmanager
-def reading_answer() -> Iterator[None]:
+def parsing_response() -> Iterator[None]:
     """In the block an answer is taken apart: what it lacks, or has in another form, is a ChainError."""
     try:
         yield

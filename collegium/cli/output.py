@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, 
 
 import typer
 
-from collegium.client.errors import HubError, HubRefused
+from collegium.client.errors import HubError, HubRejectedError
 from contracts.errors import ProtocolError
 
 if TYPE_CHECKING:
@@ -146,6 +146,6 @@ def _fail(error: CommandError | HubError, as_json: bool) -> NoReturn:
 def _of_hub(error: HubError) -> CommandError:
     """What the hub did not do, with the exit code that says why."""
     exit_code = ExitCode.FAILED
-    if isinstance(error, HubRefused) and 400 <= error.status < 500:
+    if isinstance(error, HubRejectedError) and 400 <= error.status < 500:
         exit_code = ExitCode.REFUSED if error.status in _REFUSED else ExitCode.BAD_INPUT
     return CommandError(str(error), code=error.code, exit_code=exit_code)

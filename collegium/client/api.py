@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import BinaryIO, TypeVar
 
 from collegium.client import artifacts
-from collegium.client.errors import HubRefused
-from collegium.client.events import Event, Follower
-from collegium.client.session import Session, parsed
+from collegium.client.errors import HubRejectedError
+from collegium.client.events import Event, EventStream
+from collegium.client.session import Session, parse_response
 from contracts.api.base import Answer
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.council import CouncilResponse, OrderResponse
@@ -26,7 +26,7 @@ from contracts.api.withdrawals import WithdrawalResponse
 from contracts.protocol.governance_actions import OrderFile
 from contracts.protocol.terms import Terms
 
-Found = TypeVar("Found", bound=Answer)
+Item = TypeVar("Item", bound=Answer)
 
 
 class Client(Session):
@@ -36,7 +36,7 @@ class Client(Session):
 
     def council(self) -> CouncilResponse:
         """Its members, and how many must sign."""
-        return parsed(CouncilResponse, self.get("/v1/council"))
+        return parse_response(CouncilResponse, self.get("/v1/council"))
 
     def orders(self, status: str | None = None) -> Iterator[OrderResponse]:
         """Orders, newest first; all, or those ``waiting``."""
@@ -44,11 +44,11 @@ class Client(Session):
 
     def order(self, digest: str) -> OrderResponse:
         """One of them."""
-        return parsed(OrderResponse, self.get(f"/v1/orders/{digest}"))
+        return parse_response(OrderResponse, self.get(f"/v1/orders/{digest}"))
 
     def submit_order(self, file: OrderFile) -> OrderResponse:
         """Hand in an order with the signatures that it has."""
-        return parsed(OrderResponse, self.post("/v1/orders", file.model_dump(mode="json")))
+        return parse_response(OrderResponse, self.post("/v1/orders", file.model_dump(mode="json")))
 
     def discard_order(self, digest: str) -> None:
         """Have the hub forget an order."""
@@ -57,23 +57,25 @@ class Client(Session):
     def admit_node(self, node: str, *, signer: str, group: int, name: str) -> OrderResponse:
         """Draft a node's admission."""
         body = {"node": node, "signer": signer, "group": group, "name": name}
-        return parsed(OrderResponse, self.post("/v1/nodes", body))
+        return parse_response(OrderResponse, self.post("/v1/nodes", body))
 
     def create_task(self, *, name: str, terms: Terms) -> OrderResponse:
         """Draft a task's creation; its spec and genesis adapter are stored already."""
-        return parsed(OrderResponse, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()}))
+        return parse_response(
+            OrderResponse, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()})
+        )
 
     def pause_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
         """Draft the order to abort the open round, without faults, and open no other."""
-        return parsed(OrderResponse, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parse_response(OrderResponse, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
 
     def unpause_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
         """Draft the order to let rounds be requested again."""
-        return parsed(OrderResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parse_response(OrderResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
 
     def cancel_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
         """Draft the order to end a task."""
-        return parsed(OrderResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
+        return parse_response(OrderResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
 
     # Nodes
 
@@ -94,7 +96,7 @@ class Client(Session):
     ) -> WithdrawalResponse:
         """Say that records of the operator's own network were withdrawn."""
         body = {"task": task, "first_round": first_round, "records": records}
-        return parsed(WithdrawalResponse, self.post(f"/v1/nodes/{node}/withdrawals", body))
+        return parse_response(WithdrawalResponse, self.post(f"/v1/nodes/{node}/withdrawals", body))
 
     # Tasks
 
@@ -104,7 +106,7 @@ class Client(Session):
 
     def task(self, task: int) -> TaskResponse:
         """A task on chain."""
-        return parsed(TaskResponse, self.get(f"/v1/tasks/{task}"))
+        return parse_response(TaskResponse, self.get(f"/v1/tasks/{task}"))
 
     # Rounds
 
@@ -115,8 +117,8 @@ class Client(Session):
     def round(self, task: int, round_number: int) -> RoundResponse | None:
         """A round; None before it is requested."""
         try:
-            return parsed(RoundResponse, self.get(f"/v1/tasks/{task}/rounds/{round_number}"))
-        except HubRefused as error:
+            return parse_response(RoundResponse, self.get(f"/v1/tasks/{task}/rounds/{round_number}"))
+        except HubRejectedError as error:
             if error.status == HTTPStatus.NOT_FOUND:
                 return None
             raise
@@ -139,7 +141,7 @@ class Client(Session):
 
     def compare_models(self, a: str, b: str) -> ComparisonResponse:
         """The results of b less those of a."""
-        return parsed(ComparisonResponse, self.get("/v1/models/compare", a=a, b=b))
+        return parse_response(ComparisonResponse, self.get("/v1/models/compare", a=a, b=b))
 
     def offers(self) -> Iterator[OfferResponse]:
         """The base models that a draft can choose from."""
@@ -147,7 +149,7 @@ class Client(Session):
 
     def offer(self, spec_digest: str) -> OfferResponse:
         """Offer a spec as a template; it and its genesis adapter are stored already."""
-        return parsed(OfferResponse, self.put(f"/v1/offers/{spec_digest}"))
+        return parse_response(OfferResponse, self.put(f"/v1/offers/{spec_digest}"))
 
     def withdraw_offer(self, spec_digest: str) -> None:
         """Take an offer off the list."""
@@ -173,11 +175,11 @@ class Client(Session):
 
     def export_evidence(self, task: int, file: BinaryIO) -> None:
         """Write a task's evidence bundle."""
-        artifacts.copy(self, f"/v1/tasks/{task}/evidence", file)
+        artifacts.download_export(self, f"/v1/tasks/{task}/evidence", file)
 
     def export_audit_log(self, file: BinaryIO) -> None:
         """Write the whole audit log."""
-        artifacts.copy(self, "/v1/audit/export", file)
+        artifacts.download_export(self, "/v1/audit/export", file)
 
     # What happens
 
@@ -190,7 +192,7 @@ class Client(Session):
 
     def follow(self, *, after: int | None = None, for_s: float | None = None) -> Iterator[tuple[Event, ...]]:
         """The same, and nothing, ``()``, whenever the stream has begun: from then on nothing is missed."""
-        return Follower(self, after, for_s=for_s).batches()
+        return EventStream(self, after, for_s=for_s).batches()
 
     # Networks on their way in
 
@@ -201,20 +203,22 @@ class Client(Session):
     def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteResponse:
         """Make an invite for one network."""
         body = {"network": network, "group": group, "lasts_s": lasts_s}
-        return parsed(InviteResponse, self.post("/v1/enrolments/invites", body))
+        return parse_response(InviteResponse, self.post("/v1/enrolments/invites", body))
 
     def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentApproval:
         """Draft the admission of the network's node; with a check number, only if it is the statement's."""
         body = {"check_number": check_number}
-        return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval", body))
+        return parse_response(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval", body))
 
     def end_enrolment(self, enrolment: int) -> EnrolmentApproval:
         """End an approved enrolment, and draft the order that dismisses its node."""
-        return parsed(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/end"))
+        return parse_response(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/end"))
 
     def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentResponse:
         """Say no to a statement."""
-        return parsed(EnrolmentResponse, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason}))
+        return parse_response(
+            EnrolmentResponse, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason})
+        )
 
     # Tokens
 
@@ -224,7 +228,7 @@ class Client(Session):
 
     def current_token(self) -> TokenResponse:
         """The token of this session."""
-        return parsed(TokenResponse, self.get("/v1/tokens/current"))
+        return parse_response(TokenResponse, self.get("/v1/tokens/current"))
 
     def create_token(
         self,
@@ -237,11 +241,11 @@ class Client(Session):
     ) -> TokenSecretResponse:
         """Make a token."""
         body = {"name": name, "role": role, "lasts_s": lasts_s, "node": node, "operations": operations}
-        return parsed(TokenSecretResponse, self.post("/v1/tokens", body))
+        return parse_response(TokenSecretResponse, self.post("/v1/tokens", body))
 
     def rotate_token(self, token: int) -> TokenSecretResponse:
         """Give a token a new secret; the old one is worthless at once."""
-        return parsed(TokenSecretResponse, self.post(f"/v1/tokens/{token}/rotation"))
+        return parse_response(TokenSecretResponse, self.post(f"/v1/tokens/{token}/rotation"))
 
     def revoke_token(self, token: int | None = None) -> None:
         """Make a token worthless at once; without a number, the one that asks."""
@@ -255,7 +259,7 @@ class Client(Session):
 
     def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookMade:
         """Tell a receiver of what happens from now on."""
-        return parsed(WebhookMade, self.post("/v1/webhooks", {"url": url, "kinds": list(kinds)}))
+        return parse_response(WebhookMade, self.post("/v1/webhooks", {"url": url, "kinds": list(kinds)}))
 
     def delete_webhook(self, webhook: int) -> None:
         """Tell a receiver nothing more."""
@@ -267,7 +271,9 @@ class Client(Session):
 
     def replay_delivery(self, webhook: int, delivery: int) -> DeliveryResponse:
         """Deliver once more."""
-        return parsed(DeliveryResponse, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay"))
+        return parse_response(
+            DeliveryResponse, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay")
+        )
 
     # Sessions
 
@@ -281,7 +287,7 @@ class Client(Session):
 
     def dashboard_ticket(self) -> TicketResponse:
         """A link that signs one browser in, once."""
-        return parsed(TicketResponse, self.post("/dashboard/tickets"))
+        return parse_response(TicketResponse, self.post("/dashboard/tickets"))
 
-    def _list(self, model: type[Found], path: str, **query: str | int | None) -> Iterator[Found]:
-        return (parsed(model, item) for item in self.items(path, **query))
+    def _list(self, model: type[Item], path: str, **query: str | int | None) -> Iterator[Item]:
+        return (parse_response(model, item) for item in self.items(path, **query))

@@ -9,28 +9,28 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import BinaryIO
 
-from collegium.client.errors import HubRefused, HubUnavailable
-from collegium.client.session import TRIES, Session
+from collegium.client.errors import HubRejectedError, HubUnavailableError
+from collegium.client.session import MAX_ATTEMPTS, Session
 from collegium.system.privileges import require_root_only
 from contracts.digests import digest_text
 
-PIECES_FROM_BYTES = 8 << 20
+RESUMABLE_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
 MAX_BYTES = 1 << 40
-_OF_WRONG_BYTES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
+_DISCARD_PARTIAL_CODES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
 """Refusals after which what has come is worth nothing."""
 _CHUNK_BYTES = 1 << 20
-_NOTICED_WITHIN_S = 30.0
-_ASK_AGAIN_S = 0.2
-_BUSY_S = 1.0
+_STALE_UPLOAD_TIMEOUT_S = 30.0
+_STALE_UPLOAD_POLL_S = 0.2
+_BACKOFF_STEP_S = 1.0
 """The pause after an attempt that got no further grows by so much."""
 
 
 def upload(session: Session, digest: str, file: Path) -> None:
     """Store a file's bytes under their digest. Raises HubError, OSError."""
     total_bytes = file.stat().st_size
-    if total_bytes < PIECES_FROM_BYTES:
-        session.send("PUT", _path(digest), content=file.read_bytes(), tries=TRIES)
+    if total_bytes < RESUMABLE_FROM_BYTES:
+        session.send("PUT", _path(digest), content=file.read_bytes(), max_attempts=MAX_ATTEMPTS)
         return
     reached, failures = -1, 0
     while (offset_bytes := _offset(session, digest, total_bytes)) < total_bytes:
@@ -41,13 +41,13 @@ def upload(session: Session, digest: str, file: Path) -> None:
         try:
             session.send("PUT", _path(digest), content=_chunks(file, offset_bytes), headers=headers)
             return
-        except HubUnavailable:
+        except HubUnavailableError:
             # Again, as long as attempts get further than those before.
             failures = 0 if offset_bytes > reached else failures + 1
             reached = max(reached, offset_bytes)
-            if failures >= TRIES:
+            if failures >= MAX_ATTEMPTS:
                 raise
-            time.sleep(failures * _BUSY_S)
+            time.sleep(failures * _BACKOFF_STEP_S)
 
 
 def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYTES) -> None:
@@ -74,9 +74,9 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
             if digest_text(sha256.digest()) != digest or not was_begun:
                 sha256 = _append_rest(session, digest, written, sha256, max_bytes)
             if digest_text(sha256.digest()) != digest:
-                raise HubRefused(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
-        except HubRefused as refusal:
-            are_wrong = refusal.code in _OF_WRONG_BYTES
+                raise HubRejectedError(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
+        except HubRejectedError as refusal:
+            are_wrong = refusal.code in _DISCARD_PARTIAL_CODES
             if are_wrong or not written.tell():
                 part.unlink()
             if not (are_wrong and was_begun):
@@ -89,12 +89,12 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
     return download(session, digest, file, max_bytes)
 
 
-def copy(session: Session, path: str, file: BinaryIO) -> None:
+def download_export(session: Session, path: str, file: BinaryIO) -> None:
     """Write what the hub makes anew for each request, so that it cannot go on. Raises HubError, OSError."""
     with session.stream("GET", path, headers={}) as response:
         for chunk in response.iter_bytes():
             if response.num_bytes_downloaded > MAX_BYTES:
-                raise HubRefused(f"the hub gave more than {MAX_BYTES} bytes", code="too_large")
+                raise HubRejectedError(f"the hub gave more than {MAX_BYTES} bytes", code="too_large")
             file.write(chunk)
 
 
@@ -119,34 +119,34 @@ def _append_rest(
                     sha256 = hashlib.sha256()
                 for chunk in response.iter_bytes():
                     if written.tell() + len(chunk) > max_bytes:
-                        raise HubRefused(
+                        raise HubRejectedError(
                             f"{digest} has more than {max_bytes} bytes", code="artifact_too_large"
                         )
                     written.write(chunk)
                     sha256.update(chunk)
             return sha256
-        except HubUnavailable:
+        except HubUnavailableError:
             # Again, as long as attempts get further than those before.
             failures = 0 if written.tell() > reached else failures + 1
             reached = max(reached, written.tell())
-            if failures >= TRIES:
+            if failures >= MAX_ATTEMPTS:
                 raise
-            time.sleep(failures * _BUSY_S)
+            time.sleep(failures * _BACKOFF_STEP_S)
 
 
 def _offset(session: Session, digest: str, total_bytes: int) -> int:
     """How much of it the hub has."""
     headers = {"Content-Range": f"bytes */{total_bytes}"}
-    deadline_s = time.monotonic() + _NOTICED_WITHIN_S
+    deadline_s = time.monotonic() + _STALE_UPLOAD_TIMEOUT_S
     while True:
         try:
-            answer = session.send("PUT", _path(digest), headers=headers, tries=TRIES)
-            return int(answer.headers["Upload-Offset"])
-        except HubRefused as error:
+            response = session.send("PUT", _path(digest), headers=headers, max_attempts=MAX_ATTEMPTS)
+            return int(response.headers["Upload-Offset"])
+        except HubRejectedError as error:
             # The hub has not noticed yet that the connection of the piece before is gone.
             if error.code != "upload_under_way" or time.monotonic() >= deadline_s:
                 raise
-            time.sleep(_ASK_AGAIN_S)
+            time.sleep(_STALE_UPLOAD_POLL_S)
 
 
 def _chunks(file: Path, start: int) -> Iterator[bytes]:

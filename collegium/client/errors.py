@@ -16,9 +16,9 @@ class HubError(Exception):
         self.correlation_id = correlation_id
 
 
-class HubUnavailable(HubError):
+class HubUnavailableError(HubError):
     """The hub is away or busy, or what it answers cannot be read; trying again may help."""
 
 
-class HubRefused(HubError):
+class HubRejectedError(HubError):
     """The hub said no, or gave other bytes than those of a digest; asking again will not help."""

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import httpx
 
-from collegium.client.errors import HubUnavailable
+from collegium.client.errors import HubUnavailableError
 from collegium.client.session import Session
 from contracts.api.events import EventResponse
 
-SILENCE_S = 45.0
+READ_TIMEOUT_S = 45.0
 """The hub says every 15 s that it is there; a connection that is silent for longer is dead."""
-PATIENCE_S = 120.0
+RECONNECT_TIMEOUT_S = 120.0
 _FIRST_PAUSE_S = 0.2
 _LONGEST_PAUSE_S = 5.0
 _MAX_LINE_BYTES = 1 << 20
@@ -24,7 +24,7 @@ class Event(EventResponse):
     id: int = 0
 
 
-class Follower:
+class EventStream:
     """Reads the stream; ``last_id`` is the last event's number, or that of the one before the first."""
 
     def __init__(
@@ -33,12 +33,12 @@ class Follower:
         after: int | None = None,
         *,
         for_s: float | None = None,
-        patience_s: float = PATIENCE_S,
+        reconnect_timeout_s: float = RECONNECT_TIMEOUT_S,
     ) -> None:
         self.last_id = after
         self._session = session
         self._end_s = math.inf if for_s is None else time.monotonic() + for_s
-        self._patience_s = patience_s
+        self._reconnect_timeout_s = reconnect_timeout_s
         self._lost_since_s: float | None = None
         self._pause_s = _FIRST_PAUSE_S
 
@@ -48,20 +48,20 @@ class Follower:
         Ends after ``for_s``.
 
         Raises:
-            HubUnavailable: the hub did not answer for ``patience_s``.
-            HubRefused: it does not let this token follow.
+            HubUnavailableError: the hub did not answer for ``patience_s``.
+            HubRejectedError: it does not let this token follow.
         """
         while not self._is_over():
             try:
                 yield from self._stream()
-            except HubUnavailable as error:
+            except HubUnavailableError as error:
                 self._wait(error)
             else:
-                self._wait(HubUnavailable("the hub ended the stream of events"))
+                self._wait(HubUnavailableError("the hub ended the stream of events"))
 
     def _stream(self) -> Iterator[tuple[Event, ...]]:
         headers = {} if self.last_id is None else {"Last-Event-ID": str(self.last_id)}
-        timeout = httpx.Timeout(min(SILENCE_S, self._left_s()))
+        timeout = httpx.Timeout(min(READ_TIMEOUT_S, self._left_s()))
         with self._session.stream("GET", "/v1/events", headers=headers, timeout=timeout) as response:
             fields: dict[str, str] = {}
             for line in _lines(response):
@@ -87,18 +87,18 @@ class Follower:
                 return ()
             event = Event.model_validate_json(fields["data"]).model_copy(update={"id": number})
         except ValueError as error:
-            raise HubUnavailable("the hub's stream of events cannot be read") from error
+            raise HubUnavailableError("the hub's stream of events cannot be read") from error
         self.last_id = number
         return (event,)
 
-    def _wait(self, error: HubUnavailable) -> None:
+    def _wait(self, error: HubUnavailableError) -> None:
         """Let some time pass before the next attempt. Raises the error when the hub was away for too long."""
         now_s = time.monotonic()
         if self._is_over():
             return
         if self._lost_since_s is None:
             self._lost_since_s = now_s
-        elif now_s - self._lost_since_s >= self._patience_s:
+        elif now_s - self._lost_since_s >= self._reconnect_timeout_s:
             raise error
         time.sleep(min(self._pause_s, self._left_s()))
         self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSE_S)
@@ -116,6 +116,6 @@ def _lines(response: httpx.Response) -> Iterator[str]:
     for chunk in response.iter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > _MAX_LINE_BYTES:
-            raise HubUnavailable("the hub's stream of events has a line without an end")
+            raise HubUnavailableError("the hub's stream of events has a line without an end")
         for line in lines:
             yield line.decode(errors="replace").removesuffix("\r")

@@ -10,16 +10,16 @@ import httpx
 from pydantic import BaseModel, ValidationError
 from pydantic_core import from_json
 
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.http.client import UNCOMPRESSED, open_client, require_uncompressed
 from contracts.sanitize import first_fault, shown
 
 TIMEOUT_S = 60.0
-TRIES = 3
-_REFUSAL_BYTES = 1 << 16
+MAX_ATTEMPTS = 3
+_MAX_ERROR_BYTES = 1 << 16
 _FIRST_PAUSE_S = 0.2
 _KEY_HEADER = "Idempotency-Key"
-_TRY_AGAIN = (408, 425, 429)
+_TRANSIENT_STATUSES = (408, 425, 429)
 """What a busy hub, or a proxy before it, refuses now and not for ever: too slow, too early, too often."""
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -39,10 +39,10 @@ class Session:
         token: str | None,
         *,
         timeout_s: float = TIMEOUT_S,
-        tries: int = TRIES,
+        max_attempts: int = MAX_ATTEMPTS,
         transport: httpx.BaseTransport | None = None,
     ) -> None:
-        self._tries = tries
+        self._max_attempts = max_attempts
         headers = {} if token is None else {"Authorization": f"Bearer {token}"}
         self._http = open_client(url, timeout_s=timeout_s, headers=headers, transport=transport)
 
@@ -58,43 +58,45 @@ class Session:
 
     def get(self, path: str, **query: str | int | None) -> Any:
         """The JSON under a path. Raises HubError."""
-        return _json(self.send("GET", path, params=_given(query)))
+        return _json(self.send("GET", path, params=_drop_none(query)))
 
     def items(self, path: str, **query: str | int | None) -> Iterator[Any]:
         """The items of a list, page after page. Raises HubError."""
         cursor: str | None = None
         while True:
-            page = parsed(_Page, self.get(path, **query, cursor=cursor))
+            page = parse_response(_Page, self.get(path, **query, cursor=cursor))
             yield from page.items
             if (cursor := page.next_cursor) is None:
                 return
 
     def post(self, path: str, body: Mapping[str, Any] | None = None, *, if_match: str | None = None) -> Any:
         """The answer to a post, which is done once however often it is sent. Raises HubError."""
-        key = {_KEY_HEADER: str(uuid.uuid4())} if self._tries > 1 else {}
+        key = {_KEY_HEADER: str(uuid.uuid4())} if self._max_attempts > 1 else {}
         return _json(
-            self.send("POST", path, json=body, headers=key | _condition(if_match), tries=self._tries)
+            self.send(
+                "POST", path, json=body, headers=key | _condition(if_match), max_attempts=self._max_attempts
+            )
         )
 
     def put(self, path: str) -> Any:
         """The answer to a put without a body. Raises HubError."""
-        return _json(self.send("PUT", path, tries=self._tries))
+        return _json(self.send("PUT", path, max_attempts=self._max_attempts))
 
     def delete(self, path: str, *, if_match: str | None = None) -> Any:
         """The answer to a removal; None where there is none. Raises HubError."""
-        answer = self.send("DELETE", path, headers=_condition(if_match))
-        return _json(answer) if answer.content else None
+        response = self.send("DELETE", path, headers=_condition(if_match))
+        return _json(response) if response.content else None
 
-    def send(self, method: str, path: str, *, tries: int = 1, **arguments: Any) -> httpx.Response:
+    def send(self, method: str, path: str, *, max_attempts: int = 1, **arguments: Any) -> httpx.Response:
         """An answer that is no refusal; where the hub does not answer, it is asked again. Raises HubError."""
-        for attempt in range(1, tries + 1):
+        for attempt in range(1, max_attempts + 1):
             try:
-                return accepted(self._http.request(method, path, **arguments))
+                return raise_for_status(self._http.request(method, path, **arguments))
             except httpx.HTTPError as error:
-                if attempt == tries:
+                if attempt == max_attempts:
                     raise self._unreachable(error) from error
-            except HubUnavailable as error:
-                if error.status != httpx.codes.SERVICE_UNAVAILABLE or attempt == tries:
+            except HubUnavailableError as error:
+                if error.status != httpx.codes.SERVICE_UNAVAILABLE or attempt == max_attempts:
                     raise
             time.sleep(_FIRST_PAUSE_S * 2**attempt)
         raise AssertionError("the last attempt returns or raises")
@@ -110,22 +112,22 @@ class Session:
             ) as response:
                 require_uncompressed(response)
                 if not response.is_success:
-                    said = next(response.iter_bytes(_REFUSAL_BYTES), b"")
-                    accepted(httpx.Response(response.status_code, content=said))
+                    content = next(response.iter_bytes(_MAX_ERROR_BYTES), b"")
+                    raise_for_status(httpx.Response(response.status_code, content=content))
                 yield response
         except httpx.HTTPError as error:
             raise self._unreachable(error) from error
 
-    def _unreachable(self, error: Exception) -> HubUnavailable:
-        return HubUnavailable(f"the hub cannot be reached: {error}")
+    def _unreachable(self, error: Exception) -> HubUnavailableError:
+        return HubUnavailableError(f"the hub cannot be reached: {error}")
 
 
-def parsed(model: type[Model], data: Any) -> Model:
-    """An answer as its type. Raises HubUnavailable when it is none."""
+def parse_response(model: type[Model], data: Any) -> Model:
+    """An answer as its type. Raises HubUnavailableError when it is none."""
     try:
         return model.model_validate(data)
     except ValidationError as error:
-        raise HubUnavailable(f"the hub's answer cannot be read: {first_fault(error)}") from error
+        raise HubUnavailableError(f"the hub's answer cannot be read: {first_fault(error)}") from error
 
 
 def _json(response: httpx.Response) -> Any:
@@ -133,10 +135,10 @@ def _json(response: httpx.Response) -> Any:
         # Not Python's own parser: what is nested deeply enough ends the process there.
         return from_json(response.content)
     except ValueError as error:
-        raise HubUnavailable(f"the hub's answer is no JSON: {shown(str(error))}") from error
+        raise HubUnavailableError(f"the hub's answer is no JSON: {shown(str(error))}") from error
 
 
-def accepted(response: httpx.Response) -> httpx.Response:
+def raise_for_status(response: httpx.Response) -> httpx.Response:
     """The answer, unless it is a refusal. Raises HubError."""
     if response.is_success:
         return response
@@ -146,11 +148,15 @@ def accepted(response: httpx.Response) -> httpx.Response:
     except (ValueError, KeyError, TypeError):
         code, detail = "unexpected_answer", f"the hub answered {response.status_code}"
         correlation_id = None
-    kind = HubUnavailable if response.is_server_error or response.status_code in _TRY_AGAIN else HubRefused
+    kind = (
+        HubUnavailableError
+        if response.is_server_error or response.status_code in _TRANSIENT_STATUSES
+        else HubRejectedError
+    )
     raise kind(shown(str(detail)), response.status_code, shown(str(code)), correlation_id)
 
 
-def _given(query: Mapping[str, str | int | None]) -> dict[str, str | int]:
+def _drop_none(query: Mapping[str, str | int | None]) -> dict[str, str | int]:
     return {name: value for name, value in query.items() if value is not None}
 
 

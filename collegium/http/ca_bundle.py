@@ -13,39 +13,39 @@ CA_VARIABLE = "COLLEGIUM_CA_FILE"
 
 # OpenSSL's X509_V_ERR_…
 _NOT_YET_VALID, _EXPIRED = 9, 10
-_OTHER_NAME = (62, 64)
-_UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
+_HOSTNAME_MISMATCH = (62, 64)
+_UNKNOWN_CA = (2, 18, 19, 20, 21)
 
 
-class UnusableAuthorities(OSError):
+class CaBundleError(OSError):
     """The file of authorities cannot be read, or holds none."""
 
 
-def authorities() -> ssl.SSLContext:
-    """What servers' certificates are checked by. Raises UnusableAuthorities."""
+def load_ssl_context() -> ssl.SSLContext:
+    """What servers' certificates are checked by. Raises CaBundleError."""
     return _context(os.environ.get(CA_VARIABLE, ""))
 
 
-def authorities_file() -> str | None:
+def ca_bundle_path() -> str | None:
     """The same as one PEM file, for a library that takes nothing else; None: no file is named.
 
-    Raises UnusableAuthorities.
+    Raises CaBundleError.
     """
     file = os.environ.get(CA_VARIABLE)
-    return _joined(file) if file else None
+    return _combine_bundles(file) if file else None
 
 
-def refusal_of(server: str, error: ssl.SSLCertVerificationError) -> str:
+def describe_certificate_error(server: str, error: ssl.SSLCertVerificationError) -> str:
     """Why a server's certificate is refused, and what mends it."""
     machine, what = socket.gethostname(), f"the certificate of {server}"
     clock = f"the clock of {machine}, which shows {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
-    if error.verify_code in _UNKNOWN_AUTHORITY:
+    if error.verify_code in _UNKNOWN_CA:
         file = os.environ.get(CA_VARIABLE)
         remedy = (
             f"add its certificate to {file} ({CA_VARIABLE})" if file else f"name its file in {CA_VARIABLE}"
         )
         return f"{what} is by an authority that {machine} does not know; if you trust that one, {remedy}"
-    if error.verify_code in _OTHER_NAME:
+    if error.verify_code in _HOSTNAME_MISMATCH:
         return f"{what} is for another name; use a name that it has, or have one made for this name"
     if error.verify_code == _EXPIRED:
         return f"{what} has expired; have its operator renew it, or correct {clock}"
@@ -65,17 +65,17 @@ def _context(file: str) -> ssl.SSLContext:
             require_root_only(Path(file))
             context.load_verify_locations(file)
     except UnsafePath as error:
-        raise UnusableAuthorities(f"{CA_VARIABLE}: {error}") from error
+        raise CaBundleError(f"{CA_VARIABLE}: {error}") from error
     except OSError as error:
-        why = "it holds no certificate" if isinstance(error, ssl.SSLError) else error.strerror
-        raise UnusableAuthorities(
-            f"{CA_VARIABLE} on {socket.gethostname()} names {file}: {why}; name a PEM file that can be read"
+        reason = "it holds no certificate" if isinstance(error, ssl.SSLError) else error.strerror
+        raise CaBundleError(
+            f"{CA_VARIABLE} on {socket.gethostname()} names {file}: {reason}; name a PEM file that can be read"
         ) from error
     return context
 
 
 @cache
-def _joined(file: str) -> str:
+def _combine_bundles(file: str) -> str:
     """In memory, so that no end of this process leaves it behind."""
     _context(file)
     descriptor = os.memfd_create("authorities")

@@ -14,9 +14,9 @@ from functools import partial
 import httpcore
 import httpx
 
-from collegium.http.ca_bundle import UnusableAuthorities, authorities, refusal_of
-from collegium.http.deadline import Sockets
-from collegium.http.proxies import PORTS, proxy_for
+from collegium.http.ca_bundle import CaBundleError, describe_certificate_error, load_ssl_context
+from collegium.http.deadline import DeadlineBackend
+from collegium.http.proxies import PORTS, find_proxy
 from contracts.sanitize import shown
 
 UNCOMPRESSED = {"Accept-Encoding": "identity"}
@@ -71,9 +71,9 @@ class _Route:
 class Transport(httpx.BaseTransport):
     """Connections by this machine's proxies and authorities, which are looked at once for each server."""
 
-    def __init__(self, servers_known_by: ssl.SSLContext | None = None) -> None:
-        """With ``servers_known_by``, its authorities are believed in place of this machine's."""
-        self._context = servers_known_by
+    def __init__(self, ssl_context: ssl.SSLContext | None = None) -> None:
+        """With ``ssl_context``, its authorities are believed in place of this machine's."""
+        self._context = ssl_context
         self._routes: dict[tuple[str, bytes], _Route] = {}
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
@@ -82,21 +82,21 @@ class Transport(httpx.BaseTransport):
         if (origin := (url.scheme, url.netloc)) not in self._routes:
             self._routes.setdefault(origin, _route_to(url, self._context))
         route = self._routes[origin]
-        asked = httpcore.Request(
+        core_request = httpcore.Request(
             request.method,
             httpcore.URL(scheme=url.raw_scheme, host=url.raw_host, port=url.port, target=url.raw_path),
             headers=request.headers.raw,
             content=request.stream,
             extensions=request.extensions,
         )
-        with _in_words(route):
-            answer = route.pool.handle_request(asked)
-            if route.proxy and answer.status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
-                answer.close()
+        with _translate_errors(route):
+            response = route.pool.handle_request(core_request)
+            if route.proxy and response.status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
+                response.close()
                 raise httpcore.ProxyError("407 Proxy Authentication Required")
-        body = _Body(answer, partial(_in_words, route))
+        body = _Body(response, partial(_translate_errors, route))
         return httpx.Response(
-            answer.status, headers=answer.headers, stream=body, extensions=answer.extensions
+            response.status, headers=response.headers, stream=body, extensions=response.extensions
         )
 
     def close(self) -> None:
@@ -107,31 +107,31 @@ class Transport(httpx.BaseTransport):
 
 class _Body(httpx.SyncByteStream):
     def __init__(
-        self, answer: httpcore.Response, in_words: Callable[[], AbstractContextManager[None]]
+        self, response: httpcore.Response, translate_errors: Callable[[], AbstractContextManager[None]]
     ) -> None:
-        self._answer, self._in_words = answer, in_words
+        self._response, self._translate_errors = response, translate_errors
 
     def __iter__(self) -> Iterator[bytes]:
-        with self._in_words():
-            yield from self._answer.iter_stream()
+        with self._translate_errors():
+            yield from self._response.iter_stream()
 
     def close(self) -> None:
-        self._answer.close()
+        self._response.close()
 
 
 def _route_to(url: httpx.URL, own: ssl.SSLContext | None) -> _Route:
     if url.scheme not in PORTS or not url.raw_host:
         raise httpx.UnsupportedProtocol("the address must begin with http:// or https:// and a host")
-    named = proxy_for(url.scheme, url.raw_host.decode(), url.port or PORTS[url.scheme])
+    named = find_proxy(url.scheme, url.raw_host.decode(), url.port or PORTS[url.scheme])
     try:
-        proxy, proxy_in_words = (None, None) if named is None else _proxy(*named)
-        context = (own or authorities()) if url.scheme == "https" else None
-    except UnusableAuthorities as error:
+        proxy, proxy_label = (None, None) if named is None else _proxy(*named)
+        context = (own or load_ssl_context()) if url.scheme == "https" else None
+    except CaBundleError as error:
         raise httpx.ConnectError(str(error)) from error
     pool = httpcore.ConnectionPool(
-        context, proxy, _MAX_CONNECTIONS, keepalive_expiry=_IDLE_S, network_backend=Sockets()
+        context, proxy, _MAX_CONNECTIONS, keepalive_expiry=_IDLE_S, network_backend=DeadlineBackend()
     )
-    return _Route(pool, url.netloc.decode(), proxy_in_words)
+    return _Route(pool, url.netloc.decode(), proxy_label)
 
 
 def _proxy(variable: str, address: str) -> tuple[httpcore.Proxy, str]:
@@ -142,7 +142,7 @@ def _proxy(variable: str, address: str) -> tuple[httpcore.Proxy, str]:
         proxy = None
     if proxy is None or proxy.url.scheme not in PORTS:
         raise httpx.ProxyError(f"{where} names no HTTP proxy; write it as http://HOST:PORT")
-    context = authorities() if proxy.url.scheme == "https" else None
+    context = load_ssl_context() if proxy.url.scheme == "https" else None
     return (
         httpcore.Proxy(str(proxy.url), proxy.raw_auth, ssl_context=context),
         f"the proxy {proxy.url.netloc.decode()} ({where})",
@@ -150,36 +150,36 @@ def _proxy(variable: str, address: str) -> tuple[httpcore.Proxy, str]:
 
 
 @contextmanager
-def _in_words(route: _Route) -> Iterator[None]:
+def _translate_errors(route: _Route) -> Iterator[None]:
     try:
         yield
     except (*_FAILURES, UnicodeError) as error:
         kind = getattr(httpx, type(error).__name__, httpx.ConnectError)
         # Without its cause: what a server sent in place of HTTP may repeat the address, key and all.
-        raise kind(_sentence(route, error)) from None
+        raise kind(_describe_error(route, error)) from None
 
 
-def _sentence(route: _Route, error: Exception) -> str:
+def _describe_error(route: _Route, error: Exception) -> str:
     server, proxy = route.server, route.proxy
     cause = error.args[0] if error.args else error
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return refusal_of(server, cause)
+        return describe_certificate_error(server, cause)
     if isinstance(cause, ssl.SSLError) and isinstance(error, httpcore.ConnectError):
         return f"there is no TLS connection to {server} ({cause.reason}); check that its port speaks https"
-    why = shown(getattr(cause, "strerror", None) or str(cause))
+    reason = shown(getattr(cause, "strerror", None) or str(cause))
     around = "or name the server's host in NO_PROXY"
     if isinstance(error, httpcore.ProxyError):
         remedy = (
-            "write user and password into its address" if why.startswith("407") else "have it allowed there"
+            "write user and password into its address"
+            if reason.startswith("407")
+            else "have it allowed there"
         )
-        return f"{proxy} does not connect to {server} ({why}); {remedy}, {around}"
+        return f"{proxy} does not connect to {server} ({reason}); {remedy}, {around}"
     if isinstance(error, (httpcore.ConnectError, httpcore.ConnectTimeout, UnicodeError)):
         if proxy:
-            return f"{proxy} gives no connection to {server} ({why}); correct that variable, {around}"
+            return f"{proxy} gives no connection to {server} ({reason}); correct that variable, {around}"
         machine = socket.gethostname()
-        return (
-            f"{machine} gets no connection to {server} ({why}); check the address, and that the server runs"
-        )
+        return f"{machine} gets no connection to {server} ({reason}); check the address, and that the server runs"
     through = f" through {proxy}" if proxy else ""
     if isinstance(error, httpcore.TimeoutException):
         return f"the answer of {server}{through} timed out"

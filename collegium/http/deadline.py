@@ -14,28 +14,28 @@ from typing import Any
 
 import httpcore
 
-_PIECE_BYTES = 1 << 14
-_ends_s = ContextVar("deadline", default=math.inf)
+_CHUNK_BYTES = 1 << 14
+_deadline_s = ContextVar("deadline", default=math.inf)
 
 
 @contextmanager
 def deadline(seconds: float) -> Iterator[None]:
     """What this thread sends and receives in the block times out when so many seconds are over."""
-    token = _ends_s.set(time.monotonic() + seconds)
+    token = _deadline_s.set(time.monotonic() + seconds)
     try:
         yield
     finally:
-        _ends_s.reset(token)
+        _deadline_s.reset(token)
 
 
-class Sockets(httpcore.SyncBackend):
+class DeadlineBackend(httpcore.SyncBackend):
     """httpcore's connections, under the deadline of whoever uses them."""
 
     def connect_tcp(
         self, host: str, port: int, timeout: float | None = None, *more: Any, **options: Any
     ) -> httpcore.NetworkStream:
         """A new connection."""
-        left_s = _left_s(timeout, httpcore.ConnectTimeout)
+        left_s = _remaining_s(timeout, httpcore.ConnectTimeout)
         return _Stream(super().connect_tcp(host, port, left_s, *more, **options))
 
 
@@ -44,17 +44,17 @@ class _Stream(httpcore.NetworkStream):
         self._stream = stream
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        return self._stream.read(max_bytes, _left_s(timeout, httpcore.ReadTimeout))
+        return self._stream.read(max_bytes, _remaining_s(timeout, httpcore.ReadTimeout))
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        for at in range(0, len(buffer), _PIECE_BYTES):
-            self._stream.write(buffer[at : at + _PIECE_BYTES], _left_s(timeout, httpcore.WriteTimeout))
+        for at in range(0, len(buffer), _CHUNK_BYTES):
+            self._stream.write(buffer[at : at + _CHUNK_BYTES], _remaining_s(timeout, httpcore.WriteTimeout))
 
     def start_tls(
         self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
     ) -> httpcore.NetworkStream:
         # Python's timeout of a handshake is for all of it.
-        left_s = _left_s(timeout, httpcore.ConnectTimeout)
+        left_s = _remaining_s(timeout, httpcore.ConnectTimeout)
         return _Stream(self._stream.start_tls(ssl_context, server_hostname, left_s))
 
     def close(self) -> None:
@@ -64,8 +64,8 @@ class _Stream(httpcore.NetworkStream):
         return self._stream.get_extra_info(info)
 
 
-def _left_s(timeout_s: float | None, over: type[httpcore.TimeoutException]) -> float | None:
-    left_s = min(_ends_s.get() - time.monotonic(), math.inf if timeout_s is None else timeout_s)
+def _remaining_s(timeout_s: float | None, over: type[httpcore.TimeoutException]) -> float | None:
+    left_s = min(_deadline_s.get() - time.monotonic(), math.inf if timeout_s is None else timeout_s)
     if left_s <= 0:
         raise over("timed out")
     return None if math.isinf(left_s) else left_s

@@ -10,7 +10,7 @@ PORTS = {"http": 80, "https": 443}
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
-def proxy_for(scheme: str, host: str, port: int) -> tuple[str, str] | None:
+def find_proxy(scheme: str, host: str, port: int) -> tuple[str, str] | None:
     """The variable that names the proxy for a server, and the proxy's address; None: there is none."""
     named = getproxies_environment()
     if _is_direct(host, named.get("no", "")) or proxy_bypass_environment(f"{host}:{port}", named):
@@ -21,18 +21,18 @@ def proxy_for(scheme: str, host: str, port: int) -> tuple[str, str] | None:
     return None
 
 
-def port_dialled_for(url: str) -> int | None:
+def find_outbound_port(url: str) -> int | None:
     """The port that a request to an address connects to: its proxy's, or its own. None: it is no address."""
     server = urlsplit(url)
     port = server.port or PORTS.get(server.scheme)
-    if port is None or (proxy := proxy_for(server.scheme, server.hostname or "", port)) is None:
+    if port is None or (proxy := find_proxy(server.scheme, server.hostname or "", port)) is None:
         return port
     with suppress(ValueError):  # the request says what is wrong with it
         return urlsplit(proxy[1]).port or PORTS.get(urlsplit(proxy[1]).scheme)
     return None
 
 
-def direct_to_loopback(*more_hosts: str) -> dict[str, str]:
+def build_no_proxy_env(*more_hosts: str) -> dict[str, str]:
     """Variables that keep a library with a client of its own, Flower, from asking a proxy for loopback."""
     before = os.environ.get("no_proxy", os.environ.get("NO_PROXY", ""))
     hosts = dict.fromkeys(filter(None, (*map(str.strip, before.split(",")), *_LOOPBACK, *more_hosts)))

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.cache import Cache
-from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.verdict import MISSING, Suspect
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.aggregation import Contribution
@@ -23,7 +23,7 @@ _SPARE_BYTES = 1 << 30
 """How much larger than allowed an artifact may be for its digest still to be checked."""
 
 
-class Accepted(NamedTuple):
+class AcceptedAdapter(NamedTuple):
     """An adapter that goes into the aggregate."""
 
     node: str
@@ -46,28 +46,28 @@ class ArtifactChecks:
         self._compare = compare
         self._cache = cache or Cache()
         self._spec_digest = spec_digest
-        data = self._required("the task spec", spec_digest, MAX_SPEC_BYTES)
+        data = self._read_required("the task spec", spec_digest, MAX_SPEC_BYTES)
         try:
             self.spec = TaskSpec.parse(bytes(data))
         except InvalidTaskSpec as error:
-            raise disagreement(
+            raise build_mismatch(
                 "the task spec", expected="a valid spec", found=f"broken: {error}", suspect=Suspect.NODE
             ) from error
-        compare.same("the task spec's canonical form", expected=spec_digest, found=self.spec.digest)
+        compare.assert_equal("the task spec's canonical form", expected=spec_digest, found=self.spec.digest)
         self._parent: Parent | None = None
         self._round = 0
         self._tensors: dict[str, Tensors] = {}
 
-    def genesis(self, digest: str) -> None:
+    def check_initial_adapter(self, digest: str) -> None:
         """Check the adapter that the first round starts from.
 
         Raises:
             Disagreement: the chain and the spec name different ones, or the artifact is wrong.
         """
-        self._compare.same("the genesis digest", expected=self.spec.genesis_digest, found=digest)
+        self._compare.assert_equal("the genesis digest", expected=self.spec.genesis_digest, found=digest)
         self._check_parent("the genesis adapter", digest, None)
 
-    def proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
+    def check_proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
         """Check a proposed adapter.
 
         A refused adapter may be missing or break the manifest: that may be why it was refused. What is
@@ -78,20 +78,22 @@ class ArtifactChecks:
         """
         if not accepted:
             max_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
-            self._optional("the adapter that was not accepted", digest, max_bytes, round_number, node)
+            self._check_optional("the adapter that was not accepted", digest, max_bytes, round_number, node)
         elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
             self._adapter(digest, round_number, node)
             self._cache.put(inputs, digest)
 
-    def report(self, round_number: int, node: str, digest: str) -> None:
+    def check_report(self, round_number: int, node: str, digest: str) -> None:
         """Check a proposal's report, if it is there; a network may keep it to itself.
 
         Raises:
             Disagreement: stored bytes have another digest.
         """
-        self._optional("the report", digest, _MAX_REPORT_BYTES, round_number, node)
+        self._check_optional("the report", digest, _MAX_REPORT_BYTES, round_number, node)
 
-    def aggregate_digest(self, round_number: int, parent_digest: str, accepted: Sequence[Accepted]) -> str:
+    def aggregate_digest(
+        self, round_number: int, parent_digest: str, accepted: Sequence[AcceptedAdapter]
+    ) -> str:
         """The digest of what the task's rule and outer optimiser make of the accepted adapters.
 
         Raises:
@@ -110,7 +112,7 @@ class ArtifactChecks:
         try:
             aggregate = next_parent(self.spec, parent, contributions).digest
         except NotFinite as error:
-            raise disagreement(
+            raise build_mismatch(
                 "the aggregate",
                 expected="finite",
                 found=str(error),
@@ -120,7 +122,7 @@ class ArtifactChecks:
         self._cache.put(inputs, aggregate)
         return aggregate
 
-    def aggregate_artifact(self, round_number: int, digest: str) -> None:
+    def check_aggregate(self, round_number: int, digest: str) -> None:
         """Check the stored aggregate: it is the next parent.
 
         Raises:
@@ -135,11 +137,11 @@ class ArtifactChecks:
         if digest in self._tensors:
             return self._tensors[digest]
         what = "the accepted adapter"
-        data = self._required(what, digest, self.spec.manifest.file_bytes, round_number, node)
+        data = self._read_required(what, digest, self.spec.manifest.file_bytes, round_number, node)
         try:
             self._tensors[digest] = self.spec.manifest.decode(data)
         except InvalidAdapter as error:
-            raise disagreement(
+            raise build_mismatch(
                 what,
                 expected="an adapter by the task's manifest",
                 found=f"broken: {error}",
@@ -156,25 +158,25 @@ class ArtifactChecks:
 
     def _read_parent(self, what: str, digest: str, round_number: int | None) -> Parent:
         max_bytes = max(self.spec.manifest.file_bytes, self.spec.parent_manifest.file_bytes)
-        data = self._bounded(what, digest, max_bytes, round_number)
+        data = self._read_limited(what, digest, max_bytes, round_number)
         try:
             parent = read_parent(self.spec, digest, data)
         except InvalidAdapter as error:
             # Of bytes with another digest nothing else matters.
-            self._same_digest(what, digest, data, round_number, None)
-            raise disagreement(
+            self._check_digest(what, digest, data, round_number, None)
+            raise build_mismatch(
                 what,
                 expected="a parent by the task's manifest",
                 found=f"broken: {error}",
                 round_number=round_number,
                 suspect=Suspect.NODE,
             ) from error
-        self._compare.same(
+        self._compare.assert_equal(
             f"the digest of {what}", expected=digest, found=parent.digest, suspect=Suspect.STORE
         )
         return parent
 
-    def _required(
+    def _read_required(
         self,
         what: str,
         digest: str,
@@ -182,11 +184,11 @@ class ArtifactChecks:
         round_number: int | None = None,
         node: str | None = None,
     ) -> Buffer:
-        data = self._bounded(what, digest, max_bytes, round_number, node)
-        self._same_digest(what, digest, data, round_number, node)
+        data = self._read_limited(what, digest, max_bytes, round_number, node)
+        self._check_digest(what, digest, data, round_number, node)
         return data
 
-    def _bounded(
+    def _read_limited(
         self,
         what: str,
         digest: str,
@@ -197,7 +199,7 @@ class ArtifactChecks:
         max_hashed_bytes = max_bytes + _SPARE_BYTES
         data = self._source.read(digest, max_bytes=max_hashed_bytes)
         if data is None:
-            raise disagreement(
+            raise build_mismatch(
                 what,
                 expected=digest,
                 found=MISSING,
@@ -209,8 +211,8 @@ class ArtifactChecks:
             # Only the digest tells whether the store changed the file, or nodes signed an oversized one.
             is_complete = len(data) <= max_hashed_bytes
             if is_complete:
-                self._same_digest(what, digest, data, round_number, node)
-            raise disagreement(
+                self._check_digest(what, digest, data, round_number, node)
+            raise build_mismatch(
                 what,
                 expected=f"at most {max_bytes} bytes",
                 found=f"{len(data)} bytes" if is_complete else f"more than {max_hashed_bytes} bytes",
@@ -220,24 +222,24 @@ class ArtifactChecks:
             )
         return data
 
-    def _optional(self, what: str, digest: str, max_bytes: int, round_number: int, node: str) -> None:
+    def _check_optional(self, what: str, digest: str, max_bytes: int, round_number: int, node: str) -> None:
         if self._cache.get(inputs := ("bytes", digest)):
             return
         data = self._source.read(digest, max_bytes=max_bytes)
         if data is None:
-            self._compare.unchecked(f"round {round_number}: {what} of {node} is not among the artifacts")
+            self._compare.note_unchecked(f"round {round_number}: {what} of {node} is not among the artifacts")
         elif len(data) > max_bytes:
-            self._compare.unchecked(
+            self._compare.note_unchecked(
                 f"round {round_number}: {what} of {node} is larger than {max_bytes} bytes"
             )
         else:
-            self._same_digest(what, digest, data, round_number, node)
+            self._check_digest(what, digest, data, round_number, node)
             self._cache.put(inputs, digest)
 
-    def _same_digest(
+    def _check_digest(
         self, what: str, digest: str, data: Buffer, round_number: int | None, node: str | None
     ) -> None:
-        self._compare.same(
+        self._compare.assert_equal(
             f"the digest of {what}",
             expected=digest,
             found=sha256_digest(data),

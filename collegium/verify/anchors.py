@@ -9,15 +9,15 @@ from eth_utils.crypto import keccak
 
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
-from collegium.chain.logs import log_ranges
-from collegium.chain.values import data_bytes, items, quantity
+from collegium.chain.logs import iter_log_ranges
+from collegium.chain.values import parse_array, parse_bytes, parse_quantity
 from collegium.verify.chain_source import open_rpc
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.views import calldata
 
-_MAX_ROWS_OF_AN_EPOCH = 1 << 20
+_MAX_EPOCH_ROWS = 1 << 20
 _ANCHORED = "0x" + keccak(text="Anchored(address,uint64,bytes32,uint64,uint64)").hex()
 
 
@@ -31,24 +31,26 @@ def read_anchors(
             deployment's address is not the contract.
     """
     rpc = open_rpc(rpc_url, deployment)
-    code = data_bytes(rpc.ask("eth_getCode", deployment.anchors, "latest"), "code")
+    code = parse_bytes(rpc.request("eth_getCode", deployment.anchors, "latest"), "code")
     if "0x" + code.hex() != abi.load("Anchors").runtime.bytecode:
         raise ChainError(f"what lies at {deployment.anchors} is not the Anchors contract")
     trusted: list[str] = [*map(to_checksum_address, senders)] or [_helper(rpc, deployment)]
     topics = [_ANCHORED, ["0x" + sender[2:].lower().rjust(64, "0") for sender in trusted]]
-    blocks = range(deployment.block, rpc.number("eth_blockNumber") + 1)
-    ranges = log_ranges(rpc, [deployment.anchors], topics, blocks)
+    blocks = range(deployment.block, rpc.request_int("eth_blockNumber") + 1)
+    ranges = iter_log_ranges(rpc, [deployment.anchors], topics, blocks)
     return tuple(_epoch(log, trusted) for _, logs in ranges for log in logs)
 
 
 def _helper(rpc: Rpc, deployment: Deployment) -> str:
     call = {"to": deployment.registry, "data": "0x" + calldata("Registry", "helper").hex()}
-    return to_checksum_address(data_bytes(rpc.ask("eth_call", call, "latest"), "helper", length=32)[12:])
+    return to_checksum_address(parse_bytes(rpc.request("eth_call", call, "latest"), "helper", length=32)[12:])
 
 
 def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
-    topics = [data_bytes(topic, "topic", length=32) for topic in items(log.get("topics"), "topics of a log")]
-    data = data_bytes(log.get("data"), "data of a log", length=96)
+    topics = [
+        parse_bytes(topic, "topic", length=32) for topic in parse_array(log.get("topics"), "topics of a log")
+    ]
+    data = parse_bytes(log.get("data"), "data of a log", length=96)
     if len(topics) != 3 or "0x" + topics[0].hex() != _ANCHORED or log.get("removed"):
         raise ChainError("the endpoint gave a log that was not asked for")
     try:
@@ -57,7 +59,7 @@ def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
     except (DecodingError, OverflowError, ValueError) as error:
         raise ChainError(f"the endpoint gave an unusable log: {error}") from error
     sender = to_checksum_address(topics[1][12:])
-    if sender not in trusted or not 0 < first <= last or last - first >= _MAX_ROWS_OF_AN_EPOCH:
+    if sender not in trusted or not 0 < first <= last or last - first >= _MAX_EPOCH_ROWS:
         raise ChainError("the endpoint gave a log that was not asked for, or that nobody can have written")
-    block = quantity(log.get("blockNumber"), "block of a log")
+    block = parse_quantity(log.get("blockNumber"), "block of a log")
     return AnchoredEpoch(sender, epoch, "0x" + root.hex(), first, last, block)

@@ -16,15 +16,15 @@ from typing import IO, Protocol
 
 import httpx
 
-from collegium.chain.address import Address
+from collegium.chain.address import EndpointUrl
 from collegium.http.client import UNCOMPRESSED, open_client, uncompressed_chunks
 from collegium.http.deadline import deadline
 from collegium.system.privileges import UnsafePath, require_root_only
-from collegium.verify.errors import ArtifactSourceFailed, TimedOut
+from collegium.verify.errors import ArtifactSourceError, VerificationTimeoutError
 from contracts.adapter.manifest import Buffer
 
 MAPPED_FROM_BYTES = 1 << 20
-_MAX_SILENCE_S = 20.0
+_READ_TIMEOUT_S = 20.0
 
 
 class ArtifactSource(Protocol):
@@ -36,7 +36,7 @@ class ArtifactSource(Protocol):
         At most one byte more than ``max_bytes`` is given, so that what is too large shows as such.
 
         Raises:
-            ArtifactSourceFailed: the source cannot be read, or not in time.
+            ArtifactSourceError: the source cannot be read, or not in time.
         """
 
 
@@ -48,7 +48,7 @@ class FolderSource:
 
     def __init__(self, folder: Path) -> None:
         if not folder.is_dir():
-            raise ArtifactSourceFailed(f"{folder} is not a folder")
+            raise ArtifactSourceError(f"{folder} is not a folder")
         self._folder = folder
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
@@ -58,15 +58,15 @@ class FolderSource:
         try:
             with (
                 _naming_timeout(what),
-                open(self._folder / name[:2] / name, "rb", opener=_open_at_once) as file,
+                open(self._folder / name[:2] / name, "rb", opener=_open_nonblocking) as file,
             ):
                 if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                    raise ArtifactSourceFailed(f"artifact {digest} is not a file in {self._folder}")
+                    raise ArtifactSourceError(f"artifact {digest} is not a file in {self._folder}")
                 return read_or_map(file, max_bytes)
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:
-            raise ArtifactSourceFailed(f"{what} cannot be read: {error}") from error
+            raise ArtifactSourceError(f"{what} cannot be read: {error}") from error
 
 
 class HttpSource:
@@ -78,11 +78,11 @@ class HttpSource:
     def __init__(self, base_url: str, *, token: str | None = None, timeout_s: float = 600.0) -> None:
         headers = UNCOMPRESSED | ({"Authorization": f"Bearer {token}"} if token else {})
         self._timeout_s = timeout_s
-        self._host = Address(base_url).host
+        self._host = EndpointUrl(base_url).host
         try:
-            self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _MAX_SILENCE_S))
+            self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _READ_TIMEOUT_S))
         except (httpx.InvalidURL, ValueError, OSError) as error:
-            raise ArtifactSourceFailed(f"no artifacts can be read from there: {error}") from error
+            raise ArtifactSourceError(f"no artifacts can be read from there: {error}") from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
         """As ``ArtifactSource.read``."""
@@ -98,7 +98,7 @@ class HttpSource:
                 if response.status_code == httpx.codes.NOT_FOUND:
                     return None
                 if response.status_code != httpx.codes.OK:
-                    raise ArtifactSourceFailed(f"{what} cannot be read: HTTP {response.status_code}")
+                    raise ArtifactSourceError(f"{what} cannot be read: HTTP {response.status_code}")
                 received_bytes = 0
                 for chunk in uncompressed_chunks(response):
                     received_bytes += file.write(chunk)
@@ -108,10 +108,10 @@ class HttpSource:
                 return read_or_map(file, max_bytes)
         except (httpx.HTTPError, httpx.InvalidURL, httpx.StreamError, OSError, ValueError) as error:
             if time.monotonic() >= give_up:
-                raise ArtifactSourceFailed(
+                raise ArtifactSourceError(
                     f"{what} did not come within {self._timeout_s:g} s; ask another store"
                 ) from error
-            raise ArtifactSourceFailed(f"{what} cannot be read: {error}") from error
+            raise ArtifactSourceError(f"{what} cannot be read: {error}") from error
 
 
 @contextmanager
@@ -119,26 +119,26 @@ def _naming_timeout(what: str) -> Iterator[None]:
     """Add what was being read to the error, if the verification's time limit expires in this block."""
     try:
         yield
-    except TimedOut as error:
-        raise TimedOut(f"while reading {what}: {error}") from error
+    except VerificationTimeoutError as error:
+        raise VerificationTimeoutError(f"while reading {what}: {error}") from error
 
 
 def open_source(location: str, *, token: str | None = None) -> ArtifactSource:
     """The source at ``location``: an http(s) address, or a folder.
 
     Raises:
-        ArtifactSourceFailed: it is neither, or this process is root and another user controls the folder.
+        ArtifactSourceError: it is neither, or this process is root and another user controls the folder.
     """
     if location.startswith(("http://", "https://")):
         return HttpSource(location, token=token)
     try:
         require_root_only(Path(location), recursive=True)
     except UnsafePath as error:
-        raise ArtifactSourceFailed(str(error)) from error
+        raise ArtifactSourceError(str(error)) from error
     return FolderSource(Path(location))
 
 
-def _open_at_once(path: str, flags: int) -> int:
+def _open_nonblocking(path: str, flags: int) -> int:
     """Opens a named pipe too without waiting for somebody to write into it."""
     return os.open(path, flags | os.O_NONBLOCK)
 

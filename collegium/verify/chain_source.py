@@ -8,13 +8,13 @@ that the endpoint states, but for the height itself, which is bounded.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from collegium.chain.client import Endpoints, Rpc
-from collegium.chain.errors import CallRefused, ChainError, RpcRefused
+from collegium.chain.client import EndpointPool, Rpc
+from collegium.chain.errors import ChainError, ContractRevertError, RpcRejectedError
 from collegium.chain.evm_probe import BlockSemantics, probe_block_semantics
-from collegium.chain.logs import Log, log_ranges, topics_and_data
-from collegium.chain.values import data_bytes, quantity
-from collegium.verify.errors import TaskUnknown
-from collegium.verify.facts import Block, Call, LoggedEvent, TaskFacts, concerns
+from collegium.chain.logs import Log, iter_log_ranges, parse_log
+from collegium.chain.values import parse_bytes, parse_quantity
+from collegium.verify.errors import UnknownTaskError
+from collegium.verify.facts import Block, LoggedEvent, TaskFacts, ViewCall, concerns
 from collegium.verify.verdict import Checkpoint
 from contracts.digests import is_digest
 from contracts.protocol.deployment import Deployment
@@ -42,7 +42,7 @@ from contracts.protocol.views import (
     decoded,
 )
 
-_MAX_ANSWER_BYTES = 64 << 20
+_MAX_RESPONSE_BYTES = 64 << 20
 _MAX_BLOCKS = 200_000_000
 """Seventy years of blocks of twelve seconds: an endpoint that states a greater height is not followed."""
 _LAST_UNIX_S = 1 << 36
@@ -54,7 +54,7 @@ _MAX_TOPICS = 4
 
 def open_rpc(rpc_url: str, deployment: Deployment) -> Rpc:
     """An endpoint as a validator asks it."""
-    return Rpc(Endpoints([rpc_url], _MAX_ANSWER_BYTES), deployment.chain_id, timeout_s=60.0)
+    return Rpc(EndpointPool([rpc_url], _MAX_RESPONSE_BYTES), deployment.chain_id, timeout_s=60.0)
 
 
 class ChainSource:
@@ -68,7 +68,7 @@ class ChainSource:
     def __init__(self, rpc_url: str, deployment: Deployment) -> None:
         self._deployment = deployment
         self._rpc = open_rpc(rpc_url, deployment)
-        self.block = self._rpc.number("eth_blockNumber")
+        self.block = self._rpc.request_int("eth_blockNumber")
         if self.block - deployment.block > _MAX_BLOCKS:
             raise ChainError(f"the endpoint states a height of {self.block}, which no chain has")
         if self.block < deployment.block:
@@ -79,7 +79,7 @@ class ChainSource:
             )
         self._head = self._block(self.block)
 
-    def go_back_to(self, block: int) -> None:
+    def rewind_to(self, block: int) -> None:
         """Read at an earlier block, which other endpoints have too.
 
         Raises:
@@ -96,9 +96,9 @@ class ChainSource:
     def codes(self, addresses: Iterable[str]) -> list[bytes]:
         """The code at each address. Raises ChainError."""
         requests = [("eth_getCode", (address, hex(self.block))) for address in addresses]
-        return [data_bytes(answer, "code") for answer in self._rpc.batch(requests)]
+        return [parse_bytes(result, "code") for result in self._rpc.batch(requests)]
 
-    def views(self, kinds: Mapping[Call, Any], address: str | None = None) -> dict[Call, Any]:
+    def views(self, kinds: Mapping[ViewCall, Any], address: str | None = None) -> dict[ViewCall, Any]:
         """Each call's answer as its kind, from the deployment or ``address``. Raises ChainError."""
         addresses = self._deployment.addresses
         calls = (
@@ -108,16 +108,16 @@ class ChainSource:
             }
             for contract, function, arguments in kinds
         )
-        answers = self._rpc.batch([("eth_call", (call, hex(self.block))) for call in calls])
+        results = self._rpc.batch([("eth_call", (call, hex(self.block))) for call in calls])
         try:
             return {
-                call: decoded(kind, call.contract, call.function, data_bytes(answer, f"answer of {call}"))
-                for (call, kind), answer in zip(kinds.items(), answers, strict=True)
+                call: decoded(kind, call.contract, call.function, parse_bytes(result, f"answer of {call}"))
+                for (call, kind), result in zip(kinds.items(), results, strict=True)
             }
         except InvalidView as error:
             raise ChainError(str(error)) from error
 
-    def task(self, task: int) -> TaskFacts:
+    def read_task(self, task: int) -> TaskFacts:
         """All facts of a task.
 
         Raises:
@@ -129,7 +129,7 @@ class ChainSource:
         own = [each for each in logged if concerns(each.event, task) or isinstance(each.event, TaskCreated)]
         events = [each.event for each in own]
         numbers = sorted({event.round for event in events if isinstance(event, RoundRequested)})
-        rounds = self.views({Call("Lens", "roundOf", (task, number)): RoundView for number in numbers})
+        rounds = self.views({ViewCall("Lens", "roundOf", (task, number)): RoundView for number in numbers})
         seeds = {min(each.block + 1, self.block) for each in own if isinstance(each.event, RoundRequested)}
         semantics = self._block_semantics(own, self._blocks(seeds))
         are_block_hashes = semantics.hashes_match and not self._deployment.has_custom_randomness
@@ -140,7 +140,7 @@ class ChainSource:
             view=view,
             events=logged,
             rounds=dict(zip(numbers, rounds.values(), strict=True)),
-            answers=self._answers(task, events),
+            view_results=self._read_view_results(task, events),
             wallets=self._wallets(events),
             block_semantics=semantics,
             reported_seeds={} if are_block_hashes else self._reported_seeds(events),
@@ -162,41 +162,45 @@ class ChainSource:
 
     def _task_view(self, task: int) -> TaskView:
         if task > _MAX_TASKS:
-            raise TaskUnknown(f"no chain has a task {task}")
+            raise UnknownTaskError(f"no chain has a task {task}")
         view: TaskView
         try:
-            (view,) = self.views({Call("Lens", "taskOf", (task,)): TaskView}).values()
-        except (CallRefused, RpcRefused) as error:
-            (count,) = self.views({Call("Tasks", "taskCount"): int}).values()
+            (view,) = self.views({ViewCall("Lens", "taskOf", (task,)): TaskView}).values()
+        except (ContractRevertError, RpcRejectedError) as error:
+            (count,) = self.views({ViewCall("Tasks", "taskCount"): int}).values()
             if task > count:
-                raise TaskUnknown(f"the chain has no task {task}") from error
+                raise UnknownTaskError(f"the chain has no task {task}") from error
             raise
         return view
 
-    def _answers(self, task: int, events: Sequence[Event]) -> dict[Call, Any]:
+    def _read_view_results(self, task: int, events: Sequence[Event]) -> dict[ViewCall, Any]:
         admitted = [event for event in events if isinstance(event, NodeAdmitted)]
-        kinds: dict[Call, Any] = {
-            Call("Council", "members"): tuple[str, ...],
-            Call("Council", "threshold"): int,
-            Call("Registry", "helper"): str,
-            Call("Rounds", "earnedOf", (task,)): int,
-            **{Call("Registry", "nodeOf", (each.node,)): NodeView for each in admitted},
-            **{Call("Registry", "ownerOf", (each.group,)): str for each in admitted},
-            **{Call("Registry", "payeeOf", (each.group,)): str for each in admitted},
-            **{Call("Rounds", "pointsOf", (task, each.group)): int for each in admitted},
+        kinds: dict[ViewCall, Any] = {
+            ViewCall("Council", "members"): tuple[str, ...],
+            ViewCall("Council", "threshold"): int,
+            ViewCall("Registry", "helper"): str,
+            ViewCall("Rounds", "earnedOf", (task,)): int,
+            **{ViewCall("Registry", "nodeOf", (each.node,)): NodeView for each in admitted},
+            **{ViewCall("Registry", "ownerOf", (each.group,)): str for each in admitted},
+            **{ViewCall("Registry", "payeeOf", (each.group,)): str for each in admitted},
+            **{ViewCall("Rounds", "pointsOf", (task, each.group)): int for each in admitted},
         }
         treasury = self._deployment.treasury
         if not any(isinstance(e, TaskCreated) and (e.task, e.terms.gate) == (task, treasury) for e in events):
             return self.views(kinds)
         amounts = (
-            *(Call("Treasury", getter) for getter in ("collateral", "totalOwed")),
-            *(Call("Treasury", getter, (task,)) for getter in ("fundedOf", "roundsBooked")),
-            *(Call("Treasury", "claimableOf", (task, each.group)) for each in admitted),
-            *(Call("Treasury", "collateralOf", (task, each.node)) for each in admitted),
-            *(Call("Treasury", "refundableOf", (task, e.funder)) for e in events if isinstance(e, Funded)),
+            *(ViewCall("Treasury", getter) for getter in ("collateral", "totalOwed")),
+            *(ViewCall("Treasury", getter, (task,)) for getter in ("fundedOf", "roundsBooked")),
+            *(ViewCall("Treasury", "claimableOf", (task, each.group)) for each in admitted),
+            *(ViewCall("Treasury", "collateralOf", (task, each.node)) for each in admitted),
+            *(
+                ViewCall("Treasury", "refundableOf", (task, e.funder))
+                for e in events
+                if isinstance(e, Funded)
+            ),
         )
-        (token,) = self.views({Call("Treasury", "token"): str}).values()
-        held = self.views({Call("TestToken", "balanceOf", (treasury,)): int}, token)
+        (token,) = self.views({ViewCall("Treasury", "token"): str}).values()
+        held = self.views({ViewCall("TestToken", "balanceOf", (treasury,)): int}, token)
         return self.views(kinds | dict.fromkeys(amounts, int)) | held
 
     def _wallets(self, events: Iterable[Event]) -> frozenset[str]:
@@ -224,10 +228,10 @@ class ChainSource:
 
     def _reported_seeds(self, events: Iterable[Event]) -> dict[int, str]:
         numbers = sorted({event.seed_block for event in events if isinstance(event, RoundRequested)})
-        calls = {Call("BlockhashRandomness", "seedOf", (number,)): SeedView for number in numbers}
+        calls = {ViewCall("BlockhashRandomness", "seedOf", (number,)): SeedView for number in numbers}
         try:
             views = self.views(calls, self._deployment.randomness).values()
-        except CallRefused:
+        except ContractRevertError:
             # A consortium's own contract may revert for old seeds. The verdict lists each as not checked.
             return {}
         return {
@@ -245,15 +249,15 @@ class ChainSource:
 
     def _events(self) -> tuple[LoggedEvent, ...]:
         """All events of the contracts, in the chain's order."""
-        at = self._deployment
-        decoder = EventDecoder(at)
+        deployment = self._deployment
+        decoder = EventDecoder(deployment)
         found: dict[tuple[int, int], LoggedEvent | None] = {}
-        for _, logs in log_ranges(
-            self._rpc, emitters(at), [decoder.telling_topics], range(at.block, self.block + 1)
+        for _, logs in iter_log_ranges(
+            self._rpc, emitters(deployment), [decoder.telling_topics], range(deployment.block, self.block + 1)
         ):
             for log in logs:
-                block = quantity(log["blockNumber"], "block of a log")
-                position = (block, quantity(log.get("logIndex"), "index of a log"))
+                block = parse_quantity(log["blockNumber"], "block of a log")
+                position = (block, parse_quantity(log.get("logIndex"), "index of a log"))
                 if position in found:
                     raise ChainError(f"the endpoint gave the log at {position} twice")
                 found[position] = _decoded(decoder, log, block)
@@ -261,7 +265,7 @@ class ChainSource:
 
 
 def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:
-    topics, data = topics_and_data(log)
+    topics, data = parse_log(log)
     if log.get("removed"):
         raise ChainError("the endpoint gave a log that was removed")
     if len(topics) > _MAX_TOPICS or len(data) > _MAX_LOG_DATA_BYTES:
@@ -277,7 +281,7 @@ def _block(block: dict[str, Any], number: int) -> Block:
     block_hash = str(block.get("hash")).lower()
     if not is_digest(block_hash):
         raise ChainError(f"the endpoint gave no hash for block {number}")
-    time_unix_s = quantity(block.get("timestamp"), "time of a block")
+    time_unix_s = parse_quantity(block.get("timestamp"), "time of a block")
     if time_unix_s > _LAST_UNIX_S:
         raise ChainError(f"the endpoint states a time for block {number} that no chain has")
     return Block(hash=block_hash, time_unix_s=time_unix_s)

@@ -4,11 +4,11 @@ from collections.abc import Sequence
 
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.cache import Cache
-from collegium.verify.comparison import Comparison, Disagreement
-from collegium.verify.endpoints import Endpoints
+from collegium.verify.comparison import Comparison, MismatchError
+from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.facts import TaskFacts
 from collegium.verify.replay import Replay
-from collegium.verify.signers import Signers
+from collegium.verify.signers import PinnedSigners
 from collegium.verify.verdict import Verdict, WrongFact
 from contracts.protocol.deployment import Deployment
 
@@ -18,8 +18,8 @@ def verify_task(
     source: ArtifactSource,
     deployment: Deployment,
     task: int,
-    signers: Signers | None = None,
-    lists_facts: bool = False,
+    signers: PinnedSigners | None = None,
+    list_facts: bool = False,
 ) -> Verdict:
     """Recompute everything about a task that follows from public data.
 
@@ -27,24 +27,24 @@ def verify_task(
     endpoints have to say the same. ``signers`` are the keys that the validator knows, if it does.
 
     Raises:
-        ChainError, CannotVerify: an endpoint or the artifact source failed, or there is no such task.
+        ChainError, VerificationError: an endpoint or the artifact source failed, or there is no such task.
     """
-    compare = Comparison(lists_facts=lists_facts)
-    return verify_at(Endpoints(rpc_urls, deployment), source, task, signers, compare, Cache())
+    compare = Comparison(list_facts=list_facts)
+    return verify_at(CrossCheckedChain(rpc_urls, deployment), source, task, signers, compare, Cache())
 
 
 def verify_at(
-    endpoints: Endpoints,
+    endpoints: CrossCheckedChain,
     source: ArtifactSource,
     task: int,
-    signers: Signers | None,
+    signers: PinnedSigners | None,
     compare: Comparison,
     cache: Cache,
 ) -> Verdict:
     """As ``verify_task``, at the endpoints' block, and without the work on artifacts that ``cache`` holds."""
     try:
-        facts = endpoints.task(task, compare)
-    except Disagreement as found:
+        facts = endpoints.read_task(task, compare)
+    except MismatchError as found:
         return Verdict(
             task=task,
             block=endpoints.block,
@@ -61,17 +61,17 @@ def verify_facts(
     task: TaskFacts,
     source: ArtifactSource,
     compare: Comparison | None = None,
-    signers: Signers | None = None,
+    signers: PinnedSigners | None = None,
     cache: Cache | None = None,
 ) -> Verdict:
     """As ``verify_task``, for facts already read from a chain."""
     compare = compare or Comparison()
-    signers = signers or Signers()
+    signers = signers or PinnedSigners()
     replay = Replay(task, source, signers, compare, cache)
     wrong: WrongFact | None = None
     try:
         replay.run()
-    except Disagreement as found:
+    except MismatchError as found:
         wrong = found.wrong
     return Verdict(
         task=task.task,

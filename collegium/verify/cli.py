@@ -18,19 +18,19 @@ from collegium.verify.command import (
     RpcUrlsOption,
     TaskOption,
     TimeoutOption,
-    bytes_of,
-    text_of,
+    read_small_file,
+    read_small_text,
+    read_token,
     time_limit,
-    token_of,
 )
-from collegium.verify.errors import BadInput
+from collegium.verify.errors import InvalidInputError
 from collegium.verify.evidence import verify_bundle
 from collegium.verify.output import print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Verdict
 from collegium.verify.watch.folder import open_folder
-from collegium.verify.watch.loop import keep_watching, log
-from collegium.verify.watch.watcher import Watched, Watcher
+from collegium.verify.watch.loop import log, run_watch_loop
+from collegium.verify.watch.watcher import WatchConfig, Watcher
 from collegium.verify.watch.webhook import Webhook
 from contracts.protocol.deployment import Deployment
 
@@ -96,14 +96,14 @@ def verify(
     """
     with NoVerdictOnError(as_json):
         if bundle is not None and (watch or token_file or _is_given(context, "artifacts")):
-            raise BadInput("--bundle takes no --watch, --artifacts or --token-file")
+            raise InvalidInputError("--bundle takes no --watch, --artifacts or --token-file")
         if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):
-            raise BadInput("--anchored-by takes an address, and needs --bundle")
+            raise InvalidInputError("--anchored-by takes an address, and needs --bundle")
         with time_limit(timeout_s):
-            token = token_of(token_file) if token_file else None
+            token = read_token(token_file) if token_file else None
             source = open_source(artifacts, token=token) if artifacts and bundle is None else None
-            known = parse_signers(text_of(signers)) if signers else None
-            at = Deployment.parse(bytes_of(deployment))
+            known = parse_signers(read_small_text(signers)) if signers else None
+            at = Deployment.parse(read_small_file(deployment))
         if not watch:
             _refuse_watch_options(context)
         if bundle is not None:
@@ -111,19 +111,21 @@ def verify(
                 verdict = verify_bundle(bundle, rpc_url, at, task, known, facts, anchored_by or ())
             _end_with(verdict, as_json)
         if source is None:
-            raise BadInput("name --artifacts or --bundle")
+            raise InvalidInputError("name --artifacts or --bundle")
         if not watch:
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
             _end_with(verdict, as_json)
         # Without known signers an endpoint could have the validator sign a model of its own making.
         if folder is None or key_file is None or known is None or as_json or facts:
-            raise BadInput("--watch needs --folder, --key-file and --signers, and takes no --json or --facts")
-        watched = Watched(rpc_url, source, at, task, known, confirmations, stale_s, timeout_s)
+            raise InvalidInputError(
+                "--watch needs --folder, --key-file and --signers, and takes no --json or --facts"
+            )
+        config = WatchConfig(rpc_url, source, at, task, known, confirmations, stale_s, timeout_s)
         webhook = Webhook(webhook_url) if webhook_url else None
         with open_folder(folder, at, task, read_key(key_file)) as opened:
-            watcher = Watcher(watched, opened, webhook, log)
-            raise typer.Exit(keep_watching(watcher, interval_s, once=once, exit_on_wrong=exit_on_wrong))
+            watcher = Watcher(config, opened, webhook, log)
+            raise typer.Exit(run_watch_loop(watcher, interval_s, once=once, exit_on_wrong=exit_on_wrong))
 
 
 def _end_with(verdict: Verdict, as_json: bool) -> NoReturn:
@@ -140,4 +142,4 @@ def _is_given(context: typer.Context, name: str) -> bool:
 def _refuse_watch_options(context: typer.Context) -> None:
     for option in context.command.params:
         if _is_given(context, option.name or "") and getattr(option, "rich_help_panel", None) == _WATCHING:
-            raise BadInput(f"{option.opts[0]} needs --watch")
+            raise InvalidInputError(f"{option.opts[0]} needs --watch")

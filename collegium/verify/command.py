@@ -13,7 +13,7 @@ from typing import Annotated, Literal
 import typer
 
 from collegium.chain.key_file import ChainKeyError
-from collegium.verify.errors import NO_VERDICT, BadInput, TimedOut
+from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
 from collegium.verify.output import say_no_verdict
 from contracts.errors import ProtocolError
 
@@ -57,10 +57,10 @@ class NoVerdictOnError:
     ) -> Literal[False]:
         if error is None or isinstance(error, (typer.Exit, SystemExit)):
             return False
-        if isinstance(error, TimedOut):
+        if isinstance(error, VerificationTimeoutError):
             say_no_verdict(str(error), self._as_json, "timed_out")
             raise typer.Exit(ExitCode.TIMED_OUT) from error
-        if isinstance(error, (*NO_VERDICT, ProtocolError, ChainKeyError, OSError)):
+        if isinstance(error, (*NO_VERDICT_ERRORS, ProtocolError, ChainKeyError, OSError)):
             text = str(error)
         elif isinstance(error, KeyboardInterrupt):
             text = "interrupted"
@@ -76,7 +76,7 @@ def time_limit(seconds: float) -> Iterator[None]:
     """Raise TimedOut in the main thread when the time is over, whatever it is doing then."""
 
     def over(number: int, frame: FrameType | None) -> None:
-        raise TimedOut(f"it took more than {seconds:g} s; --timeout-s allows more")
+        raise VerificationTimeoutError(f"it took more than {seconds:g} s; --timeout-s allows more")
 
     before = signal.signal(signal.SIGALRM, over)
     # Again and again: a library might swallow the first.
@@ -88,26 +88,28 @@ def time_limit(seconds: float) -> Iterator[None]:
         signal.signal(signal.SIGALRM, before)
 
 
-def bytes_of(path: Path) -> bytes:
+def read_small_file(path: Path) -> bytes:
     """A small file. Raises BadInput, OSError."""
     with path.open("rb") as file:
         data = file.read(_MAX_FILE_BYTES + 1)
     if len(data) > _MAX_FILE_BYTES:
-        raise BadInput(f"{path} has more than {_MAX_FILE_BYTES} bytes")
+        raise InvalidInputError(f"{path} has more than {_MAX_FILE_BYTES} bytes")
     return data
 
 
-def text_of(path: Path) -> str:
+def read_small_text(path: Path) -> str:
     """A small file of text. Raises BadInput, OSError."""
     try:
-        return bytes_of(path).decode()
+        return read_small_file(path).decode()
     except UnicodeDecodeError as error:
-        raise BadInput(f"{path} holds other bytes than text") from error
+        raise InvalidInputError(f"{path} holds other bytes than text") from error
 
 
-def token_of(token_file: Path) -> str:
+def read_token(token_file: Path) -> str:
     """The bearer token in a file. Raises BadInput, OSError."""
-    token = text_of(token_file).strip()
+    token = read_small_text(token_file).strip()
     if not token or not token.isascii() or not token.isprintable():
-        raise BadInput(f"{token_file} is no token: it is empty, has several lines or more than ASCII text")
+        raise InvalidInputError(
+            f"{token_file} is no token: it is empty, has several lines or more than ASCII text"
+        )
     return token

@@ -12,26 +12,26 @@ _MAX_CHARACTERS = 12_000
 """Enough for the addresses of 256 seats."""
 
 
-class Disagreement(Exception):
+class MismatchError(Exception):
     """A fact is not what it should be."""
 
     def __init__(self, wrong: WrongFact) -> None:
-        super().__init__(wrong.sentence)
+        super().__init__(wrong.message)
         self.wrong = wrong
 
 
 class Comparison:
     """The facts compared so far, and what could not be compared."""
 
-    def __init__(self, *, lists_facts: bool = False) -> None:
-        self._lists_facts = lists_facts
+    def __init__(self, *, list_facts: bool = False) -> None:
+        self._list_facts = list_facts
         self.facts: list[str] = []
         self.facts_compared = 0
         self.orders = 0
         self.signatures = 0
         self.notes: list[str] = []
 
-    def same(
+    def assert_equal(
         self,
         fact: str,
         *,
@@ -48,36 +48,36 @@ class Comparison:
         """
         self.facts_compared += 1
         if expected != found:
-            raise disagreement(
+            raise build_mismatch(
                 fact, expected=expected, found=found, round_number=round_number, node=node, suspect=suspect
             )
-        if self._lists_facts:
+        if self._list_facts:
             self.facts.append(f"{fact_name(fact, round_number, node)} is {_text(found)}")
 
-    def same_fields(
+    def assert_fields_equal(
         self, fact: str, expected: object, found: object, round_number: int | None = None
     ) -> None:
         """As ``same``; a struct is compared field by field, so that the wrong one is named."""
         if _is_struct(expected) and type(found) is type(expected):
             for name, part in vars(expected).items():
-                self.same_fields(f"{fact}.{name}", part, getattr(found, name), round_number)
+                self.assert_fields_equal(f"{fact}.{name}", part, getattr(found, name), round_number)
         elif isinstance(expected, tuple) and isinstance(found, tuple) and any(map(_is_struct, expected)):
-            self.same_fields(f"the length of {fact}", len(expected), len(found), round_number)
-            for place, part in enumerate(expected):
-                self.same_fields(f"{fact}[{place}]", part, found[place], round_number)
+            self.assert_fields_equal(f"the length of {fact}", len(expected), len(found), round_number)
+            for index, part in enumerate(expected):
+                self.assert_fields_equal(f"{fact}[{index}]", part, found[index], round_number)
         else:
-            self.same(fact, expected=expected, found=found, round_number=round_number)
+            self.assert_equal(fact, expected=expected, found=found, round_number=round_number)
 
     def require(self, sentence: str, holds: bool, round_number: int | None = None) -> None:
         """As ``same``, for a condition without which the contracts refuse a call."""
-        self.same(f"whether {sentence}", expected=True, found=holds, round_number=round_number)
+        self.assert_equal(f"whether {sentence}", expected=True, found=holds, round_number=round_number)
 
-    def unchecked(self, reason: str) -> None:
+    def note_unchecked(self, reason: str) -> None:
         """Count a fact that could not be compared, and say why."""
         self.notes.append(reason)
 
 
-def disagreement(
+def build_mismatch(
     fact: str,
     *,
     expected: object,
@@ -85,9 +85,9 @@ def disagreement(
     round_number: int | None = None,
     node: str | None = None,
     suspect: Suspect = Suspect.ENDPOINT,
-) -> Disagreement:
+) -> MismatchError:
     """The error that names a wrong fact."""
-    return Disagreement(
+    return MismatchError(
         WrongFact(
             fact=fact,
             round=round_number,

@@ -1,8 +1,8 @@
 """Follows the council from its founding on, and holds every order against the members of its time."""
 
-from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
-from collegium.verify.facts import Call, TaskFacts
+from collegium.verify.facts import TaskFacts, ViewCall
 from collegium.verify.signed import SignatureChecks
 from collegium.verify.verdict import Suspect
 from contracts.protocol.events import CouncilChanged, HelperNamed, OrderExecuted
@@ -33,39 +33,43 @@ class CouncilChecks:
         if not isinstance(founding, CouncilChanged):
             # The file's block may be too late.
             fact = "the event that founds the council"
-            raise disagreement(fact, expected="the first", found=None, suspect=Suspect.DEPLOYMENT)
+            raise build_mismatch(fact, expected="the first", found=None, suspect=Suspect.DEPLOYMENT)
         log.take()
         if pinned := signatures.pinned.council:
-            compare.same("the founding council", expected=pinned, found=founding, suspect=Suspect.SIGNERS)
+            compare.assert_equal(
+                "the founding council", expected=pinned, found=founding, suspect=Suspect.SIGNERS
+            )
         self._council = founding
         named = log.next_step()
         if not isinstance(named, HelperNamed):
-            raise disagreement("the event that names the first helper", expected="the second", found=None)
+            raise build_mismatch("the event that names the first helper", expected="the second", found=None)
         log.take()
         self._helper = named.helper
 
-    def order(self, event: OrderExecuted) -> Action | None:
+    def check_action(self, event: OrderExecuted) -> Action | None:
         """What enough members ordered; None if it is for a contract of another deployment."""
-        at, compare, now = self._facts.deployment, self._compare, self._log.now_unix_s
+        deployment, compare, now = self._facts.deployment, self._compare, self._log.now_unix_s
         try:
             action = action_of(bytes.fromhex(event.call[2:]))
         except InvalidOrder as error:
-            raise disagreement("the call of an order", expected="valid", found=f"broken: {error}") from error
+            raise build_mismatch(
+                "the call of an order", expected="valid", found=f"broken: {error}"
+            ) from error
         order = Order(
-            chain_id=at.chain_id,
-            council=at.council,
+            chain_id=deployment.chain_id,
+            council=deployment.council,
             target=event.target,
             action=action,
             salt=event.salt,
             expiry_unix_s=event.expiry_unix_s,
         )
         name = f"the order {type(action).__name__}"
-        compare.same(f"the digest of {name}", expected=order.digest, found=event.digest)
+        compare.assert_equal(f"the digest of {name}", expected=order.digest, found=event.digest)
         compare.require(f"{name} is executed only once", event.digest not in self._executed)
         compare.require(f"{name} is current", now <= event.expiry_unix_s <= now + LONGEST_VALIDITY_S)
         self._executed.add(event.digest)
-        self._signatures.order(name, event, self._council)
-        return action if event.target == at.addresses.get(action.CONTRACT) else None
+        self._signatures.check_action(name, event, self._council)
+        return action if event.target == deployment.addresses.get(action.CONTRACT) else None
 
     def set_member(self, action: SetMember) -> None:
         """Change the council, as it has ordered."""
@@ -79,10 +83,10 @@ class CouncilChecks:
         self._helper = helper
         self._log.expect(HelperNamed(helper))
 
-    def answers(self) -> dict[Call, object]:
+    def expected_views(self) -> dict[ViewCall, object]:
         """What the views have to say now."""
         return {
-            Call("Council", "members"): self._council.members,
-            Call("Council", "threshold"): self._council.threshold,
-            Call("Registry", "helper"): self._helper,
+            ViewCall("Council", "members"): self._council.members,
+            ViewCall("Council", "threshold"): self._council.threshold,
+            ViewCall("Registry", "helper"): self._helper,
         }

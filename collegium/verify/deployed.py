@@ -13,8 +13,8 @@ from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
 from collegium.verify.chain_source import ChainSource
-from collegium.verify.comparison import Comparison, disagreement
-from collegium.verify.facts import Call
+from collegium.verify.comparison import Comparison, build_mismatch
+from collegium.verify.facts import ViewCall
 from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
 from contracts.protocol import abi
@@ -35,46 +35,51 @@ _GETTERS: Mapping[abi.ContractName, tuple[str, ...]] = {
 _TAKE_SIGNATURES = ("Council", "Registry", "Tasks", "Rounds")
 
 
-def check_contracts(chain: ChainSource, at: Deployment, compare: Comparison) -> None:
+def check_contracts(chain: ChainSource, deployment: Deployment, compare: Comparison) -> None:
     """Compare the code of all contracts, then what they say of each other and what their constructors fixed.
 
     Raises:
         Disagreement: the first that is wrong.
         ChainError: the endpoint failed or gave an unusable answer.
     """
-    addresses = at.committed_contracts
+    addresses = deployment.committed_contracts
     codes = dict(zip(addresses, chain.codes(addresses.values()), strict=True))
     fixed = {name: _check_code(name, code, compare) for name, code in codes.items()}
-    if at.has_custom_randomness:
-        (code,) = chain.codes([at.randomness])
-        compare.same(
+    if deployment.has_custom_randomness:
+        (code,) = chain.codes([deployment.randomness])
+        compare.assert_equal(
             "the code hash of the source of randomness",
-            expected=at.randomness_code_hash,
+            expected=deployment.randomness_code_hash,
             found="0x" + keccak(code).hex(),
             suspect=Suspect.DEPLOYMENT,
         )
-    said = chain.views(
-        {Call(name, getter): object for name in _GETTERS if name in addresses for getter in _GETTERS[name]}
+    reported = chain.views(
+        {
+            ViewCall(name, getter): object
+            for name in _GETTERS
+            if name in addresses
+            for getter in _GETTERS[name]
+        }
     )
-    for call, found in said.items():
-        if expected := getattr(at, call.function, None):
-            compare.same(str(call), expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
+    for call, found in reported.items():
+        if expected := getattr(deployment, call.function, None):
+            compare.assert_equal(str(call), expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
     for name, code in codes.items():
         for reference in abi.load(name).runtime.link_references:
-            compare.same(
+            compare.assert_equal(
                 f"the address of {reference.library} in the code of {name}",
-                expected=getattr(at, reference.library.lower()),
+                expected=getattr(deployment, reference.library.lower()),
                 found=to_checksum_address(code[reference.offsets_bytes[0] :][:_ADDRESS_BYTES]),
                 suspect=Suspect.DEPLOYMENT,
             )
     # A library knows its address, by which it tells a delegated call from a direct one.
-    without_getter = {"Settlement": [at.settlement], "Treasury": [at.tasks]}
+    without_getter = {"Settlement": [deployment.settlement], "Treasury": [deployment.tasks]}
     for name, words in fixed.items():
-        values = [said[call] for call in said if call.contract == name] + without_getter.get(name, [])
+        values = [reported[call] for call in reported if call.contract == name] + without_getter.get(name, [])
         if name in _TAKE_SIGNATURES:
-            values += _domain_values(Domain(at.chain_id, addresses[name]))
+            values += _domain_values(Domain(deployment.chain_id, addresses[name]))
         fact = f"the values that {name}'s constructor fixed"
-        compare.same(fact, expected=_texts(values), found=_texts(words), suspect=Suspect.DEPLOYMENT)
+        compare.assert_equal(fact, expected=_texts(values), found=_texts(words), suspect=Suspect.DEPLOYMENT)
 
 
 def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) -> list[bytes]:
@@ -84,12 +89,12 @@ def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) ->
     committed = _committed(runtime)
     if len(code) != len(committed):
         expected, found = f"{len(committed)} bytes", f"{len(code)} bytes"
-        raise disagreement(fact, expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
+        raise build_mismatch(fact, expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
     rest = bytearray(code)
     for reference in runtime.link_references:
         _take(rest, reference.offsets_bytes, _ADDRESS_BYTES, fact)
     fixed = [_take(rest, offsets_bytes, _WORD_BYTES, fact) for offsets_bytes in runtime.immutables_bytes]
-    compare.same(
+    compare.assert_equal(
         fact, expected=sha256_digest(committed), found=sha256_digest(bytes(rest)), suspect=Suspect.DEPLOYMENT
     )
     return fixed
@@ -99,7 +104,7 @@ def _take(code: bytearray, offsets_bytes: tuple[int, ...], length_bytes: int, fa
     """The one value at all of these places, which are zero afterwards."""
     values = {bytes(code[start : start + length_bytes]) for start in offsets_bytes}
     if len(values) != 1:
-        raise disagreement(
+        raise build_mismatch(
             fact,
             expected="one value in all places of each",
             found=f"{len(values)} at {offsets_bytes}",

@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from dataclasses import fields, is_dataclass
 from itertools import zip_longest
 
-from collegium.chain.address import Address
+from collegium.chain.address import EndpointUrl
 from collegium.chain.errors import ChainError
 from collegium.verify.chain_source import ChainSource
-from collegium.verify.comparison import Comparison, Disagreement, disagreement
+from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.deployed import check_contracts
-from collegium.verify.errors import NO_VERDICT
+from collegium.verify.errors import NO_VERDICT_ERRORS
 from collegium.verify.facts import TaskFacts
 from collegium.verify.verdict import Checkpoint, Suspect
 from contracts.protocol.deployment import Deployment
@@ -24,7 +24,7 @@ _MAX_LAG_S = 300
 """One that hides the newest blocks would otherwise have all of them show an older model."""
 
 
-class Endpoints:
+class CrossCheckedChain:
     """The endpoints at ``rpc_urls``, the first of which is believed where all agree.
 
     The newest ``confirmations`` blocks are not read.
@@ -37,16 +37,16 @@ class Endpoints:
         self._deployment = deployment
         self._chains: list[tuple[str, ChainSource]] = []
         for url in rpc_urls:
-            with _naming(host := Address(url).host):
+            with _tag_errors(host := EndpointUrl(url).host):
                 self._chains.append((host, ChainSource(url, deployment)))
         last, behind = min(self._chains, key=lambda each: each[1].block)
         self.block = behind.block
         for host, chain in self._chains:
             if chain.block != self.block:
-                with _naming(host):
-                    chain.go_back_to(self.block + 1)
+                with _tag_errors(host):
+                    chain.rewind_to(self.block + 1)
                     next_unix_s = chain.block_time_unix_s
-                    chain.go_back_to(self.block)
+                    chain.rewind_to(self.block)
                 if time.time() - next_unix_s > _MAX_LAG_S:
                     raise ChainError(
                         f"{last} has no block after {self.block}, and {host} has had one for more than "
@@ -58,8 +58,8 @@ class Endpoints:
             if self.block < deployment.block:
                 raise ChainError(f"the contracts do not have {confirmations} confirmations yet")
             for host, chain in self._chains:
-                with _naming(host):
-                    chain.go_back_to(self.block)
+                with _tag_errors(host):
+                    chain.rewind_to(self.block)
         self.block_time_unix_s = self._chains[0][1].block_time_unix_s
 
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
@@ -69,12 +69,12 @@ class Endpoints:
             ChainError, TaskUnknown: one failed, or there is no such task.
         """
         for host, chain in self._chains:
-            with _naming(host):
+            with _tag_errors(host):
                 if not chain.is_last_closed(task, last):
                     return False
         return True
 
-    def task(self, task: int, compare: Comparison) -> TaskFacts:
+    def read_task(self, task: int, compare: Comparison) -> TaskFacts:
         """All facts of a task, from contracts that are the committed ones.
 
         Raises:
@@ -83,17 +83,17 @@ class Endpoints:
         """
         readings: list[tuple[str, TaskFacts]] = []
         for host, chain in self._chains:
-            with _naming(host):
+            with _tag_errors(host):
                 # Before anything else is read: other contracts could answer anything.
                 try:
                     check_contracts(chain, self._deployment, compare)
-                except Disagreement as found:
+                except MismatchError as found:
                     if not readings:
                         raise
                     # The first endpoint has shown the right ones: the deployment file is not to blame.
                     changes = {"fact": f"{found.wrong.fact} at {host}", "suspect": Suspect.ENDPOINT}
-                    raise Disagreement(found.wrong.model_copy(update=changes)) from found
-                readings.append((host, chain.task(task)))
+                    raise MismatchError(found.wrong.model_copy(update=changes)) from found
+                readings.append((host, chain.read_task(task)))
         (first_host, first), *others = readings
         for host, facts in others:
             _require_same(first, first_host, facts, host)
@@ -101,11 +101,11 @@ class Endpoints:
 
 
 @contextmanager
-def _naming(host: str) -> Iterator[None]:
+def _tag_errors(host: str) -> Iterator[None]:
     """Say which endpoint an error is about."""
     try:
         yield
-    except NO_VERDICT as error:
+    except NO_VERDICT_ERRORS as error:
         if host not in str(error):
             error.args = (f"{error} ({host})",)
         raise
@@ -113,25 +113,25 @@ def _naming(host: str) -> Iterator[None]:
 
 def _require_same(one: TaskFacts, host: str, other: TaskFacts, other_host: str) -> None:
     """Raises Disagreement: the first place in which two readings differ, and what each says there."""
-    for first, second in zip_longest(_parts(one), _parts(other), fillvalue=("the end", "")):
+    for first, second in zip_longest(_flatten(one), _flatten(other), fillvalue=("the end", "")):
         if first != second:
-            raise disagreement(
+            raise build_mismatch(
                 f"what {other_host} says",
                 expected=f"{first[0]} {first[1]}, as {host} says",
                 found=f"{second[0]} {second[1]}",
             )
 
 
-def _parts(value: object, path: str = "") -> Iterator[tuple[str, object]]:
+def _flatten(value: object, path: str = "") -> Iterator[tuple[str, object]]:
     """All that was read, in order, with the way to it: ``view.parent_digest``; events are given whole."""
     if isinstance(value, tuple):
-        for place, each in enumerate(value, start=1):
-            yield from _parts(each, f"{path}.{place}")
+        for index, each in enumerate(value, start=1):
+            yield from _flatten(each, f"{path}.{index}")
     elif isinstance(value, Mapping):
         for key, each in value.items():
-            yield from _parts(each, f"{path}.{key}")
+            yield from _flatten(each, f"{path}.{key}")
     elif is_dataclass(value) and not isinstance(value, Event):
         for field in fields(value):
-            yield from _parts(getattr(value, field.name), f"{path}.{field.name}")
+            yield from _flatten(getattr(value, field.name), f"{path}.{field.name}")
     else:
         yield path.removeprefix("."), value

@@ -3,25 +3,25 @@
 from collegium.chain.errors import ChainError
 
 
-class CannotVerify(Exception):
+class VerificationError(Exception):
     """The verification did not reach a verdict."""
 
 
-class TaskUnknown(CannotVerify):
+class UnknownTaskError(VerificationError):
     """The chain has no task of that number."""
 
 
-class ArtifactSourceFailed(CannotVerify):
+class ArtifactSourceError(VerificationError):
     """The artifact source cannot be read; an artifact that is merely missing is not this error."""
 
 
-class BadInput(CannotVerify):
+class InvalidInputError(VerificationError):
     """A file or an option that the verification was given cannot be used."""
 
 
-class TimedOut(CannotVerify):
+class VerificationTimeoutError(VerificationError):
     """The verification took longer than it was allowed to."""
 
 
-NO_VERDICT = (CannotVerify, ChainError)
+NO_VERDICT_ERRORS = (VerificationError, ChainError)
 """All that keeps a verification from its verdict."""

@@ -6,7 +6,7 @@ consequences, and expects exactly these next. So nothing can be left out, added 
 
 from collections import deque
 
-from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.facts import LoggedEvent, TaskFacts, concerns
 from contracts.protocol.events import Approved, Event, Revoked, TaskCreated
 
@@ -51,5 +51,5 @@ class EventLog:
         found, name, number = self.peek(), type(event).__name__, getattr(event, "round", None)
         if type(found) is not type(event):
             shown = found and type(found).__name__
-            raise disagreement("the next event", expected=name, found=shown, round_number=number)
-        self._compare.same_fields(f"the event {name}", event, self.take().event, number)
+            raise build_mismatch("the next event", expected=name, found=shown, round_number=number)
+        self._compare.assert_fields_equal(f"the event {name}", event, self.take().event, number)

@@ -18,9 +18,9 @@ from pydantic import ValidationError
 from collegium.verify import checks
 from collegium.verify.anchors import read_anchors
 from collegium.verify.artifact_source import read_or_map
-from collegium.verify.comparison import disagreement
-from collegium.verify.errors import BadInput, CannotVerify
-from collegium.verify.signers import Signers
+from collegium.verify.comparison import build_mismatch
+from collegium.verify.errors import InvalidInputError, VerificationError
+from collegium.verify.signers import PinnedSigners
 from collegium.verify.verdict import MISSING, AuditLogFacts, Suspect, Verdict
 from contracts.adapter.manifest import Buffer
 from contracts.audit import evidence
@@ -32,7 +32,7 @@ from contracts.sanitize import first_fault, shown
 
 MAX_READ_BYTES = 64 << 20
 """Of what is read in one piece: the zip's list of files, and the index."""
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 _FILES = (evidence.README, evidence.INDEX, evidence.DEPLOYMENT, evidence.AUDIT_LOG)
 _DAMAGED = (zipfile.BadZipFile, EOFError, NotImplementedError, OverflowError, ValueError, struct.error)
 _ENCRYPTED = 0x1
@@ -42,14 +42,16 @@ class Bundle:
     """An ``ArtifactSource`` in a zip. Everything here raises BadInput where that is no bundle."""
 
     def __init__(self, file: IO[bytes]) -> None:
-        with _refusing_damage():
+        with _translate_zip_errors():
             self._zip = zipfile.ZipFile(file)
         _check_entries(self._zip.infolist(), file.seek(0, os.SEEK_END))
         try:
             self.index = evidence.Index.model_validate_json(self._small(evidence.INDEX))
             self.deployment = Deployment.model_validate_json(self._small(evidence.DEPLOYMENT))
         except ValidationError as error:
-            raise BadInput(f"the bundle's index or deployment is none: {first_fault(error)}") from error
+            raise InvalidInputError(
+                f"the bundle's index or deployment is none: {first_fault(error)}"
+            ) from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
         """As ``ArtifactSource.read``."""
@@ -57,21 +59,21 @@ class Bundle:
             entry = self._zip.getinfo(evidence.artifact_name(digest))
         except KeyError:
             return None
-        with _refusing_damage(), self._zip.open(entry) as packed, tempfile.TemporaryFile() as file:
-            while file.tell() <= max_bytes and (piece := packed.read(_PIECE_BYTES)):
-                file.write(piece)
+        with _translate_zip_errors(), self._zip.open(entry) as packed, tempfile.TemporaryFile() as file:
+            while file.tell() <= max_bytes and (chunk := packed.read(_CHUNK_BYTES)):
+                file.write(chunk)
             file.flush()
             return read_or_map(file, max_bytes)
 
     def audit_rows(self) -> list[AuditRow]:
         """The log. Raises InvalidAuditRow too."""
-        with _refusing_damage(), self._zip.open(evidence.AUDIT_LOG) as file:
+        with _translate_zip_errors(), self._zip.open(evidence.AUDIT_LOG) as file:
             return list(read_rows(file))
 
     def _small(self, name: str) -> bytes:
         if self._zip.getinfo(name).file_size > MAX_READ_BYTES:
-            raise BadInput(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
-        with _refusing_damage():
+            raise InvalidInputError(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
+        with _translate_zip_errors():
             return self._zip.read(name)
 
 
@@ -80,41 +82,45 @@ def verify_bundle(
     rpc_urls: Sequence[str],
     deployment: Deployment,
     task: int,
-    signers: Signers | None = None,
-    lists_facts: bool = False,
+    signers: PinnedSigners | None = None,
+    list_facts: bool = False,
     anchored_by: Sequence[str] = (),
 ) -> Verdict:
     """As ``verify_task`` with the bundle's artifacts; then its audit log is held against the chain's anchors.
 
     Raises:
-        ChainError, CannotVerify, OSError: also where it is no bundle, is of another deployment or task, or
+        ChainError, VerificationError, OSError: also where it is no bundle, is of another deployment or task, or
             is older than a round of the task.
     """
     if not path.is_file():
-        raise BadInput(f"{path} is not a file")
-    with _BoundedReader(io.FileIO(path)) as file:
+        raise InvalidInputError(f"{path} is not a file")
+    with _SizeLimitedReader(io.FileIO(path)) as file:
         bundle = Bundle(file)
         if bundle.deployment != deployment:
-            raise BadInput("the bundle is of another deployment than your deployment file")
+            raise InvalidInputError("the bundle is of another deployment than your deployment file")
         if bundle.index.task != task:
-            raise BadInput(f"the bundle is of task {bundle.index.task}, not of task {task}")
-        verdict = checks.verify_task(rpc_urls, bundle, deployment, task, signers, lists_facts)
+            raise InvalidInputError(f"the bundle is of task {bundle.index.task}, not of task {task}")
+        verdict = checks.verify_task(rpc_urls, bundle, deployment, task, signers, list_facts)
         closed, wrong = bundle.index.rounds_closed, verdict.wrong
         if wrong is not None and not (wrong.found == MISSING and (wrong.round or 0) > closed):
             return verdict
         if wrong is not None or len(verdict.checkpoints) > closed:
-            raise CannotVerify("the task has gone on since the bundle was made: fetch a new one")
+            raise VerificationError("the task has gone on since the bundle was made: fetch a new one")
         if (found := len(verdict.checkpoints)) < closed:
-            raise CannotVerify(f"the bundle knows of {closed} closed rounds, and the endpoint shows {found}")
+            raise VerificationError(
+                f"the bundle knows of {closed} closed rounds, and the endpoint shows {found}"
+            )
         # What any endpoint shows counts: one that hides an anchor then hides nothing.
         epochs = [*dict.fromkeys(e for url in rpc_urls for e in read_anchors(url, deployment, anchored_by))]
         try:
-            return _with_log(verdict, bundle.audit_rows(), bundle.index.last_audit_row, epochs)
+            return _check_audit_log(verdict, bundle.audit_rows(), bundle.index.last_audit_row, epochs)
         except InvalidAuditRow as error:
             return _tampered(verdict, str(error))
 
 
-def _with_log(verdict: Verdict, rows: list[AuditRow], stated: int, epochs: list[AnchoredEpoch]) -> Verdict:
+def _check_audit_log(
+    verdict: Verdict, rows: list[AuditRow], stated: int, epochs: list[AnchoredEpoch]
+) -> Verdict:
     last = max((row.number for row in rows), default=0)
     # The bundle knows of the last closed round, so it cannot be older than what was anchored before that.
     closed_block = max((each.block for each in verdict.checkpoints), default=0)
@@ -128,8 +134,8 @@ def _with_log(verdict: Verdict, rows: list[AuditRow], stated: int, epochs: list[
     if (newest := max((each.last for each in epochs), default=0)) > last:
         # An old bundle and a cut log look the same.
         conditions.append(f"{rows_are(last + 1, newest)} newer than the bundle, not cut off its audit log")
-    whole = {(e.first, e.last) for e in due if all(e.last < g.first or g.last < e.first for g in gaps)}
-    anchored = len({number for first, end in whole for number in range(first, end + 1)})
+    intact = {(e.first, e.last) for e in due if all(e.last < g.first or g.last < e.first for g in gaps)}
+    anchored = len({number for first, end in intact for number in range(first, end + 1)})
     notes = verdict.notes
     if anchored < len(rows):
         notes += (f"{len(rows) - anchored} rows of the audit log: no anchor on chain proves them",)
@@ -144,7 +150,7 @@ def _with_log(verdict: Verdict, rows: list[AuditRow], stated: int, epochs: list[
 
 
 def _tampered(verdict: Verdict, sentence: str) -> Verdict:
-    wrong = disagreement(
+    wrong = build_mismatch(
         "the bundle's audit log", expected="as it was written", found=f"not: {sentence}", suspect=Suspect.HUB
     ).wrong
     return verdict.model_copy(update={"wrong": wrong})
@@ -155,36 +161,36 @@ def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
     for entry in entries:
         name = entry.orig_filename
         if name not in _FILES and not evidence.ARTIFACT.fullmatch(name):
-            raise BadInput(f"the bundle holds {shown(name)!r}, which belongs in none")
+            raise InvalidInputError(f"the bundle holds {shown(name)!r}, which belongs in none")
         # Another program might show the other of the two.
         if name in names:
-            raise BadInput(f"the bundle holds {name} twice")
+            raise InvalidInputError(f"the bundle holds {name} twice")
         is_plain = entry.compress_type == zipfile.ZIP_STORED and entry.compress_size == entry.file_size
         if not is_plain or entry.flag_bits & _ENCRYPTED:
-            raise BadInput(
+            raise InvalidInputError(
                 f"the bundle's {name} is compressed or encrypted; take the file as the hub gave it"
             )
         names.add(name)
     if sum(entry.file_size for entry in entries) > file_bytes:
-        raise BadInput("the bundle's files claim more bytes than it has")
+        raise InvalidInputError("the bundle's files claim more bytes than it has")
     if missing := [name for name in _FILES if name not in names]:
-        raise BadInput(f"the bundle lacks {missing[0]}")
+        raise InvalidInputError(f"the bundle lacks {missing[0]}")
 
 
 @contextmanager
-def _refusing_damage() -> Iterator[None]:
+def _translate_zip_errors() -> Iterator[None]:
     try:
         yield
     except InvalidAuditRow:
         raise
     except _DAMAGED as error:
-        raise BadInput(f"the bundle is damaged, or no zip: {shown(str(error))}") from error
+        raise InvalidInputError(f"the bundle is damaged, or no zip: {shown(str(error))}") from error
 
 
-class _BoundedReader(io.BufferedReader):
+class _SizeLimitedReader(io.BufferedReader):
     """``zipfile`` reads a list of files of any length at once, and makes an object of each."""
 
     def read(self, size: int | None = -1, /) -> bytes:
         if size is not None and size > MAX_READ_BYTES:
-            raise BadInput(f"the bundle's list of files has more than {MAX_READ_BYTES} bytes")
+            raise InvalidInputError(f"the bundle's list of files has more than {MAX_READ_BYTES} bytes")
         return super().read(size)

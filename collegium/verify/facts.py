@@ -25,7 +25,7 @@ SignedEvent = SignerRotated | GroupEvent | Approved | Revoked | Proposed | Commi
 """What the contracts say when they have taken a message that its node signed."""
 
 
-class Call(NamedTuple):
+class ViewCall(NamedTuple):
     """One call of a view."""
 
     contract: ContractName
@@ -65,7 +65,7 @@ class TaskFacts:
     blocks: Mapping[int, Block]
     """The one that is read, those of the seeds, and those of all events but other tasks'."""
     rounds: Mapping[int, RoundView]
-    answers: Mapping[Call, Any]
+    view_results: Mapping[ViewCall, Any]
     """What the other views say: of the council, nodes, points and money."""
     wallets: frozenset[str]
     """Members, nodes and signing keys that are contracts (ERC-1271)."""

@@ -29,7 +29,7 @@ def print_verdict(verdict: Verdict, as_json: bool) -> None:
 def _envelope(verdict: Verdict) -> dict[str, object]:
     envelope: dict[str, object] = {"ok": verdict.ok, "data": verdict.model_dump(mode="json")}
     if verdict.wrong is not None:
-        envelope["error"] = {"code": "wrong_fact", "message": verdict.wrong.sentence}
+        envelope["error"] = {"code": "wrong_fact", "message": verdict.wrong.message}
     elif verdict.condition:
         envelope["error"] = {"code": "unconfirmed", "message": f"ok only if {verdict.condition}"}
     return envelope
@@ -92,7 +92,7 @@ def _say_result(verdict: Verdict, console: Console) -> None:
     elif verdict.wrong is None:
         say(console, f"ok: {agree}", "green")
     else:
-        say(console, f"WRONG: {verdict.wrong.sentence}", "bold red")
+        say(console, f"WRONG: {verdict.wrong.message}", "bold red")
         say(console, f"suspect {verdict.wrong.suspect.advice}", "default")
 
 

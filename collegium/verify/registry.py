@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
-from collegium.verify.facts import Call
+from collegium.verify.facts import ViewCall
 from collegium.verify.signed import SignatureChecks
 from contracts.protocol.events import (
     ConsentGiven,
@@ -37,7 +37,7 @@ class RegistryChecks:
     def node(self, node: str) -> NodeView:
         """A node that was ever admitted."""
         if node not in self.nodes:
-            raise disagreement("the admission", expected="in the events", found=None, node=node)
+            raise build_mismatch("the admission", expected="in the events", found=None, node=node)
         return self.nodes[node]
 
     def admit(self, action: Admit) -> None:
@@ -63,14 +63,14 @@ class RegistryChecks:
         """Take a rotation, which the node's own account signs."""
         self.nodes[event.node] = replace(self.node(event.node), signer=event.signer)
         self._log.take()
-        self._signatures.rotation(event)
+        self._signatures.check_rotation(event)
 
-    def group_message(self, event: GroupEvent) -> None:
+    def apply_group_message(self, event: GroupEvent) -> None:
         """Check that a group's owner signed a consent or a change of payee or owner, and apply it."""
         require = self._compare.require
         require("a group's message comes from its owner", self.owners.get(event.group) == event.node)
         self._log.take()
-        self._signatures.message(event, event.node)
+        self._signatures.check_message(event, event.node)
         require("a group's message has not expired", self._log.now_unix_s <= event.expiry_unix_s)
         match event:
             case ConsentGiven():
@@ -88,10 +88,10 @@ class RegistryChecks:
         accounts = (self.owners[group], self.payees[group])
         return any(not self.nodes[account].admitted for account in accounts if account in self.nodes)
 
-    def answers(self) -> dict[Call, object]:
+    def expected_views(self) -> dict[ViewCall, object]:
         """What the views have to say now."""
         return {
-            **{Call("Registry", "nodeOf", (node,)): view for node, view in self.nodes.items()},
-            **{Call("Registry", "ownerOf", (group,)): owner for group, owner in self.owners.items()},
-            **{Call("Registry", "payeeOf", (group,)): payee for group, payee in self.payees.items()},
+            **{ViewCall("Registry", "nodeOf", (node,)): view for node, view in self.nodes.items()},
+            **{ViewCall("Registry", "ownerOf", (group,)): owner for group, owner in self.owners.items()},
+            **{ViewCall("Registry", "payeeOf", (group,)): payee for group, payee in self.payees.items()},
         }

@@ -7,7 +7,7 @@ terms, and from the keys to every message of a round.
 from collegium.verify.adapters import ArtifactChecks
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.cache import Cache
-from collegium.verify.comparison import Comparison, Disagreement, disagreement
+from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.council import CouncilChecks
 from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts, concerns
@@ -15,7 +15,7 @@ from collegium.verify.registry import RegistryChecks
 from collegium.verify.rounds import RoundMessage
 from collegium.verify.seeds import report_seed_limits
 from collegium.verify.signed import SignatureChecks
-from collegium.verify.signers import Signers
+from collegium.verify.signers import PinnedSigners
 from collegium.verify.task import TaskChecks
 from collegium.verify.treasury import Booking, TreasuryChecks
 from collegium.verify.verdict import Suspect
@@ -45,7 +45,7 @@ class Replay:
         self,
         facts: TaskFacts,
         source: ArtifactSource,
-        pinned: Signers,
+        pinned: PinnedSigners,
         compare: Comparison,
         cache: Cache | None,
     ) -> None:
@@ -71,24 +71,26 @@ class Replay:
         return tuple(self._task.unconfirmed_rounds) if self._task else ()
 
     def run(self) -> None:
-        """Raises Disagreement: the first fact that is wrong; ArtifactSourceFailed."""
+        """Raises Disagreement: the first fact that is wrong; ArtifactSourceError."""
         report_seed_limits(self._facts, self._compare)
         council = CouncilChecks(self._facts, self._log, self._signatures, self._compare)
         while event := self._log.next_step():
-            self._play(event, council)
+            self._apply(event, council)
         task = self._require_task()
         task.finish()
-        answers = council.answers() | self._registry.answers() | task.answers()
-        for call, expected in (answers | (self._treasury.answers() if self._treasury else {})).items():
-            self._compare.same_fields(str(call), expected, self._facts.answers.get(call))
+        expected_views = council.expected_views() | self._registry.expected_views() | task.expected_views()
+        for call, expected in (
+            expected_views | (self._treasury.expected_views() if self._treasury else {})
+        ).items():
+            self._compare.assert_fields_equal(str(call), expected, self._facts.view_results.get(call))
         if self._treasury:
             self._treasury.check_solvency()
 
-    def _play(self, event: Event, council: CouncilChecks) -> None:
+    def _apply(self, event: Event, council: CouncilChecks) -> None:
         match event:
             case OrderExecuted():
                 self._log.take()
-                if (action := council.order(event)) and concerns(action, self._facts.task):
+                if (action := council.check_action(event)) and concerns(action, self._facts.task):
                     self._execute(action, council)
             case SignerRotated():
                 self._registry.rotate(event)
@@ -96,7 +98,7 @@ class Replay:
                 self._log.take()
                 self._signatures.use_nonce(event)
             case Approved() | Revoked():
-                self._require_task().approval(event)
+                self._require_task().apply_approval(event)
             case RoundRequested():
                 self._request(event)
             case Drawn() | Tallied() | PhaseChanged():
@@ -104,15 +106,15 @@ class Replay:
             case TaskEnded():
                 self._require_task().expire()
             case _ if isinstance(event, GroupEvent):
-                self._registry.group_message(event)
+                self._registry.apply_group_message(event)
             case _ if isinstance(event, RoundMessage):
-                self._require_task().message(event)
+                self._require_task().apply_message(event)
             case _ if isinstance(event, Booking):
-                self._require_treasury().play(event)
+                self._require_treasury().apply(event)
             case _:
                 fact = f"the order or step that causes the event {type(event).__name__}"
                 number = getattr(event, "round", None)
-                raise disagreement(fact, expected="just before it", found=None, round_number=number)
+                raise build_mismatch(fact, expected="just before it", found=None, round_number=number)
 
     def _execute(self, action: governance_actions.Action, council: CouncilChecks) -> None:
         match action:
@@ -131,7 +133,7 @@ class Replay:
             case governance_actions.Waive():
                 self._require_treasury().waive(action)
             case _:
-                self._require_task().order(action)
+                self._require_task().apply_action(action)
 
     def _create(self, terms: Terms) -> None:
         facts, log, compare = self._facts, self._log, self._compare
@@ -145,34 +147,34 @@ class Replay:
         if terms.gate == facts.deployment.treasury:
             self._treasury = TreasuryChecks(self._task, facts, log, self._registry, compare)
         elif terms.has_money:
-            compare.unchecked(
+            compare.note_unchecked(
                 f"whom the gate {terms.gate} keeps out, and its money: it is not the deployment's treasury"
             )
 
     def _read_spec(self, terms: Terms) -> ArtifactChecks:
         try:
             artifacts = ArtifactChecks(self._source, self._compare, terms.spec_digest, self._cache)
-            artifacts.genesis(terms.genesis_digest)
-        except Disagreement as found:
+            artifacts.check_initial_adapter(terms.genesis_digest)
+        except MismatchError as found:
             if found.wrong.suspect is not Suspect.NODE or self._require_task().has_proven_approval:
                 raise
             # No node answers for a task that none is proven to have approved.
-            raise Disagreement(found.wrong.model_copy(update={"suspect": Suspect.ENDPOINT})) from found
+            raise MismatchError(found.wrong.model_copy(update={"suspect": Suspect.ENDPOINT})) from found
         return artifacts
 
     def _request(self, event: RoundRequested) -> None:
         task = self._require_task()
         if self._treasury:
-            task.request(self._treasury.may_sit)
+            task.request(self._treasury.is_eligible)
         else:
             task.request(lambda node: not task.view.terms.has_money or node in event.seats)
 
     def _require_task(self) -> TaskChecks:
         if self._task is None:
-            raise disagreement("the order that creates the task", expected="in the events", found=None)
+            raise build_mismatch("the order that creates the task", expected="in the events", found=None)
         return self._task
 
     def _require_treasury(self) -> TreasuryChecks:
         if self._treasury is None:
-            raise disagreement("the gate of a task with money", expected="the treasury", found=None)
+            raise build_mismatch("the gate of a task with money", expected="the treasury", found=None)
         return self._treasury

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from collegium.verify.adapters import Accepted, ArtifactChecks
-from collegium.verify.comparison import Comparison, Disagreement, disagreement
+from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
+from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts
 from collegium.verify.seeds import expected_seed, is_seed_missed
@@ -68,7 +68,7 @@ class RoundChecks:
         self._compare = compare
         self._proven: dict[Phase, set[str]] = {phase: set() for phase in _MESSAGES}
         self._has_unproven = False
-        self.rests_on_silence = False
+        self.depends_on_missing_attestations = False
         """Whether attestations that are missing or not proven could have given it another model."""
         self.view = RoundView(
             phase=Phase.REQUESTED,
@@ -98,17 +98,17 @@ class RoundChecks:
 
     # What nodes say
 
-    def message(self, event: RoundMessage, signer: str) -> None:
+    def apply_message(self, event: RoundMessage, signer: str) -> None:
         """Take a message of the node whose signing key is ``signer``."""
         self._log.take()
         view, node = self.view, event.node
         phase, name = next((phase, name) for phase, (kind, name) in _MESSAGES.items() if kind is type(event))
-        self._same(f"the round of the {name}", self._number, event.round, node)
-        self._same(f"the phase of the {name}", view.phase, phase, node)
+        self._assert_equal(f"the round of the {name}", self._number, event.round, node)
+        self._assert_equal(f"the phase of the {name}", view.phase, phase, node)
         is_awaited = node in self._awaited() and self._log.now_unix_s <= view.deadline_unix_s
-        self._same(f"whether the round waits for the {name}", True, is_awaited, node)
+        self._assert_equal(f"whether the round waits for the {name}", True, is_awaited, node)
         if not isinstance(event, Opened | Revealed):
-            if self._signatures.message(event, signer, context=view.context):
+            if self._signatures.check_message(event, signer, context=view.context):
                 self._proven[phase].add(node)
             else:
                 self._has_unproven = True
@@ -131,8 +131,8 @@ class RoundChecks:
         view, node = self.view, event.node
         (seal,) = (each.seal for each in view.seals if each.node == node)
         opening = Opening(**vars(event), context=view.context)
-        self._same("the seal of the opened proposal", seal, opening.seal(view.parent_digest), node)
-        self._artifacts.report(self._number, node, event.report_digest)
+        self._assert_equal("the seal of the opened proposal", seal, opening.seal(view.parent_digest), node)
+        self._artifacts.check_report(self._number, node, event.report_digest)
         proposals = (*view.proposals, ProposalView(node, event.adapter_digest, Standing.NONE, 0))
         self.view = replace(
             view,
@@ -146,19 +146,21 @@ class RoundChecks:
             reveal = Reveal.parse(vars(event) | {"context": view.context})
         except InvalidMessage as error:
             fact, found = "the revealed scores", f"broken: {error}"
-            raise disagreement(
+            raise build_mismatch(
                 fact, expected="in range", found=found, round_number=self._number, node=node
             ) from error
         commitment = view.votes[view.voters.index(node)].commitment
-        self._same("the revealed scores' commitment", commitment, reveal.commitment, node)
-        self._same("the number of revealed scores", len(view.proposals), len(event.scores_micronats), node)
+        self._assert_equal("the revealed scores' commitment", commitment, reveal.commitment, node)
+        self._assert_equal(
+            "the number of revealed scores", len(view.proposals), len(event.scores_micronats), node
+        )
         self._set_vote(VoteView(node, True, ZERO_DIGEST, True, event.scores_micronats))
 
     def _set_vote(self, new: VoteView) -> None:
         votes = tuple(new if each.node == new.node else each for each in self.view.votes)
         self.view = replace(self.view, votes=votes)
 
-    def _answered(self, phase: Phase) -> Collection[str]:
+    def _submitted(self, phase: Phase) -> Collection[str]:
         view = self.view
         opened = [each.node for each in view.proposals]
         return {
@@ -172,10 +174,10 @@ class RoundChecks:
     def _awaited(self) -> tuple[str, ...]:
         phase = self.view.phase
         if phase in (Phase.OPENING, Phase.REVEALING):
-            asked = self._answered(Phase(phase - 1))
+            expected = self._submitted(Phase(phase - 1))
         else:
-            asked = self.view.proposers if phase is Phase.TRAINING else self.view.voters
-        return settlement.ascending({*asked} - {*self._answered(phase)})
+            expected = self.view.proposers if phase is Phase.TRAINING else self.view.voters
+        return settlement.ascending({*expected} - {*self._submitted(phase)})
 
     # What follows from it
 
@@ -192,12 +194,12 @@ class RoundChecks:
             return
         if not is_late:
             fact = f"the nodes whose {_MESSAGES[view.phase][1]} is missing when the phase ends early"
-            self._same(fact, (), self._awaited())
-        answers = len(self._answered(view.phase))
+            self._assert_equal(fact, (), self._awaited())
+        submitted_count = len(self._submitted(view.phase))
         drawn = view.voters if view.phase >= Phase.COMMITTING else view.proposers
         if view.phase is Phase.ATTESTING:
             self._end_attesting()
-        elif not settlement.is_majority(answers, len(drawn)):
+        elif not settlement.is_majority(submitted_count, len(drawn)):
             self._settle(Phase.ABORTED)
         elif view.phase is Phase.TRAINING:
             self._enter(Phase.OPENING, view.context, terms.revealing_s)
@@ -216,7 +218,7 @@ class RoundChecks:
         self._close(Phase.ABORTED, ())
 
     def _draw(self) -> None:
-        view, terms, at = self.view, self._terms, self._facts.deployment
+        view, terms, deployment = self.view, self._terms, self._facts.deployment
         seed = expected_seed(
             self._facts, self._compare, self._number, view.seed_block, self._log.block, self._log.peek()
         )
@@ -231,8 +233,8 @@ class RoundChecks:
             attestations=tuple(AttestationView(node, False, ZERO_DIGEST, 0) for node in voters),
         )
         context = settlement.training_context(
-            chain_id=at.chain_id,
-            rounds_contract=at.rounds,
+            chain_id=deployment.chain_id,
+            rounds_contract=deployment.rounds,
             task=self._task,
             round_number=self._number,
             parent_digest=view.parent_digest,
@@ -243,7 +245,7 @@ class RoundChecks:
         self._enter(Phase.TRAINING, context, terms.training_s)
 
     def _tally(self) -> None:
-        view, nodes = self.view, tuple(self._answered(Phase.OPENING))
+        view, nodes = self.view, tuple(self._submitted(Phase.OPENING))
         tallies = settlement.tally(nodes, view.voters, self._reveals(), self._terms.tolerance_micronats)
         standings = tuple(each.standing for each in tallies)
         effects = tuple(each.effect_micronats for each in tallies)
@@ -261,33 +263,37 @@ class RoundChecks:
         try:
             for each in self.view.proposals:
                 if each.accepted:
-                    self._artifacts.proposal(self._number, each.node, each.adapter_digest, accepted=True)
-        except Disagreement as found:
+                    self._artifacts.check_proposal(
+                        self._number, each.node, each.adapter_digest, accepted=True
+                    )
+        except MismatchError as found:
             if found.wrong.suspect is not Suspect.NODE or not self._has_unproven:
                 raise
             # No node is accused of what the endpoint may have made up.
-            raise Disagreement(found.wrong.model_copy(update={"suspect": Suspect.SIGNERS})) from found
+            raise MismatchError(found.wrong.model_copy(update={"suspect": Suspect.SIGNERS})) from found
 
     def _end_attesting(self) -> None:
         view, voters = self.view, len(self.view.voters)
-        said = {a.node: (a.aggregate_digest, a.score_micronats) for a in view.attestations if a.attested}
+        reported = {a.node: (a.aggregate_digest, a.score_micronats) for a in view.attestations if a.attested}
         # With nothing pinned, keys are as much the endpoint's word as wallets are.
         proven = [
-            said[n] for n in said if n in self._proven[Phase.ATTESTING] or not self._signatures.pinned.pins
+            reported[n]
+            for n in reported
+            if n in self._proven[Phase.ATTESTING] or not self._signatures.pinned.pins
         ]
         counts = Counter(digest for digest, _ in proven)
-        phase, aggregate_digest = settlement.outcome(said.values(), voters)
+        phase, aggregate_digest = settlement.outcome(reported.values(), voters)
         if aggregate_digest is not None and not settlement.is_majority(counts[aggregate_digest], voters):
-            raise disagreement(
+            raise build_mismatch(
                 "the number of proven attestations of the model",
                 expected=f"more than half of {voters}",
                 found=counts[aggregate_digest],
                 round_number=self._number,
                 suspect=Suspect.SIGNERS,
             )
-        self.rests_on_silence = _possible_models(proven, voters) != {aggregate_digest}
+        self.depends_on_missing_attestations = _possible_models(proven, voters) != {aggregate_digest}
         if digest := next((d for d in counts if settlement.is_majority(counts[d], voters)), None):
-            self._compare.same(
+            self._compare.assert_equal(
                 "the aggregate that the quorum attested",
                 expected=self._artifacts.aggregate_digest(self._number, view.parent_digest, self._accepted()),
                 found=digest,
@@ -295,20 +301,21 @@ class RoundChecks:
                 suspect=Suspect.NODE,
             )
         if aggregate_digest is not None:
-            self._artifacts.aggregate_artifact(self._number, aggregate_digest)
+            self._artifacts.check_aggregate(self._number, aggregate_digest)
             self.view = replace(view, aggregate_digest=aggregate_digest)
         self._settle(phase)
 
-    def _accepted(self) -> list[Accepted]:
+    def _accepted(self) -> list[AcceptedAdapter]:
         accepted = [each for each in self.view.proposals if each.accepted]
         effects = [each.effect_micronats for each in accepted]
         weights = settlement.aggregation_weights(effects, self._artifacts.spec.aggregation)
         return [
-            Accepted(p.node, p.adapter_digest, weight) for p, weight in zip(accepted, weights, strict=True)
+            AcceptedAdapter(p.node, p.adapter_digest, weight)
+            for p, weight in zip(accepted, weights, strict=True)
         ]
 
     def _settle(self, phase: Phase) -> None:
-        view, opened = self.view, self._answered(Phase.OPENING)
+        view, opened = self.view, self._submitted(Phase.OPENING)
         tolerance_micronats = self._terms.tolerance_micronats
         votes = settlement.Votes(view.proposers, view.voters, opened, self._reveals(), tolerance_micronats)
         points = settlement.points(votes) if phase is Phase.FINAL else {}
@@ -316,10 +323,10 @@ class RoundChecks:
             last_phase=view.phase,
             proposers=view.proposers,
             voters=view.voters,
-            sealed=self._answered(Phase.TRAINING),
+            sealed=self._submitted(Phase.TRAINING),
             opened=opened,
-            committed=self._answered(Phase.COMMITTING),
-            revealed=self._answered(Phase.REVEALING),
+            committed=self._submitted(Phase.COMMITTING),
+            revealed=self._submitted(Phase.REVEALING),
             tallies=(ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals),
         )
         self._close(phase, settlement.results(points, faults))
@@ -340,17 +347,17 @@ class RoundChecks:
         """When no event of the round is left: check its other adapters, and what the lens shows."""
         for each in self.view.proposals:
             if not each.accepted:
-                self._artifacts.proposal(self._number, each.node, each.adapter_digest, accepted=False)
+                self._artifacts.check_proposal(self._number, each.node, each.adapter_digest, accepted=False)
         # Whether it is voided shows only later.
         shown = replace(self._facts.rounds[self._number], is_voided=False)
-        self._compare.same_fields("Lens.roundOf", self.view, shown, self._number)
+        self._compare.assert_fields_equal("Lens.roundOf", self.view, shown, self._number)
         return self.view
 
     def _reveals(self) -> settlement.Reveals:
         return {each.node: each.scores_micronats for each in self.view.votes if each.revealed}
 
-    def _same(self, fact: str, expected: object, found: object, node: str | None = None) -> None:
-        self._compare.same(fact, expected=expected, found=found, round_number=self._number, node=node)
+    def _assert_equal(self, fact: str, expected: object, found: object, node: str | None = None) -> None:
+        self._compare.assert_equal(fact, expected=expected, found=found, round_number=self._number, node=node)
 
 
 def model_after(view: RoundView) -> str:

@@ -1,6 +1,6 @@
 """Checks the seeds of draws as far as the chain and the source of randomness allow, and reports the rest."""
 
-from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.facts import TaskFacts
 from collegium.verify.verdict import Suspect
 from contracts.protocol.events import Drawn, Event, RoundRequested
@@ -13,14 +13,14 @@ def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
     """Record in the verdict what cannot be checked about any seed of this task."""
     deployment, semantics = facts.deployment, facts.block_semantics
     if deployment.has_custom_randomness:
-        compare.unchecked(
+        compare.note_unchecked(
             f"whether anybody can predict or choose the seeds: {deployment.randomness} is the consortium's "
             "own source of randomness. Its code has the hash in the deployment file, but what that code "
             "does, its storage and the contracts it calls are unknown to the verifier"
         )
     if not semantics.hashes_match:
         differing = "blockhash" if semantics.numbers_match else "block.number and blockhash"
-        compare.unchecked(
+        compare.note_unchecked(
             f"the seeds against the chain's blocks: the endpoint claims that contracts see other values of "
             f"{differing} than its RPC reports, as on Arbitrum and Orbit chains. If chain "
             f"{deployment.chain_id} is no such chain, the endpoint lies: ask another"
@@ -74,11 +74,13 @@ def expected_seed(
             return facts.blocks[seed_block].hash
     if not isinstance(event, Drawn):
         found = event and type(event).__name__
-        raise disagreement("the next event", expected="Drawn", found=found, round_number=round_number)
+        raise build_mismatch("the next event", expected="Drawn", found=found, round_number=round_number)
     if (reported := facts.reported_seeds.get(seed_block)) is None:
-        compare.unchecked(f"round {round_number}: the seed: the source of randomness no longer reports it")
+        compare.note_unchecked(
+            f"round {round_number}: the seed: the source of randomness no longer reports it"
+        )
     else:
-        compare.same(
+        compare.assert_equal(
             "the seed, according to the source of randomness",
             expected=reported,
             found=event.seed,

@@ -11,7 +11,7 @@ from pydantic.alias_generators import to_snake
 
 from collegium.verify.comparison import Comparison
 from collegium.verify.facts import SignedEvent, TaskFacts
-from collegium.verify.signers import Signers
+from collegium.verify.signers import PinnedSigners
 from collegium.verify.verdict import Suspect, fact_name
 from contracts.errors import InvalidMessage
 from contracts.protocol.abi import ContractName
@@ -72,7 +72,7 @@ _WALLET = "a contract wallet, which only the chain can ask"
 class SignatureChecks:
     """Who signed what, in the chain's order."""
 
-    def __init__(self, facts: TaskFacts, pinned: Signers, compare: Comparison) -> None:
+    def __init__(self, facts: TaskFacts, pinned: PinnedSigners, compare: Comparison) -> None:
         self.pinned = pinned
         self._facts = facts
         self._compare = compare
@@ -82,23 +82,23 @@ class SignatureChecks:
         self._unproven_keys: set[str] = set()
         """Nodes whose last rotation is not proven: their key may be the endpoint's."""
 
-    def order(self, name: str, event: OrderExecuted, council: CouncilChanged) -> None:
+    def check_action(self, name: str, event: OrderExecuted, council: CouncilChanged) -> None:
         """Raises Disagreement: fewer members than the threshold signed the order's digest."""
         digest = bytes.fromhex(event.digest[2:])
         signed = {
             member
             for member, signature in zip(event.signers, event.signatures, strict=False)
-            if member in council.members and _recovered(digest, signature) in self._keys_of(member)
+            if member in council.members and _recovered(digest, signature) in self._signing_keys(member)
         }
         wallets = self._wallets.intersection(event.signers, council.members) - signed
         needs_wallets = len(signed) < council.threshold <= len(signed | wallets)
         fact = f"the valid signatures of {name}"
         if needs_wallets and self.pinned.council is None:
-            self._compare.unchecked(f"{fact}: {min(wallets)} is {_WALLET}")
+            self._compare.note_unchecked(f"{fact}: {min(wallets)} is {_WALLET}")
             return
         enough = f"at least {council.threshold}"
         few = f"{len(signed)}; {min(wallets)} is {_WALLET}" if needs_wallets else len(signed)
-        self._compare.same(
+        self._compare.assert_equal(
             fact,
             expected=enough,
             found=enough if len(signed) >= council.threshold else few,
@@ -106,14 +106,14 @@ class SignatureChecks:
         )
         self._compare.orders += 1
 
-    def rotation(self, event: SignerRotated) -> None:
+    def check_rotation(self, event: SignerRotated) -> None:
         """As ``message``, for what a node's own account signs."""
         self._unproven_keys.discard(event.node)
         # Pinned keys need no rotation to prove them.
-        if not self.message(event, event.node) and not self.pinned.nodes:
+        if not self.check_message(event, event.node) and not self.pinned.nodes:
             self._unproven_keys.add(event.node)
 
-    def message(self, event: SignedEvent, signer: str, **more: str) -> bool:
+    def check_message(self, event: SignedEvent, signer: str, **more: str) -> bool:
         """Whether the message behind an event is proven; ``more`` are its fields that the event lacks.
 
         What rests on a wallet counts as not checked, or one node could make every verdict wrong.
@@ -121,15 +121,15 @@ class SignatureChecks:
         Raises:
             Disagreement: it is out of turn, ``signer`` is a key and did not sign it, or is not pinned.
         """
-        (kind, contract), at, node = _MESSAGES[type(event)], self._facts.deployment, event.node
+        (kind, contract), deployment, node = _MESSAGES[type(event)], self._facts.deployment, event.node
         name, number = to_snake(kind.__name__).replace("_", " "), getattr(event, "round", None)
-        same = partial(self._compare.same, round_number=number, node=node)
+        assert_equal = partial(self._compare.assert_equal, round_number=number, node=node)
         if isinstance(event, SignerRotated | GroupEvent | Approved | Revoked):
             # Or an old rotation could bring a stolen key back.
-            same(f"the nonce of the {name}", expected=self.use_nonce(event), found=event.nonce)
+            assert_equal(f"the nonce of the {name}", expected=self.use_nonce(event), found=event.nonce)
         message = kind.model_construct(**vars(event) | more)
-        digest = message.digest(Domain(at.chain_id, at.addresses[contract]))
-        is_signed = _recovered(digest, event.signature) in self._keys_of(signer)
+        digest = message.digest(Domain(deployment.chain_id, deployment.addresses[contract]))
+        is_signed = _recovered(digest, event.signature) in self._signing_keys(signer)
         fact = f"the signature of the {name}"
         # The registry's messages are signed by the node's account, which needs neither a pin nor a rotation.
         by_account = contract == "Registry"
@@ -137,14 +137,14 @@ class SignatureChecks:
         expected = f"by {' or '.join(sorted(keys)) or 'a key in the signers file'}"
         if not is_signed and signer not in self._wallets:
             remedy = f"if every endpoint says so, add 'wallet {signer}' to the signers file"
-            same(fact, expected=expected, found=f"missing or of another message; {remedy}")
+            assert_equal(fact, expected=expected, found=f"missing or of another message; {remedy}")
         if signer not in keys:
-            same(fact, expected=expected, found=f"by {signer}", suspect=Suspect.SIGNERS)
+            assert_equal(fact, expected=expected, found=f"by {signer}", suspect=Suspect.SIGNERS)
         if not is_signed or (node in self._unproven_keys and not by_account):
             how = "was named by" if is_signed else "is"
-            self._compare.unchecked(f"{fact_name(fact, number, node)}: {signer} {how} {_WALLET}")
+            self._compare.note_unchecked(f"{fact_name(fact, number, node)}: {signer} {how} {_WALLET}")
             return False
-        same(fact, expected=expected, found=expected)
+        assert_equal(fact, expected=expected, found=expected)
         self._compare.signatures += 1
         return True
 
@@ -154,7 +154,7 @@ class SignatureChecks:
         self._nonces[key] += 1
         return self._nonces[key] - 1
 
-    def _keys_of(self, account: str) -> set[str]:
+    def _signing_keys(self, account: str) -> set[str]:
         return {account, *self.pinned.wallets.get(account, ())}
 
 

@@ -10,7 +10,7 @@ from typing import Literal, Self
 
 from pydantic import ValidationError
 
-from collegium.verify.errors import BadInput
+from collegium.verify.errors import InvalidInputError
 from collegium.verify.verdict import Checkpoint
 from contracts.errors import InvalidMessage
 from contracts.protocol.deployment import Deployment
@@ -68,11 +68,11 @@ class SignedVerdict(Checkpoint):
             text, _, signature = data.decode("ascii", errors="replace").removesuffix("\n").rpartition("\n")
             verdict = cls.model_validate(dict(line.partition(": ")[::2] for line in text.split("\n")[1:]))
             if text != verdict.text or not signature.isalnum() or len(data) == _MAX_BYTES:
-                raise BadInput(f"{path} is no verdict: it is not written as one")
+                raise InvalidInputError(f"{path} is no verdict: it is not written as one")
             if recover_signer(personal_digest(text), signature) != verdict.validator:
-                raise BadInput(f"{path} is not signed by the validator that it names")
+                raise InvalidInputError(f"{path} is not signed by the validator that it names")
         except ValidationError as error:
-            raise BadInput(f"{path} is no verdict: {first_fault(error)}") from error
+            raise InvalidInputError(f"{path} is no verdict: {first_fault(error)}") from error
         except (OSError, InvalidMessage) as error:
-            raise BadInput(f"{path} is no verdict: {error}") from error
+            raise InvalidInputError(f"{path} is no verdict: {error}") from error
         return verdict

@@ -4,13 +4,13 @@ from dataclasses import dataclass, field
 
 from eth_utils.address import is_address, to_checksum_address
 
-from collegium.verify.errors import BadInput
+from collegium.verify.errors import InvalidInputError
 from contracts.protocol.events import CouncilChanged
 from contracts.protocol.settlement import ascending
 
 
 @dataclass
-class Signers:
+class PinnedSigners:
     """Whom a validator knows without asking an endpoint; by default, nobody."""
 
     council: CouncilChanged | None = None
@@ -26,13 +26,13 @@ class Signers:
         return tuple(name for name, known in (("council", self.council), ("nodes", self.nodes)) if known)
 
 
-def parse_signers(text: str) -> Signers:
+def parse_signers(text: str) -> PinnedSigners:
     """Lines of ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET [KEY]``; comments after ``#``.
 
     Raises:
         BadInput: a line has anything else, or neither a council nor a node is named.
     """
-    signers = Signers()
+    signers = PinnedSigners()
     for number, line in enumerate(text.splitlines(), start=1):
         try:
             match line.partition("#")[0].split():
@@ -49,9 +49,9 @@ def parse_signers(text: str) -> Signers:
                 case _:
                     raise ValueError("not 'council THRESHOLD MEMBER…', 'NODE KEY' or 'wallet WALLET [KEY]'")
         except ValueError as error:
-            raise BadInput(f"line {number} of the signers' file: {error}") from error
+            raise InvalidInputError(f"line {number} of the signers' file: {error}") from error
     if signers.council is None and not signers.nodes:
-        raise BadInput("the signers' file names neither a council nor a node")
+        raise InvalidInputError("the signers' file names neither a council nor a node")
     return signers
 
 

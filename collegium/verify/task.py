@@ -6,9 +6,9 @@ from dataclasses import replace
 from functools import cache
 
 from collegium.verify.adapters import ArtifactChecks
-from collegium.verify.comparison import Comparison, disagreement
+from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
-from collegium.verify.facts import Call, TaskFacts
+from collegium.verify.facts import TaskFacts, ViewCall
 from collegium.verify.registry import RegistryChecks
 from collegium.verify.rounds import RoundChecks, RoundMessage, model_after
 from collegium.verify.seeds import expected_seed_block
@@ -69,11 +69,11 @@ class TaskChecks:
 
     # What nodes do
 
-    def approval(self, event: Approved | Revoked) -> None:
+    def apply_approval(self, event: Approved | Revoked) -> None:
         """Take an approval of all the terms, or its revocation."""
         node, view = self._registry.node(event.node), self.view
         self._log.take()
-        is_proven = self._signatures.message(event, node.signer, terms_digest=view.terms.digest)
+        is_proven = self._signatures.check_message(event, node.signer, terms_digest=view.terms.digest)
         approved = {*view.approved} - {node.node}
         if isinstance(event, Approved):
             self._compare.require("a node that approves is admitted", node.admitted)
@@ -81,8 +81,8 @@ class TaskChecks:
             self.has_proven_approval |= is_proven
         self.view = replace(view, approved=settlement.ascending(approved))
 
-    def request(self, may_sit: Callable[[str], bool]) -> None:
-        """Open the next round; ``may_sit`` is the task's gate."""
+    def request(self, is_eligible: Callable[[str], bool]) -> None:
+        """Open the next round; ``is_eligible`` is the task's gate."""
         view, terms, log = self.view, self.view.terms, self._log
         number, now = view.rounds_requested + 1, log.now_unix_s
         is_barred = self.open_round or view.is_paused or view.is_over or now < terms.not_before_unix_s
@@ -90,7 +90,7 @@ class TaskChecks:
         groups = {
             node.node: node.group
             for node in map(self._registry.node, view.approved)
-            if node.admitted and may_sit(node.node)
+            if node.admitted and is_eligible(node.node)
             if node.admitted_unix_s <= max(view.created_unix_s, now - terms.notice_s)
         }
         seats = settlement.seats(groups, number)
@@ -106,10 +106,10 @@ class TaskChecks:
         )
         self.view = replace(view, rounds_requested=number)
 
-    def message(self, event: RoundMessage) -> None:
+    def apply_message(self, event: RoundMessage) -> None:
         """Take a message of the open round."""
         checks = self._require_open(event.round)
-        checks.message(event, self._registry.node(event.node).signer)
+        checks.apply_message(event, self._registry.node(event.node).signer)
         if self.unconfirmed_rounds and checks.confirms_parent:
             self.unconfirmed_rounds.clear()
 
@@ -144,7 +144,7 @@ class TaskChecks:
 
     # What the council orders
 
-    def order(self, action: Pause | Unpause | Cancel) -> None:
+    def apply_action(self, action: Pause | Unpause | Cancel) -> None:
         """Pause, unpause or cancel the task."""
         self._compare.require("a task that takes an order is not over", not self.view.is_over)
         match action:
@@ -180,27 +180,29 @@ class TaskChecks:
             self.rounds.append(self.open_round.finish())
         for number, view in enumerate(self.rounds, start=1):
             shown = self._facts.rounds[number]
-            self._compare.same_fields("Lens.roundOf.is_voided", view.is_voided, shown.is_voided, number)
+            self._compare.assert_fields_equal(
+                "Lens.roundOf.is_voided", view.is_voided, shown.is_voided, number
+            )
         for number in self.unconfirmed_rounds:
             other = "rejected this model" if self.rounds[number - 1].phase is Phase.FINAL else "made it final"
-            self._compare.unchecked(
+            self._compare.note_unchecked(
                 f"round {number}: whether the endpoint hides attestations: those that are missing or not "
                 f"proven could have {other}. Do not rely on a single endpoint"
             )
-        self._compare.same_fields("Lens.taskOf", self.view, self._facts.view)
+        self._compare.assert_fields_equal("Lens.taskOf", self.view, self._facts.view)
 
-    def answers(self) -> dict[Call, object]:
+    def expected_views(self) -> dict[ViewCall, object]:
         """What the other views have to say now."""
         points = {
-            Call("Rounds", "pointsOf", (self._number, g)): self.points[g] for g in self._registry.owners
+            ViewCall("Rounds", "pointsOf", (self._number, g)): self.points[g] for g in self._registry.owners
         }
-        return {**points, Call("Rounds", "earnedOf", (self._number,)): self.earned}
+        return {**points, ViewCall("Rounds", "earnedOf", (self._number,)): self.earned}
 
     # Steps
 
     def _require_open(self, number: int) -> RoundChecks:
         if self.open_round is None:
-            raise disagreement("the request", expected="in the events", found=None, round_number=number)
+            raise build_mismatch("the request", expected="in the events", found=None, round_number=number)
         return self.open_round
 
     def _is_idle(self) -> bool:
@@ -215,7 +217,7 @@ class TaskChecks:
         closed = checks.finish()
         self.open_round = None
         self.rounds.append(closed)
-        if checks.rests_on_silence:
+        if checks.depends_on_missing_attestations:
             self.unconfirmed_rounds.append(len(self.rounds))
         self._credit(closed, 1)
         self.view = replace(self.view, rounds_closed=len(self.rounds), parent_digest=model_after(closed))

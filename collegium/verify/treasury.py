@@ -4,7 +4,7 @@ from collections import Counter
 
 from collegium.verify.comparison import Comparison
 from collegium.verify.event_log import EventLog
-from collegium.verify.facts import Call, TaskFacts
+from collegium.verify.facts import TaskFacts, ViewCall
 from collegium.verify.registry import RegistryChecks
 from collegium.verify.task import TaskChecks
 from contracts.protocol import settlement
@@ -39,7 +39,7 @@ class TreasuryChecks:
         self._registry = registry
         self._nodes, self._owners = registry.nodes, registry.owners
         self._compare = compare
-        self._collateral: int = facts.answers[Call("Treasury", "collateral")]
+        self._collateral: int = facts.view_results[ViewCall("Treasury", "collateral")]
         self._funded: Counter[str] = Counter()
         self._held: Counter[str] = Counter()
         self._fines: dict[tuple[int, str], Fined] = {}
@@ -47,11 +47,11 @@ class TreasuryChecks:
         self._claimed: set[int] = set()
         self._refunded: set[str] = set()
 
-    def may_sit(self, node: str) -> bool:
+    def is_eligible(self, node: str) -> bool:
         """Whether half of the node's collateral is left."""
         return 2 * self._held[node] >= self._collateral
 
-    def play(self, event: Booking) -> None:
+    def apply(self, event: Booking) -> None:
         """Take a payment, or the booking of a round."""
         view, require, expect = self._task.view, self._compare.require, self._log.expect
         match event:
@@ -92,27 +92,27 @@ class TreasuryChecks:
         self._held[action.node] += amount
         self._log.expect(Waived(self._number, action.round, action.node, amount))
 
-    def answers(self) -> dict[Call, object]:
+    def expected_views(self) -> dict[ViewCall, object]:
         """What the views have to say now. Other tasks count as their events state them."""
         task = self._number
         events = (logged.event for logged in self._facts.events)
         return {
-            Call("Treasury", "fundedOf", (task,)): self._funded.total(),
-            Call("Treasury", "roundsBooked", (task,)): self._rounds_booked,
-            **{Call("Treasury", "collateralOf", (task, node)): self._held[node] for node in self._nodes},
-            **{Call("Treasury", "claimableOf", (task, g)): self._claimable(g) for g in self._owners},
-            **{Call("Treasury", "refundableOf", (task, f)): self._refundable(f) for f in self._funded},
-            Call("Treasury", "totalOwed"): sum(
+            ViewCall("Treasury", "fundedOf", (task,)): self._funded.total(),
+            ViewCall("Treasury", "roundsBooked", (task,)): self._rounds_booked,
+            **{ViewCall("Treasury", "collateralOf", (task, node)): self._held[node] for node in self._nodes},
+            **{ViewCall("Treasury", "claimableOf", (task, g)): self._claimable(g) for g in self._owners},
+            **{ViewCall("Treasury", "refundableOf", (task, f)): self._refundable(f) for f in self._funded},
+            ViewCall("Treasury", "totalOwed"): sum(
                 _OWED_SIGNS.get(type(e), 0) * getattr(e, "amount", 0) for e in events
             ),
         }
 
     def check_solvency(self) -> None:
         """Compare the tokens that it holds with what it owes."""
-        answers = self._facts.answers
-        held = answers[Call("TestToken", "balanceOf", (self._facts.deployment.treasury,))]
+        expected_views = self._facts.view_results
+        held = expected_views[ViewCall("TestToken", "balanceOf", (self._facts.deployment.treasury,))]
         self._compare.require(
-            "the treasury holds what it owes", held >= answers[Call("Treasury", "totalOwed")]
+            "the treasury holds what it owes", held >= expected_views[ViewCall("Treasury", "totalOwed")]
         )
 
     def _book(self) -> None:

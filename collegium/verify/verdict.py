@@ -59,7 +59,7 @@ class WrongFact(_Part):
     suspect: Suspect
 
     @property
-    def sentence(self) -> str:
+    def message(self) -> str:
         """The fact in one sentence."""
         return f"{fact_name(self.fact, self.round, self.node)} should be {self.expected}, but is {self.found}"
 

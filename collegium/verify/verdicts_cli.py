@@ -16,12 +16,12 @@ from collegium.verify.command import (
     RpcUrlsOption,
     TaskOption,
     TimeoutOption,
-    bytes_of,
+    read_small_file,
     time_limit,
 )
-from collegium.verify.comparison import Comparison, Disagreement
-from collegium.verify.endpoints import Endpoints
-from collegium.verify.errors import BadInput, CannotVerify
+from collegium.verify.comparison import Comparison, MismatchError
+from collegium.verify.endpoints import CrossCheckedChain
+from collegium.verify.errors import InvalidInputError, VerificationError
 from collegium.verify.output import heading, say
 from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.verdict import Checkpoint
@@ -53,35 +53,37 @@ def verdicts(
     """
     with NoVerdictOnError(as_json=False), time_limit(timeout_s):
         if not all(map(is_address, validator)):
-            raise BadInput("--validator takes an account: 0x and 40 hex digits")
+            raise InvalidInputError("--validator takes an account: 0x and 40 hex digits")
         trusted = {str(to_checksum_address(each)) for each in validator}
-        at = Deployment.parse(bytes_of(deployment))
-        closed = _closed_up_to(round_number, Endpoints(rpc_url, at), task)
-        asked = closed[max(closed)]
+        at = Deployment.parse(read_small_file(deployment))
+        closed = _closed_up_to(round_number, CrossCheckedChain(rpc_url, at), task)
+        target = closed[max(closed)]
         agreeing = set()
-        for verdict in _that_count(folder, trusted, at, task, closed, wants_last=round_number is None):
+        for verdict in _iter_trusted_verdicts(
+            folder, trusted, at, task, closed, wants_last=round_number is None
+        ):
             # Also of an earlier round: a watcher signs nothing after a wrong one.
             if (verdict.result, verdict.model_digest) != ("ok", closed[verdict.round].model_digest):
-                said = f"round {verdict.round} is {verdict.result} with model {verdict.model_digest}"
+                reported = f"round {verdict.round} is {verdict.result} with model {verdict.model_digest}"
                 shown = f"the endpoint shows {closed[verdict.round].model_digest}"
-                say(Console(), f"WRONG: {verdict.validator} signed that {said}; {shown}", "bold red")
+                say(Console(), f"WRONG: {verdict.validator} signed that {reported}; {shown}", "bold red")
                 raise typer.Exit(ExitCode.WRONG_FACT)
-            if verdict.round == asked.round:
+            if verdict.round == target.round:
                 agreeing.add(verdict.validator)
         for account in sorted(trusted):
             say(Console(), f"{account}  {'ok' if account in agreeing else 'no verdict'}", "default")
-        count = f"{len(agreeing)} of {len(trusted)} validators signed round {asked.round}"
+        count = f"{len(agreeing)} of {len(trusted)} validators signed round {target.round}"
         if len(agreeing) < (at_least or len(trusted)):
-            raise CannotVerify(f"{count}; needed: {at_least or len(trusted)}")
-        say(Console(), f"ok: {count} with model {asked.model_digest}", "green")
+            raise VerificationError(f"{count}; needed: {at_least or len(trusted)}")
+        say(Console(), f"ok: {count} with model {target.model_digest}", "green")
 
 
-def _closed_up_to(last: int | None, endpoints: Endpoints, task: int) -> dict[int, Checkpoint]:
+def _closed_up_to(last: int | None, endpoints: CrossCheckedChain, task: int) -> dict[int, Checkpoint]:
     """Every round from the first to ``last``. Raises ChainError: the endpoints do not show them alike."""
     try:
-        facts = endpoints.task(task, Comparison())
-    except Disagreement as found:
-        raise ChainError(found.wrong.sentence) from found
+        facts = endpoints.read_task(task, Comparison())
+    except MismatchError as found:
+        raise ChainError(found.wrong.message) from found
     say(Console(), heading(task, facts.block, endpoints.block_time_unix_s), "bold")
     last = last or facts.view.rounds_closed or 1
     closed = {each.round: each for each in facts.checkpoints if 1 <= each.round <= last}
@@ -90,7 +92,7 @@ def _closed_up_to(last: int | None, endpoints: Endpoints, task: int) -> dict[int
     return closed
 
 
-def _that_count(
+def _iter_trusted_verdicts(
     folder: Path,
     trusted: set[str],
     at: Deployment,
@@ -108,19 +110,21 @@ def _that_count(
         try:
             verdict = SignedVerdict.read(file)
             if verdict.validator not in trusted:
-                raise BadInput(f"{file} is by {verdict.validator}, which is no --validator")
+                raise InvalidInputError(f"{file} is by {verdict.validator}, which is no --validator")
             if not verdict.is_about(at, task):
-                raise BadInput(f"{file} is about another chain, contract or task")
+                raise InvalidInputError(f"{file} is about another chain, contract or task")
             if wants_last and verdict.round > max(closed):
                 raise ChainError(
                     f"{verdict.validator} signed round {verdict.round}, and the endpoint shows none after "
                     f"round {max(closed)}: ask another endpoint, or name the --round"
                 )
             if verdict.round not in closed:
-                raise BadInput(f"{file} is about round {verdict.round}, a later one")
+                raise InvalidInputError(f"{file} is about round {verdict.round}, a later one")
             if verdict.block_hash != closed[verdict.round].block_hash:
-                raise BadInput(f"{file} says {verdict.result} of another block than the endpoint shows")
-        except BadInput as error:
+                raise InvalidInputError(
+                    f"{file} says {verdict.result} of another block than the endpoint shows"
+                )
+        except InvalidInputError as error:
             say(Console(), f"not counted: {error}", "yellow")
         else:
             yield verdict

@@ -195,6 +195,6 @@ def _answers_rpc(rpc_url: str) -> bool:
 
 def _rpc(rpc_url: str, method: str, parameters: list[str]) -> object:
     try:
-        return Rpc(rpc_url, timeout_s=RPC_TIMEOUT_S).ask(method, *parameters)
+        return Rpc(rpc_url, timeout_s=RPC_TIMEOUT_S).request(method, *parameters)
     except ChainError as error:
         raise LauncherError(str(error)) from error

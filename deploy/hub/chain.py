@@ -13,7 +13,7 @@ from collegium.cli.output import CommandError, bad_input
 from collegium.system.checks import Check, failed, note, ok
 from collegium.verify.anchors import read_anchors
 from collegium.verify.chain_source import ChainSource
-from collegium.verify.comparison import Comparison, Disagreement
+from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.deployed import check_contracts
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol.deployment import Deployment
@@ -53,14 +53,14 @@ def found(settings: Settings, founding: Founding) -> Deployment:
         raise bad_input("the relayer's key lies at the hub, so it cannot be a member", "bad_council")
     for finding in check_provider(settings.chain_rpc_url(), None, for_hub=True):
         if finding.status == "failed":
-            raise CommandError(f"rpc_url in hub.toml: {finding.sentence}", code="chain_error")
+            raise CommandError(f"rpc_url in hub.toml: {finding.message}", code="chain_error")
     # A transaction offers twice the base fee.
     needed_wei = 2 * DEPLOYMENT_GAS * gas_price_wei(chain)
-    if (balance_wei := chain.number("eth_getBalance", relayer, "latest")) < needed_wei:
+    if (balance_wei := chain.request_int("eth_getBalance", relayer, "latest")) < needed_wei:
         raise CommandError(
             f"the hub's account has too little gas for the contracts: pay {relayer} at least "
             f"{(needed_wei - balance_wei) / 1e18:.3g} of the currency of chain "
-            f"{chain.number('eth_chainId')}, and more for rounds; then run `collegium hub init` again",
+            f"{chain.request_int('eth_chainId')}, and more for rounds; then run `collegium hub init` again",
             code="no_gas",
         )
     return deploy(
@@ -81,7 +81,7 @@ def require_contracts(rpc_url: str, deployment: Deployment) -> None:
     """See that the chain has the deployment, with this version's code. Raises CommandError, ChainError."""
     try:
         check_contracts(ChainSource(rpc_url, deployment), deployment, Comparison())
-    except Disagreement as error:
+    except MismatchError as error:
         message = f"the chain does not have this version's contracts where the deployment file says ({error})"
         raise bad_input(f"{message}: check that file and rpc_url", "wrong_contracts") from error
 
@@ -92,7 +92,7 @@ def chain_checks(settings: Settings) -> Iterator[Check]:
     deployment = settings.deployment() if settings.deployment_file.exists() else None
     for setting, url in zip(("rpc_url", "second_rpc_url"), settings.chain_rpc_urls(), strict=False):
         findings = check_provider(url, deployment, for_hub=True)
-        yield from (_CHECKS[each.status](f"{setting}, {each.name}", each.sentence) for each in findings)
+        yield from (_CHECKS[each.status](f"{setting}, {each.name}", each.message) for each in findings)
         if any(each.status == "failed" for each in findings):
             return
     deployment, relayer = settings.deployment(), relayer_of(settings)
@@ -112,7 +112,7 @@ def chain_checks(settings: Settings) -> Iterator[Check]:
 def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
     if deployment.has_custom_randomness:
         return ok("randomness", f"seeds come from {deployment.randomness}, whose code has the pinned hash")
-    if probe_block_semantics(chain, chain.number("eth_blockNumber")).hashes_match:
+    if probe_block_semantics(chain, chain.request_int("eth_blockNumber")).hashes_match:
         return ok("randomness", "seeds are block hashes, which validators can check")
     return note(
         "randomness",

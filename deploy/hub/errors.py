@@ -9,7 +9,7 @@ from collegium.cli.output import CommandError, ExitCode, bad_input
 from collegium.system.privileges import UnsafePath
 from contracts.errors import ProtocolError
 from deploy.system import SystemRefuses
-from orchestrator.chain.ports import CallRefused, ChainError
+from orchestrator.chain.ports import ChainError, ContractRevertError
 from orchestrator.cli.server import database_in_words
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.settings import SettingsError
@@ -27,7 +27,7 @@ def in_words() -> Iterator[None]:
         raise bad_input(str(error), error.code) from error
     except (SettingsError, ProtocolError, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error
-    except CallRefused as error:
+    except ContractRevertError as error:
         raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
     except ChainError as error:
         raise CommandError(f"the chain: {error}; check rpc_url in hub.toml", code="chain_error") from error

@@ -9,7 +9,7 @@ from cryptography import x509
 from sqlalchemy import select
 
 from collegium.chain.client import Rpc
-from collegium.chain.fees import gas_prices
+from collegium.chain.fees import fetch_gas_prices
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import DAY_S
@@ -65,13 +65,13 @@ def disk_ending(settings: Settings, store: ArtifactStore, now_unix_s: int) -> st
 
 def gas_price_wei(chain: Rpc) -> int:
     """What a unit of gas costs now. Raises ChainError."""
-    prices = gas_prices(chain)
+    prices = fetch_gas_prices(chain)
     return (prices.base_fee_wei or 0) + prices.tip_wei
 
 
 def rounds_of_gas(chain: Rpc, account: str) -> int:
     """How many rounds an account can pay for at today's price. Raises ChainError."""
-    balance_wei, price_wei = chain.number("eth_getBalance", account, "latest"), gas_price_wei(chain)
+    balance_wei, price_wei = chain.request_int("eth_getBalance", account, "latest"), gas_price_wei(chain)
     return balance_wei // (ROUND_GAS * price_wei) if price_wei else 1 << 32
 
 

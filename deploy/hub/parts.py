@@ -10,7 +10,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NoReturn
 
-from collegium.http.proxies import direct_to_loopback
+from collegium.http.proxies import build_no_proxy_env
 from collegium.system.sandbox import UNCONFINED_VARIABLE
 from deploy.hub.certificates import key_of
 from deploy.hub.folders import PRIVATE, put, required, superlink_folder
@@ -89,7 +89,7 @@ def superlink_environment(settings: Settings) -> dict[str, str]:
         "FLWR_HOME": str(superlink_folder(settings)),
         "FLWR_TELEMETRY_ENABLED": "0",
         "FLWR_DISABLE_UPDATE_CHECK": "1",
-        **direct_to_loopback(settings.host),
+        **build_no_proxy_env(settings.host),
         "COLLEGIUM_URL": settings.local_url,
         "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(
             required(settings.coordinator_token_file, "coordinator_token_file")

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import delete, select
 
-from collegium.chain.client import Endpoints
+from collegium.chain.client import EndpointPool
 from collegium.cli.output import CommandError, ExitCode, bad_input
 from collegium.system.settings_file import read_values
 from contracts.audit.integrity import RESTORE, Gap
@@ -172,7 +172,7 @@ def _revoke_credentials(settings: Settings) -> list[str]:
 
 def _catch_up(settings: Settings, backup: Backup) -> None:
     """Index the chain before the hub can start, or a dismissed network could sign in until the worker has."""
-    reader = open_reader(Endpoints(settings.chain_rpc_urls()), backup.deployment)
+    reader = open_reader(EndpointPool(settings.chain_rpc_urls()), backup.deployment)
     with closing(open_database(settings)) as records:
         Indexer(records, reader, SystemClock(), backup.deployment.block, settings.confirmations).run_once()
 

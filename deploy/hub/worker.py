@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import typer
 
-from collegium.chain.client import Endpoints, Rpc
+from collegium.chain.client import EndpointPool, Rpc
 from collegium.cli.output import reporting
 from deploy.hub.errors import in_words
 from deploy.hub.maintenance import Upkeep
@@ -33,7 +33,7 @@ def _with_upkeep(settings: Settings) -> Worker:
     if settings.flower_home is not None or not settings.development:
         outbox, chain = (
             built.outbox,
-            Rpc(Endpoints(settings.chain_rpc_urls()), settings.deployment().chain_id),
+            Rpc(EndpointPool(settings.chain_rpc_urls()), settings.deployment().chain_id),
         )
         upkeep = Upkeep(
             settings, outbox.records, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import typer
 from pydantic import ConfigDict, TypeAdapter
 
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.privileges import become_owner_of, create_folders, find_owner, open_folder
 from contracts.errors import ProtocolError
 from deploy.system import SYSTEM_PATH, administer, alone_in, make_user
@@ -45,9 +45,9 @@ def as_failures() -> Iterator[None]:
         raise Failure(str(error), error.exit_code) from error
     except ProtocolError as error:
         raise Failure(str(error)) from error
-    except HubRefused as error:
+    except HubRejectedError as error:
         raise Failure(f"the hub refuses: {error}", ExitCode.REFUSED) from error
-    except HubUnavailable as error:
+    except HubUnavailableError as error:
         raise Failure(f"{error}; run this again when that is mended", ExitCode.FAILED) from error
     except OSError as error:
         raise Failure(f"{error.filename}: {error.strerror}") from error

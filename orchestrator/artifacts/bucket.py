@@ -25,8 +25,8 @@ import botocore.session
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from collegium.http.ca_bundle import UnusableAuthorities, authorities_file
-from collegium.http.proxies import direct_to_loopback
+from collegium.http.ca_bundle import CaBundleError, ca_bundle_path
+from collegium.http.proxies import build_no_proxy_env
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
@@ -71,12 +71,12 @@ class BucketArtifactStore(ArtifactStore):
         server, self._bucket = url.rstrip("/").rsplit("/", 1)
         self._name = f"the bucket {self._bucket} at {urlsplit(server).hostname}"
         self._space = replace(space, limit_bytes=min(space.limit_bytes, MAX_BYTES))
-        os.environ.update(direct_to_loopback())
+        os.environ.update(build_no_proxy_env())
         session = botocore.session.Session()
         if credentials_file is not None:
             session.set_config_variable("credentials_file", str(credentials_file))
         with self._errors():
-            verify = authorities_file()
+            verify = ca_bundle_path()
             self._s3 = session.create_client("s3", endpoint_url=server, verify=verify, config=_CONFIG)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
@@ -239,7 +239,7 @@ class BucketArtifactStore(ArtifactStore):
     def _errors(self) -> Iterator[None]:
         try:
             yield
-        except UnusableAuthorities as error:
+        except CaBundleError as error:
             raise Unavailable(str(error)) from error
         except (ClientError, BotoCoreError) as error:
             # By its code alone: the server's words may repeat the key's name.

@@ -4,16 +4,16 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from collegium.chain.accounts import Account, repriced
+from collegium.chain.accounts import Account, reprice_transaction
 from collegium.chain.client import Rpc
-from collegium.chain.fees import gas_prices
+from collegium.chain.fees import fetch_gas_prices
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import (
-    CallRefused,
     ChainError,
-    FeeMarket,
+    ContractRevertError,
+    FeeEstimate,
     Fees,
-    NonceUsed,
+    NonceUsedError,
     OutboxRules,
     SignedTransaction,
 )
@@ -49,20 +49,20 @@ class SendingAccount:
 
     def next_nonce(self) -> int:
         """The account's nonce counting transactions that are mined."""
-        return self._rpc.number("eth_getTransactionCount", self.sender, "latest")
+        return self._rpc.request_int("eth_getTransactionCount", self.sender, "latest")
 
     def nonce_at(self, block_number: int) -> int:
         """The account's next nonce as of the end of a block."""
-        return self._rpc.number("eth_getTransactionCount", self.sender, hex(block_number))
+        return self._rpc.request_int("eth_getTransactionCount", self.sender, hex(block_number))
 
-    def market(self) -> FeeMarket:
+    def market(self) -> FeeEstimate:
         """What the next block asks for a unit of gas."""
-        prices = gas_prices(self._rpc)
-        return FeeMarket(prices.base_fee_wei or 0, prices.tip_wei)
+        prices = fetch_gas_prices(self._rpc)
+        return FeeEstimate(prices.base_fee_wei or 0, prices.tip_wei)
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         """The same transaction at the same nonce, signed for other fees."""
-        return self._with_signature(repriced(transaction.raw, fees.max_wei, fees.tip_wei), fees)
+        return self._with_signature(reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei), fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:
         """Hand a signed transaction to the chain; handing it twice is harmless.
@@ -70,35 +70,35 @@ class SendingAccount:
         Nodes word "I have it already" in many ways, so a refusal is judged by what the chain then knows.
 
         Raises:
-            NonceUsed: it can never be mined, because another transaction took its nonce.
+            NonceUsedError: it can never be mined, because another transaction took its nonce.
         """
         try:
-            self._rpc.ask("eth_sendRawTransaction", "0x" + transaction.raw.hex())
+            self._rpc.request("eth_sendRawTransaction", "0x" + transaction.raw.hex())
         except ChainError as refusal:
-            if isinstance(refusal, CallRefused):
+            if isinstance(refusal, ContractRevertError):
                 return  # a node that executes on arrival: the transaction is in, its receipt says it failed
             if self.knows(transaction.hash):
                 return
             if self.next_nonce() > transaction.nonce:
                 taken = f"another transaction took nonce {transaction.nonce} of {self.sender}"
-                raise NonceUsed(taken) from refusal
+                raise NonceUsedError(taken) from refusal
             raise
 
     def knows(self, transaction_hash: str) -> bool:
         """Whether the chain has the transaction, mined or waiting."""
-        return self._rpc.ask("eth_getTransactionByHash", transaction_hash) is not None
+        return self._rpc.request("eth_getTransactionByHash", transaction_hash) is not None
 
     def transact(self, data: CallData) -> dict[str, Any]:
         """Send one transaction and wait for its receipt: for commands, which have no outbox.
 
         Raises:
-            CallRefused: the contract would revert, or did.
+            ContractRevertError: the contract would revert, or did.
             ChainError: it was not mined in time; it may still be.
         """
         transaction = self._sign_data(data, self.next_nonce())
         self.broadcast(transaction)
         deadline_s, pause_s = time.monotonic() + _MINED_WITHIN_S, _POLL_S
-        while (receipt := self._rpc.ask("eth_getTransactionReceipt", transaction.hash)) is None:
+        while (receipt := self._rpc.request("eth_getTransactionReceipt", transaction.hash)) is None:
             if time.monotonic() > deadline_s:
                 raise ChainError(
                     f"transaction {transaction.hash} is not mined yet; look for it before you send another"
@@ -106,20 +106,20 @@ class SendingAccount:
             time.sleep(pause_s)
             pause_s = min(pause_s + _POLL_S, _LONGEST_POLL_S)
         if receipt["status"] != "0x1":
-            raise CallRefused(f"transaction {transaction.hash} reverted in its block")
+            raise ContractRevertError(f"transaction {transaction.hash} reverted in its block")
         return dict(receipt)
 
-    def _estimates(self, calls: Iterable[CallData]) -> list[int | CallRefused]:
-        return self._rpc.estimates({"from": self.sender, **vars(call)} for call in calls)
+    def _estimates(self, calls: Iterable[CallData]) -> list[int | ContractRevertError]:
+        return self._rpc.estimate_gas({"from": self.sender, **vars(call)} for call in calls)
 
     def _sign_data(self, data: CallData, nonce: int) -> SignedTransaction:
         (estimate,) = self._estimates([data])
-        if isinstance(estimate, CallRefused):
+        if isinstance(estimate, ContractRevertError):
             raise estimate
         return self._signed(data, estimate, nonce)
 
     def _signed(self, data: CallData, gas: int, nonce: int) -> SignedTransaction:
-        prices, limit = gas_prices(self._rpc), self._max_fee_wei
+        prices, limit = fetch_gas_prices(self._rpc), self._max_fee_wei
         base_fee_wei = prices.base_fee_wei or 0
         if limit < base_fee_wei:
             raise ChainError(f"the base fee of {base_fee_wei} wei is above the limit of {limit}")

@@ -7,7 +7,7 @@ from eth_abi.exceptions import EncodingError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.views import calldata
-from orchestrator.chain.ports import CALLS, Call, CallRefused, ExecuteOrder, RelayProposal
+from orchestrator.chain.ports import CALLS, Call, ContractRevertError, ExecuteOrder, RelayProposal
 
 
 @dataclass(frozen=True)
@@ -39,11 +39,11 @@ def function_data(
     """What a transaction carries that calls any function of the deployment.
 
     Raises:
-        CallRefused: the contract is not there, or the arguments do not fit; trying again cannot help.
+        ContractRevertError: the contract is not there, or the arguments do not fit; trying again cannot help.
     """
     if contract not in deployment.addresses:
-        raise CallRefused(f"this deployment has no {contract}")
+        raise ContractRevertError(f"this deployment has no {contract}")
     try:
         return CallData(deployment.addresses[contract], "0x" + calldata(contract, function, *arguments).hex())
     except (EncodingError, ValueError) as error:
-        raise CallRefused(f"the arguments do not fit: {error}") from error
+        raise ContractRevertError(f"the arguments do not fit: {error}") from error

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
-from collegium.chain.accounts import created_address
+from collegium.chain.accounts import compute_contract_address
 from collegium.chain.client import Rpc
 from collegium.chain.evm_probe import require_evm_version
-from collegium.chain.values import data_bytes
+from collegium.chain.values import parse_bytes
 from contracts.protocol import abi
 from contracts.protocol.codec import abi_type, encoded
 from contracts.protocol.deployment import Deployment
@@ -20,7 +20,7 @@ from contracts.protocol.settlement import ascending
 from contracts.protocol.views import InvalidView, SeedStatus, SeedView, calldata, decoded
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData
-from orchestrator.chain.ports import CallRefused
+from orchestrator.chain.ports import ContractRevertError
 
 _FUTURE_BLOCK = (1 << 40) - 1
 
@@ -47,10 +47,10 @@ def deploy(
     Raises:
         UnsupportedEvmError: the chain's EVM is too old for the contracts.
         ChainError: the chain could not be asked, or a transaction was not mined in time.
-        CallRefused: the token or the source of randomness is unusable, or a constructor reverted.
+        ContractRevertError: the token or the source of randomness is unusable, or a constructor reverted.
     """
     rpc = Rpc(rpc_url)
-    chain_id, head = rpc.number("eth_chainId"), rpc.number("eth_blockNumber")
+    chain_id, head = rpc.request_int("eth_chainId"), rpc.request_int("eth_blockNumber")
     deployer = SendingAccount(rpc, chain_id, deployer_key)
 
     def create(name: abi.ContractName, *arguments: object, **libraries: str) -> str:
@@ -61,12 +61,12 @@ def deploy(
 
     require_evm_version(rpc)
     randomness_code_hash = None if randomness is None else _check_randomness(rpc, randomness)
-    if token is not None and rpc.ask("eth_getCode", token, "latest") == "0x":
-        raise CallRefused(f"there is no token at {token}")
+    if token is not None and rpc.request("eth_getCode", token, "latest") == "0x":
+        raise ContractRevertError(f"there is no token at {token}")
     council = create("Council", ascending(members), threshold)
     registry = create("Registry", council, helper)
     randomness, settlement = randomness or create("BlockhashRandomness"), create("Settlement")
-    rounds_to_be = created_address(deployer.sender, deployer.next_nonce() + 1)
+    rounds_to_be = compute_contract_address(deployer.sender, deployer.next_nonce() + 1)
     tasks = create("Tasks", registry, rounds_to_be, min_phase_s)
     rounds = create("Rounds", registry, tasks, randomness, Settlement=settlement)
     if test_token_holder is not None:
@@ -91,14 +91,18 @@ def deploy(
 def _check_randomness(rpc: Rpc, address: str) -> str:
     """Return the code hash of an ``IRandomness``. Rounds can never change it, so a mistake must show now."""
     remedy = "name a contract that implements IRandomness (docs/chains.md)"
-    code = data_bytes(rpc.ask("eth_getCode", address, "latest"), "code")
+    code = parse_bytes(rpc.request("eth_getCode", address, "latest"), "code")
     if not code:
-        raise CallRefused(f"there is no source of randomness at {address}; {remedy}")
+        raise ContractRevertError(f"there is no source of randomness at {address}; {remedy}")
     try:
         result = rpc.call(address, calldata("BlockhashRandomness", "seedOf", _FUTURE_BLOCK))
         status = decoded(SeedView, "BlockhashRandomness", "seedOf", result).status
-    except (CallRefused, InvalidView) as error:
-        raise CallRefused(f"seedOf(uint64) of {address} reverts or returns no seed; {remedy}") from error
+    except (ContractRevertError, InvalidView) as error:
+        raise ContractRevertError(
+            f"seedOf(uint64) of {address} reverts or returns no seed; {remedy}"
+        ) from error
     if status is not SeedStatus.PENDING:
-        raise CallRefused(f"{address} does not report the seed of a future block as Pending; {remedy}")
+        raise ContractRevertError(
+            f"{address} does not report the seed of a future block as Pending; {remedy}"
+        )
     return "0x" + keccak(code).hex()

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from collegium.chain.client import TIMEOUT_S, Endpoints, Rpc
+from collegium.chain.client import TIMEOUT_S, EndpointPool, Rpc
 from collegium.chain.key_file import read_key
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.lane import RpcTransactionLane
@@ -10,13 +10,15 @@ from orchestrator.chain.ports import ChainReader, OutboxRules, TransactionLane
 from orchestrator.chain.reader import RpcChainReader
 
 
-def open_reader(rpc: str | Endpoints, deployment: Deployment, *, timeout_s: float = TIMEOUT_S) -> ChainReader:
+def open_reader(
+    rpc: str | EndpointPool, deployment: Deployment, *, timeout_s: float = TIMEOUT_S
+) -> ChainReader:
     """A reader of the deployment's contracts. Opening does no network I/O."""
     return RpcChainReader(Rpc(rpc, deployment.chain_id, timeout_s=timeout_s), deployment)
 
 
 def open_lane(
-    rpc: str | Endpoints,
+    rpc: str | EndpointPool,
     deployment: Deployment,
     key_file: Path,
     *,

@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from typing import Any
 
 from collegium.chain.client import Rpc
-from collegium.chain.logs import topics_and_data
-from collegium.chain.reverts import error_name
-from collegium.chain.values import reading_answer
+from collegium.chain.logs import parse_log
+from collegium.chain.reverts import lookup_error_name
+from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import EventDecoder, RelaySkipped
 from orchestrator.chain.account import SendingAccount
 from orchestrator.chain.calls import CallData, call_data, function_data
 from orchestrator.chain.ports import (
     Call,
-    CallRefused,
+    ContractRevertError,
     OutboxRules,
     Receipt,
     RoundMessageCall,
@@ -41,7 +41,7 @@ class RpcTransactionLane(SendingAccount):
         """Estimate, price and sign a call.
 
         Raises:
-            CallRefused: the contract would revert, or the arguments do not fit its types.
+            ContractRevertError: the contract would revert, or the arguments do not fit its types.
         """
         return self._sign_data(call_data(self._deployment, call), nonce)
 
@@ -53,38 +53,38 @@ class RpcTransactionLane(SendingAccount):
         """
         messages: dict[int, CallData] = {}
         refused: dict[int, str] = {}
-        for place, call in enumerate(calls):
+        for index, call in enumerate(calls):
             try:
-                messages[place] = call_data(self._deployment, call)
-            except CallRefused as error:
-                refused[place] = error.reason
+                messages[index] = call_data(self._deployment, call)
+            except ContractRevertError as error:
+                refused[index] = error.reason
         estimates = self._estimates(messages.values())
         taken: list[int] = []
         gas = size_bytes = 0
-        for place, estimate in zip(messages, estimates, strict=True):
-            if isinstance(estimate, CallRefused):
-                refused[place] = estimate.reason
+        for index, estimate in zip(messages, estimates, strict=True):
+            if isinstance(estimate, ContractRevertError):
+                refused[index] = estimate.reason
                 continue
-            after_gas, after_bytes = gas + estimate, size_bytes + messages[place].size_in_batch_bytes
+            after_gas, after_bytes = gas + estimate, size_bytes + messages[index].size_in_batch_bytes
             if not taken or (after_gas <= self._max_batch_gas and after_bytes <= _MAX_BATCH_BYTES):
-                taken.append(place)
+                taken.append(index)
                 gas, size_bytes = after_gas, after_bytes
         if not taken:
             return SignedBatch(None, (), refused)
         data = messages[taken[0]]
         if len(taken) > 1:
             data = function_data(
-                self._deployment, "Rounds", "relay", [messages[place].data for place in taken]
+                self._deployment, "Rounds", "relay", [messages[index].data for index in taken]
             )
         gas += min(len(taken) - 1, _WALLETS) * _WALLET_GAS
         return SignedBatch(self._signed(data, gas, nonce), tuple(taken), refused)
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
         """The receipt, or None while the transaction is not mined."""
-        found = self._rpc.ask("eth_getTransactionReceipt", transaction_hash)
+        found = self._rpc.request("eth_getTransactionReceipt", transaction_hash)
         if found is None:
             return None
-        with reading_answer():
+        with parsing_response():
             return Receipt(
                 transaction_hash=transaction_hash,
                 block_number=int(found["blockNumber"], 16),
@@ -96,8 +96,6 @@ class RpcTransactionLane(SendingAccount):
 
     def _skipped(self, logs: Sequence[dict[str, Any]]) -> dict[int, str]:
         # A batch has a log for every message, and reading them all takes its time.
-        decoded = [
-            self._decoder.decode(log["address"], *topics_and_data(log), only=RelaySkipped) for log in logs
-        ]
+        decoded = [self._decoder.decode(log["address"], *parse_log(log), only=RelaySkipped) for log in logs]
         skips = [event for event in decoded if isinstance(event, RelaySkipped)]
-        return {skip.index: error_name(skip.reason) for skip in skips}
+        return {skip.index: lookup_error_name(skip.reason) for skip in skips}

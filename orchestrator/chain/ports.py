@@ -10,8 +10,8 @@ from typing import Protocol
 
 from pydantic import ConfigDict
 
-from collegium.chain.errors import CallRefused as CallRefused
 from collegium.chain.errors import ChainError as ChainError
+from collegium.chain.errors import ContractRevertError as ContractRevertError
 from contracts.digests import Digest
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import Event
@@ -78,7 +78,7 @@ class Advance:
 
 
 @dataclass(frozen=True)
-class Book:
+class BookRound:
     task: int
 
 
@@ -165,7 +165,7 @@ class RelayAttestation(_Relay):
 NodeMessageCall = RelayApproval | RelayRevocation | RelayRotation
 """Messages without a round: each uses up one of the node's nonces."""
 RoundMessageCall = RelayProposal | RelayOpening | RelayCommit | RelayReveal | RelayAttestation
-TreasuryCall = Book | Claim | Withdraw | Refund
+TreasuryCall = BookRound | Claim | Withdraw | Refund
 Call = ExecuteOrder | AnchorEpoch | RequestRound | Advance | TreasuryCall | NodeMessageCall | RoundMessageCall
 
 
@@ -178,7 +178,7 @@ class Fees:
 
 
 @dataclass(frozen=True)
-class FeeMarket:
+class FeeEstimate:
     """What the next block asks: the newest block's base fee, and the tip that the node suggests."""
 
     base_fee_wei: int
@@ -222,7 +222,7 @@ class Receipt:
     skipped: Mapping[int, str] = field(default_factory=dict)
 
 
-class NonceUsed(ChainError):
+class NonceUsedError(ChainError):
     """Another transaction was mined with this one's nonce: sign the call again with the next nonce."""
 
 
@@ -265,7 +265,7 @@ class TransactionLane(Protocol):
         """Estimate, price and sign a call.
 
         Raises:
-            CallRefused: the contract would revert.
+            ContractRevertError: the contract would revert.
         """
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
@@ -275,7 +275,7 @@ class TransactionLane(Protocol):
         transaction is mined is skipped there, and the receipt says so. At least one is taken or refused.
         """
 
-    def market(self) -> FeeMarket:
+    def market(self) -> FeeEstimate:
         """What the next block asks for a unit of gas."""
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
@@ -285,7 +285,7 @@ class TransactionLane(Protocol):
         """Hand a signed transaction to the chain; handing it twice is harmless.
 
         Raises:
-            NonceUsed: it can never be mined, because another transaction took its nonce.
+            NonceUsedError: it can never be mined, because another transaction took its nonce.
         """
 
     def knows(self, transaction_hash: str) -> bool:
@@ -300,7 +300,7 @@ CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
     AnchorEpoch: ("anchor", "Anchors", "anchor"),
     RequestRound: ("request_round", "Rounds", "requestRound"),
     Advance: ("advance", "Rounds", "advance"),
-    Book: ("book", "Treasury", "book"),
+    BookRound: ("book", "Treasury", "book"),
     Claim: ("claim", "Treasury", "claim"),
     Withdraw: ("withdraw", "Treasury", "withdraw"),
     Refund: ("refund", "Treasury", "refund"),

@@ -6,8 +6,8 @@ from itertools import pairwise
 from typing import Any
 
 from collegium.chain.client import Rpc
-from collegium.chain.logs import logs_of_blocks, topics_and_data
-from collegium.chain.values import reading_answer
+from collegium.chain.logs import fetch_block_logs, parse_log
+from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import EventDecoder, RelaySkipped, emitters
 from contracts.protocol.views import Views
@@ -24,11 +24,11 @@ class RpcChainReader:
         self._rpc = rpc
         self._pending = Views(deployment, partial(rpc.call, block="pending"))
         self._decoder = EventDecoder(deployment)
-        self._ours = emitters(deployment)
+        self._emitters = emitters(deployment)
 
     def head(self) -> Block:
         """The newest block."""
-        return _block_of(self._rpc.head())
+        return _parse_block(self._rpc.head())
 
     def block(self, number: int) -> Block:
         """The block at a height."""
@@ -40,7 +40,9 @@ class RpcChainReader:
         Raises:
             ChainError: the node lacks a block of the range, or the chain changed while it was read.
         """
-        return _linked(header for batch in self._batches(first_block, last_block) for header in batch)
+        return _parse_linked_blocks(
+            header for batch in self._batches(first_block, last_block) for header in batch
+        )
 
     def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
         """All events of the deployment's contracts in a range of blocks, in their order.
@@ -48,30 +50,32 @@ class RpcChainReader:
         Raises:
             ChainError: the node lacks a block of the range, or the chain changed while it was read.
         """
-        return [event for batch in self._batches(first_block, last_block) for event in self._events_of(batch)]
+        return [
+            event for batch in self._batches(first_block, last_block) for event in self._read_events(batch)
+        ]
 
     def is_due(self, task: int) -> bool:
         """Whether ``advance`` would move the task's open round in the next block."""
-        with reading_answer():
+        with parsing_response():
             return self._pending.read(bool, "Rounds", "isDue", task)
 
     def seats(self, task: int) -> tuple[str, ...]:
         """Whom a request for the task's next round would seat in the next block."""
-        with reading_answer():
+        with parsing_response():
             return self._pending.read(tuple[str, ...], "Lens", "seatsOf", task)
 
     def _batches(self, first_block: int, last_block: int) -> Iterator[list[dict[str, Any]]]:
         for first in range(first_block, last_block + 1, _BATCH_BLOCKS):
             yield self._rpc.headers(range(first, min(first + _BATCH_BLOCKS, last_block + 1)))
 
-    def _events_of(self, headers: list[dict[str, Any]]) -> list[IndexedEvent]:
-        _linked(headers)
-        found = map(self._indexed, logs_of_blocks(self._rpc, self._ours, headers))
+    def _read_events(self, headers: list[dict[str, Any]]) -> list[IndexedEvent]:
+        _parse_linked_blocks(headers)
+        found = map(self._indexed, fetch_block_logs(self._rpc, self._emitters, headers))
         return [event for event in found if event is not None]
 
-    @reading_answer()
+    @parsing_response()
     def _indexed(self, log: dict[str, Any]) -> IndexedEvent | None:
-        event = self._decoder.decode(log["address"], *topics_and_data(log))
+        event = self._decoder.decode(log["address"], *parse_log(log))
         if event is None or isinstance(event, RelaySkipped):
             # Anybody can cause those without end, and none changes anything. Of its own the lane reads them.
             return None
@@ -84,8 +88,8 @@ class RpcChainReader:
         )
 
 
-@reading_answer()
-def _block_of(header: dict[str, Any]) -> Block:
+@parsing_response()
+def _parse_block(header: dict[str, Any]) -> Block:
     return Block(
         number=int(header["number"], 16),
         hash=header["hash"],
@@ -94,9 +98,9 @@ def _block_of(header: dict[str, Any]) -> Block:
     )
 
 
-def _linked(headers: Iterable[dict[str, Any]]) -> list[Block]:
+def _parse_linked_blocks(headers: Iterable[dict[str, Any]]) -> list[Block]:
     """The blocks of these headers. Raises ChainError: one is not the parent of the next."""
-    blocks = [_block_of(header) for header in headers]
+    blocks = [_parse_block(header) for header in headers]
     for below, above in pairwise(blocks):
         if above.parent_hash != below.hash:
             raise ChainError(f"the chain changed at block {above.number} while it was read")

@@ -22,7 +22,7 @@ class SignatureClaim:
     signature: str
 
 
-class UnprovenSignature(BadSignature):
+class UnprovenSignatureError(BadSignature):
     """The signature is not by the account's key; the account may be a contract that accepts it."""
 
     def __init__(self, message: str, claim: SignatureClaim) -> None:
@@ -54,7 +54,7 @@ def require_signed(
     ``accepted`` is what its contract accepted, if it was asked.
 
     Raises:
-        UnprovenSignature: the key did not sign it, nor did a contract as far as is known; the text is
+        UnprovenSignatureError: the key did not sign it, nor did a contract as far as is known; the text is
             ``refusal`` and what is wrong with the signature.
     """
     try:
@@ -62,7 +62,7 @@ def require_signed(
     except InvalidMessage as error:
         claim = SignatureClaim(account, digest_text(message.digest(domain)), signature)
         if claim != accepted:
-            raise UnprovenSignature(f"{refusal}: {error}", claim) from error
+            raise UnprovenSignatureError(f"{refusal}: {error}", claim) from error
 
 
 class ContractSigners(Protocol):

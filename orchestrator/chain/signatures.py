@@ -12,16 +12,16 @@ from threading import BoundedSemaphore
 from typing import TypeVar
 
 from orchestrator.chain.ports import ChainError
-from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignature
+from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
 from orchestrator.common.errors import BadSignature, Unavailable
 from orchestrator.web.access.attempts import asker
 from orchestrator.web.access.throttle import Throttle
 
-MAX_AT_A_TIME = 4
+MAX_CONCURRENT_CHECKS = 4
 """Questions that wait for the chain, and as many of strangers; a slow endpoint must not hold all threads."""
-_MAX_BELIEVED = 10_000
+_MAX_TRUSTED = 10_000
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -30,11 +30,13 @@ class SignatureService:
 
     contracts: ContractSigners | None
     throttle: Throttle
-    _places: BoundedSemaphore = field(default_factory=lambda: BoundedSemaphore(MAX_AT_A_TIME))
-    _strangers_places: BoundedSemaphore = field(default_factory=lambda: BoundedSemaphore(MAX_AT_A_TIME))
-    _believed: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    _slots: BoundedSemaphore = field(default_factory=lambda: BoundedSemaphore(MAX_CONCURRENT_CHECKS))
+    _unauthenticated_slots: BoundedSemaphore = field(
+        default_factory=lambda: BoundedSemaphore(MAX_CONCURRENT_CHECKS)
+    )
+    _trusted: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
-    def settle(self, attempt: Callable[[SignatureClaim | None], Answer]) -> Answer:
+    def run_verified(self, attempt: Callable[[SignatureClaim | None], Result]) -> Result:
         """What ``attempt`` gives; when it doubts a signature that a contract accepts, then given that claim.
 
         Raises:
@@ -43,15 +45,15 @@ class SignatureService:
         """
         try:
             return attempt(None)
-        except UnprovenSignature as doubt:
+        except UnprovenSignatureError as unproven:
             if self.contracts is None:
                 raise
-            if not self.accept(doubt.claim):
-                raise BadSignature(f"{doubt}, and no contract at that account accepts it") from doubt
-            accepted = doubt.claim
+            if not self.is_valid(unproven.claim):
+                raise BadSignature(f"{unproven}, and no contract at that account accepts it") from unproven
+            accepted = unproven.claim
         return attempt(accepted)
 
-    def accept(self, claim: SignatureClaim) -> bool:
+    def is_valid(self, claim: SignatureClaim) -> bool:
         """Whether the chain would take it; False where the chain is not asked.
 
         Raises:
@@ -63,15 +65,15 @@ class SignatureService:
         address = account
         if not is_known:
             account = f"{address} for {claim.account}"
-            is_known = account in self._believed
+            is_known = account in self._trusted
         self.throttle.contract_signature(account, strangers_address=None if is_known else address)
-        places = self._places if is_known else self._strangers_places
-        if not places.acquire(blocking=False):
+        slots = self._slots if is_known else self._unauthenticated_slots
+        if not slots.acquire(blocking=False):
             raise Unavailable("too many signatures of contracts are being checked; try again in a moment")
         try:
             has_signed = self.contracts.have_signed(claim)
             if has_signed and not is_known:
-                self._believe(account)
+                self._trust(account)
             return has_signed
         except ChainError as error:
             raise Unavailable(
@@ -79,9 +81,9 @@ class SignatureService:
                 "account is a contract that accepts it; try again in a moment"
             ) from error
         finally:
-            places.release()
+            slots.release()
 
-    def _believe(self, account: str) -> None:
-        self._believed[account] = None
-        if len(self._believed) > _MAX_BELIEVED:
-            self._believed.popitem(last=False)
+    def _trust(self, account: str) -> None:
+        self._trusted[account] = None
+        if len(self._trusted) > _MAX_TRUSTED:
+            self._trusted.popitem(last=False)

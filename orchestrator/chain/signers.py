@@ -35,6 +35,6 @@ class RpcContractSigners:
 
     @cached_property
     def _rpc(self) -> "Rpc":
-        from collegium.chain.client import Endpoints, Rpc
+        from collegium.chain.client import EndpointPool, Rpc
 
-        return Rpc(Endpoints(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)
+        return Rpc(EndpointPool(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)

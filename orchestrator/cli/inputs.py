@@ -83,11 +83,11 @@ def address_in(text: str) -> str:
 @contextmanager
 def chain_errors() -> Iterator[None]:
     """Turn what the chain refuses, or does not answer, into a CommandError."""
-    from orchestrator.chain.ports import CallRefused, ChainError
+    from orchestrator.chain.ports import ChainError, ContractRevertError
 
     try:
         yield
-    except CallRefused as error:
+    except ContractRevertError as error:
         raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
     except ChainError as error:
         raise CommandError(str(error), code="chain_error") from error

@@ -83,7 +83,7 @@ def rebuild(
 @contextmanager
 def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
     """The service over the hub's database and a replica in a file."""
-    from collegium.chain.client import Endpoints
+    from collegium.chain.client import EndpointPool
     from orchestrator.chain.factory import open_reader
     from orchestrator.chain.ports import ChainError
     from orchestrator.common.clock import SystemClock
@@ -99,7 +99,7 @@ def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRep
             "no_scratch",
         )
     deployment = checked(settings.deployment)
-    reader = open_reader(Endpoints(checked(settings.chain_rpc_urls)), deployment)
+    reader = open_reader(EndpointPool(checked(settings.chain_rpc_urls)), deployment)
     replica_url = f"sqlite:///{replica_file.absolute()}"
     migrate(replica_url)
     records, replica = open_database(settings), open_records(replica_url)

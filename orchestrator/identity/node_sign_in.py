@@ -9,7 +9,7 @@ from contracts.errors import InvalidMessage
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.sign_in import SignIn
 from orchestrator.chain.projection.lookups import node_of_unit
-from orchestrator.chain.rules import SignatureClaim, UnprovenSignature
+from orchestrator.chain.rules import SignatureClaim, UnprovenSignatureError
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignature, Unauthenticated
@@ -69,7 +69,7 @@ class NodeSignInService:
             require_not_dismissed(unit, made.node)
         asked = self._sign_in(made.node, signer, nonce, made.expires_unix_s)
         try:
-            self.signatures.settle(lambda accepted: _require_signed(asked, signature, accepted))
+            self.signatures.run_verified(lambda accepted: _require_signed(asked, signature, accepted))
         except BadSignature as error:
             raise Unauthenticated(str(error)) from error
         self._use_up(nonce, made)
@@ -108,4 +108,6 @@ def _require_signed(asked: SignIn, signature: str, accepted: SignatureClaim | No
         is_by_key = False
     claim = SignatureClaim(asked.signer, digest_text(asked.digest), signature)
     if not is_by_key and claim != accepted:
-        raise UnprovenSignature("the signature is not by the node's signing key over this challenge", claim)
+        raise UnprovenSignatureError(
+            "the signature is not by the node's signing key over this challenge", claim
+        )

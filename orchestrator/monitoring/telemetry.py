@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 from fastapi import FastAPI
 
-from collegium.http.ca_bundle import UnusableAuthorities, authorities_file
-from collegium.http.proxies import direct_to_loopback
+from collegium.http.ca_bundle import CaBundleError, ca_bundle_path
+from collegium.http.proxies import build_no_proxy_env
 from orchestrator.common.tracing import set_tracer
 from orchestrator.settings import Settings, SettingsError
 
@@ -34,12 +34,12 @@ def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
         from opentelemetry.sdk.trace.export import BatchSpanProcessor
     except ImportError as error:
         raise SettingsError("otlp_endpoint is set, but collegium[telemetry] is not installed") from error
-    os.environ.update(direct_to_loopback())
+    os.environ.update(build_no_proxy_env())
     provider = TracerProvider(resource=Resource({"service.name": service}))
     endpoint = settings.otlp_endpoint.rstrip("/") + "/v1/traces"
     try:
-        provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint, authorities_file())))
-    except UnusableAuthorities as error:
+        provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(endpoint, ca_bundle_path())))
+    except CaBundleError as error:
         raise SettingsError(str(error)) from error
     set_tracer(provider.get_tracer(service))
     return provider

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from collegium.http.ca_bundle import UnusableAuthorities, authorities
+from collegium.http.ca_bundle import CaBundleError, load_ssl_context
 from orchestrator.common.errors import WebhookRefused
 from orchestrator.webhooks.addresses import Address, is_public, resolve
 from orchestrator.webhooks.ports import WebhookFailed
@@ -57,7 +57,7 @@ class HttpReceivers:
                 return await self._send(parsed, address, body, headers)
         except TimeoutError as error:
             raise WebhookFailed(f"no answer within {self._deadline_s:.0f} s") from error
-        except (httpx.HTTPError, UnusableAuthorities) as error:
+        except (httpx.HTTPError, CaBundleError) as error:
             raise WebhookFailed(f"{type(error).__name__}: {error}") from error
 
     async def _send(self, url: "httpx.URL", address: Address, body: bytes, headers: Mapping[str, str]) -> int:
@@ -67,7 +67,7 @@ class HttpReceivers:
         # The connection goes to the address, the handshake and the certificate are about the name.
         extensions = {"sni_hostname": url.raw_host.decode("ascii")}
         async with httpx.AsyncClient(
-            verify=authorities(), trust_env=False, follow_redirects=False, timeout=self._deadline_s
+            verify=load_ssl_context(), trust_env=False, follow_redirects=False, timeout=self._deadline_s
         ) as client:
             request = client.build_request(
                 "POST", url.copy_with(host=str(address)), content=body, headers=sent, extensions=extensions

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from queue import SimpleQueue
 
-from collegium.chain.client import Endpoints
+from collegium.chain.client import EndpointPool
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit import self_check
 from orchestrator.audit.anchoring import AuditAnchoring
@@ -176,7 +176,7 @@ class Worker:
 
 def build_worker(settings: Settings) -> Worker:
     """The worker that the settings describe. Raises SettingsError, InvalidDeployment, ChainKeyError."""
-    deployment, endpoints = settings.deployment(), Endpoints(settings.chain_rpc_urls())
+    deployment, endpoints = settings.deployment(), EndpointPool(settings.chain_rpc_urls())
     reader = open_reader(endpoints, deployment)
     rules = settings.outbox_rules()
     lane = open_lane(endpoints, deployment, settings.relayer_key(), rules=rules)

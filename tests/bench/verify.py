@@ -9,7 +9,7 @@ import hashlib
 import tempfile
 from pathlib import Path
 
-from collegium.verify.adapters import Accepted, ArtifactChecks
+from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
 from collegium.verify.artifact_source import FolderSource
 from collegium.verify.comparison import Comparison
 from contracts.adapter.manifest import Manifest
@@ -39,12 +39,12 @@ def _measure(folder: Path) -> Row:
     digests = [_store(folder, manifest.encode(adapter(seed))) for seed in range(ADAPTERS)]
     spec_digest = _store(folder, _spec(manifest, genesis_digest).canonical_bytes())
     source = FolderSource(folder)
-    accepted = [Accepted(f"0x{number:040x}", digest) for number, digest in enumerate(digests, start=1)]
+    accepted = [AcceptedAdapter(f"0x{number:040x}", digest) for number, digest in enumerate(digests, start=1)]
 
     def checked() -> tuple[ArtifactChecks, str]:
         checks = ArtifactChecks(source, Comparison(), spec_digest)
         for each in accepted:
-            checks.proposal(1, each.node, each.digest, accepted=True)
+            checks.check_proposal(1, each.node, each.digest, accepted=True)
         return checks, checks.aggregate_digest(1, genesis_digest, accepted)
 
     checks, aggregate_digest = checked()
@@ -57,7 +57,7 @@ def _measure(folder: Path) -> Row:
 
     def verify() -> None:
         checks, found = checked()
-        checks.aggregate_artifact(1, found)
+        checks.check_aggregate(1, found)
 
     def hash_once() -> None:
         for digest in digests:

@@ -24,7 +24,7 @@ from contracts.protocol.signatures import address_of
 from contracts.task import TaskSpec
 from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.chain.ports import Book
+from orchestrator.chain.ports import BookRound
 from orchestrator.cli.main import app as collegium
 from orchestrator.identity.people import PeopleService
 from tests.browser.chromium import Tabs, served, violations
@@ -259,7 +259,7 @@ def test_an_admin_watches_and_sees_why_an_update_was_refused(whole: Consortium, 
 def test_a_fault_is_explained_and_its_fine_waived(whole: Consortium, admin: Page, operator: Page) -> None:
     whole.world.play_round(1, Script(hiding_voters=frozenset([NEWCOMER.address])))
     for _ in range(3):
-        whole.world.send(Book(1))
+        whole.world.send(BookRound(1))
     whole.catch_up()
     follow(operator, "Overview", "Say what happened", "Say what happened")
     operator.get_by_label("Why?").fill("A power cut.")

@@ -68,9 +68,11 @@ def about_views(facts: TaskFacts, *numbers: int) -> Iterator[tuple[str, TaskFact
     for number in numbers:
         for label, other in others("Lens.roundOf", facts.rounds[number]):
             yield label, replace(facts, rounds={**facts.rounds, number: other})
-    for call in {call.function: call for call in facts.answers}.values():
+    for call in {call.function: call for call in facts.view_results}.values():
         # Burnt fines stay in the treasury, so a little less is no lie.
-        changed = [(str(call), 1)] if call.function == "balanceOf" else others(str(call), facts.answers[call])
+        changed = (
+            [(str(call), 1)] if call.function == "balanceOf" else others(str(call), facts.view_results[call])
+        )
         yield from (
-            (label, replace(facts, answers={**facts.answers, call: other})) for label, other in changed
+            (label, replace(facts, answers={**facts.view_results, call: other})) for label, other in changed
         )

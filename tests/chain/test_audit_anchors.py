@@ -18,7 +18,7 @@ from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.service import OutboxProcessor
-from orchestrator.chain.ports import AnchorEpoch, CallRefused, OutboxRules
+from orchestrator.chain.ports import AnchorEpoch, ContractRevertError, OutboxRules
 from orchestrator.cli import audit as commands
 from orchestrator.cli.main import app
 from orchestrator.database import DatabaseRecords
@@ -190,7 +190,7 @@ def test_two_workers_and_a_crash_between_the_steps_anchor_once(log: Log) -> None
 
 def test_the_contract_replaces_no_epoch(anchored: Log) -> None:
     for call in (AnchorEpoch("0x" + "11" * 32, 1, 5), AnchorEpoch("0x" + "11" * 32, 12, 12)):
-        with pytest.raises(CallRefused, match="RowsOutOfOrder"):
+        with pytest.raises(ContractRevertError, match="RowsOutOfOrder"):
             anchored.world.broadcast(call)
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from collegium.chain.client import Rpc
-from collegium.chain.errors import CallRefused, ChainError
+from collegium.chain.errors import ChainError, ContractRevertError
 from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
 from collegium.chain.explorer import PROJECT
 from collegium.verify import Verdict, verify_task
@@ -201,7 +201,7 @@ def test_what_is_no_source_of_randomness_costs_no_gas(anvil: Anvil, code: str) -
     with anvil.undone():
         anvil.ask("anvil_setCode", GIVER, code)
         before = anvil.ask("eth_blockNumber")
-        with pytest.raises(CallRefused, match="IRandomness"):
+        with pytest.raises(ContractRevertError, match="IRandomness"):
             deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], randomness=GIVER)
         assert anvil.ask("eth_blockNumber") == before
 

@@ -12,12 +12,12 @@ from orchestrator.chain.account import choose_gas_limit
 from orchestrator.chain.factory import open_lane
 from orchestrator.chain.ports import (
     Advance,
-    Book,
-    CallRefused,
+    BookRound,
     ChainError,
+    ContractRevertError,
     ExecuteOrder,
     Fees,
-    NonceUsed,
+    NonceUsedError,
     RelayCommit,
     RequestRound,
     SignedTransaction,
@@ -52,17 +52,17 @@ def test_a_refused_call_names_the_custom_error(world: World) -> None:
         (RequestRound(task), "RoundOpen"),
         (ExecuteOrder(world.signed(admit, COUNCIL_KEYS[:1])), "NotEnoughSignatures"),
         (ExecuteOrder(world.signed(admit)), "NodeKnown"),
-        (Book(task), "this deployment has no Treasury"),
+        (BookRound(task), "this deployment has no Treasury"),
         (RelayCommit(commit, "0x" + "11" * 65), "WrongPhase"),
     ):
-        with pytest.raises(CallRefused) as refusal:
+        with pytest.raises(ContractRevertError) as refusal:
             lane.sign(call, lane.next_nonce())
         assert refusal.value.reason == reason
 
 
 def test_arguments_that_do_not_fit_are_refused_for_good(world: World) -> None:
     for call in (Advance(1 << 64), RequestRound(-1)):
-        with pytest.raises(CallRefused, match="do not fit"):
+        with pytest.raises(ContractRevertError, match="do not fit"):
             world.lane.sign(call, 0)
 
 
@@ -104,7 +104,7 @@ def test_a_nonce_that_another_transaction_took_is_said(world: World) -> None:
     assert late.hash != first.hash
     lane.broadcast(first)
     assert world.receipt(first).succeeded
-    with pytest.raises(NonceUsed):
+    with pytest.raises(NonceUsedError):
         lane.broadcast(late)
 
 
@@ -141,4 +141,4 @@ def test_garbage_is_refused_without_a_word_on_nonces(world: World) -> None:
     garbage = SignedTransaction("0x" + "ab" * 32, b"\x02\x01", lane.next_nonce(), Fees(1, 1))
     with pytest.raises(ChainError) as refusal:
         lane.broadcast(garbage)
-    assert not isinstance(refusal.value, NonceUsed)
+    assert not isinstance(refusal.value, NonceUsedError)

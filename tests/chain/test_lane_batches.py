@@ -17,7 +17,7 @@ from orchestrator.chain.ports import (
     Advance,
     ChainError,
     ExecuteOrder,
-    NonceUsed,
+    NonceUsedError,
     OutboxRules,
     RelayCommit,
     RequestRound,
@@ -125,7 +125,7 @@ def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining
     assert lane.next_nonce() == nonce + 1
     assert lane.nonce_at(world.web3.eth.block_number - 1) == nonce
     assert world.tasks.functions.taskCount().call() == before + 1
-    with pytest.raises(NonceUsed):
+    with pytest.raises(NonceUsedError):
         lane.broadcast(first)
     anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(10**9))
 
@@ -152,7 +152,7 @@ def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path)
 def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     signed = signed_commits(world)
     asked: list[str] = []
-    answer = Endpoint.answer
+    answer = Endpoint.send
 
     def noted(endpoint: Endpoint, requests: Sequence[Request], timeout_s: float) -> list[Any]:
         asked.extend(method for method, _ in requests)

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from collegium.chain import endpoint
-from collegium.chain.client import Endpoints, Rpc
-from collegium.chain.errors import CallRefused, ChainError, QuotaUsedUp, RpcRefused
+from collegium.chain.client import EndpointPool, Rpc
+from collegium.chain.errors import ChainError, ContractRevertError, RpcRateLimitError, RpcRejectedError
 from collegium.chain.provider_check import check_provider
-from collegium.chain.reverts import revert_reason
+from collegium.chain.reverts import parse_revert_reason
 from collegium.verify.chain_source import ChainSource
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.views import calldata
@@ -40,7 +40,7 @@ def as_read(world: World, url: str) -> dict[str, object]:
     """What the parties read; not the indices of logs, which a chain's own logs may move."""
     at, reader = world.deployment, open_reader(url, world.deployment)
     head, node = reader.head().number, JsonRpcChainView(url, at)
-    (witness,) = open_witnesses(Endpoints([url]), at, timeout_s=60)
+    (witness,) = open_witnesses(EndpointPool([url]), at, timeout_s=60)
     with pytest.raises(NodeRefusal, match="no task 99"):
         node.task(99)
     return {
@@ -48,7 +48,7 @@ def as_read(world: World, url: str) -> dict[str, object]:
         "next block": (reader.is_due(1), reader.seats(1)),
         "witness": witness.accounts(at.block, at.block + 15),
         "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(world.nodes)))),
-        "verifier": ChainSource(url, at).task(1),
+        "verifier": ChainSource(url, at).read_task(1),
     }
 
 
@@ -65,16 +65,18 @@ def test_everybody_reads_the_same_through_it(played: World, habits: Habits) -> N
 def test_a_revert_is_named_in_every_form(played: World, form: Any) -> None:
     with running_provider(played.anvil.rpc_url, Habits(reverts_as=form)) as provider:
         rpc, data = Rpc(provider.url), calldata("Lens", "taskOf", 99)
-        with pytest.raises(CallRefused, match="TaskUnknown"):
+        with pytest.raises(ContractRevertError, match="TaskUnknown"):
             rpc.call(played.deployment.lens, data)
-        (refusal,) = rpc.estimates([{"to": played.deployment.lens, "data": "0x" + data.hex()}])
-    assert isinstance(refusal, CallRefused)
+        (refusal,) = rpc.estimate_gas([{"to": played.deployment.lens, "data": "0x" + data.hex()}])
+    assert isinstance(refusal, ContractRevertError)
 
 
 def test_an_endpoints_own_error_is_no_revert_for_having_data() -> None:
     """The outbox gives up for good what a contract refuses."""
     for data in ("try again later", "0x" + "ab" * 32, {"see": "https://status.example"}):
-        assert revert_reason("eth_estimateGas", {"code": -32000, "message": "busy", "data": data}) is None
+        assert (
+            parse_revert_reason("eth_estimateGas", {"code": -32000, "message": "busy", "data": data}) is None
+        )
 
 
 @pytest.mark.parametrize(
@@ -101,7 +103,7 @@ def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp
 def test_what_was_learned_is_kept_for_a_while(played: World, monkeypatch: pytest.MonkeyPatch) -> None:
     with running_provider(played.anvil.rpc_url, Habits(max_in_a_batch=2)) as provider:
         for kept_s, exchanges in ((600, 2), (0, 3)):
-            monkeypatch.setattr(endpoint, "LEARNED_FOR_S", kept_s)
+            monkeypatch.setattr(endpoint, "CAPABILITY_TTL_S", kept_s)
             rpc = Rpc(provider.url)
             rpc.headers(range(4))
             before = provider.exchanges
@@ -131,14 +133,14 @@ def test_a_short_quota_is_waited_for_and_nothing_is_asked_twice(played: World) -
 
 def test_a_long_quota_is_said_at_once_and_the_provider_left_alone(played: World) -> None:
     with running_provider(played.anvil.rpc_url, Habits(requests_a_second=0, retry_after="3600")) as provider:
-        rpc, began_s = Rpc(provider.url, timeout_s=600, patience_s=600), time.monotonic()
+        rpc, began_s = Rpc(provider.url, timeout_s=600, retry_timeout_s=600), time.monotonic()
         for _ in range(2):
             with pytest.raises(
-                QuotaUsedUp, match=r"quota of .*127\.0\.0\.1.* for 3\d\d\d s; wait, get a larger"
+                RpcRateLimitError, match=r"quota of .*127\.0\.0\.1.* for 3\d\d\d s; wait, get a larger"
             ):
                 rpc.head()
         assert provider.exchanges == 1
-        assert Rpc(Endpoints([provider.url, played.anvil.rpc_url]), timeout_s=7_200).head()
+        assert Rpc(EndpointPool([provider.url, played.anvil.rpc_url]), timeout_s=7_200).head()
         assert time.monotonic() - began_s < 300
 
 
@@ -156,16 +158,16 @@ def test_a_key_in_the_address_is_never_shown(
     with running_provider(played.anvil.rpc_url, Habits(wants_key=True, lacks=("eth_chainId",))) as provider:
         url = address.format(host=provider.url.split("/")[2], key=KEY)
         with pytest.raises(ChainError) as failure:
-            Rpc(Endpoints([url, url]), played.deployment.chain_id).head()
+            Rpc(EndpointPool([url, url]), played.deployment.chain_id).head()
         (finding,) = check_provider(url, played.deployment)
     assert finding.status == "failed"
-    assert KEY not in "".join([*traceback.format_exception(failure.value), finding.sentence, caplog.text])
+    assert KEY not in "".join([*traceback.format_exception(failure.value), finding.message, caplog.text])
 
 
 def test_a_wrong_key_is_named_as_the_reason(played: World) -> None:
     with (
         running_provider(played.anvil.rpc_url, Habits(wants_key=True)) as provider,
-        pytest.raises(RpcRefused, match="check the key in its address"),
+        pytest.raises(RpcRejectedError, match="check the key in its address"),
     ):
         Rpc(provider.url.replace(KEY, "another")).head()
 

@@ -14,7 +14,7 @@ from collegium.verify.cache import Cache
 from collegium.verify.chain_source import ChainSource
 from collegium.verify.checks import verify_facts
 from collegium.verify.facts import SignedEvent, TaskFacts, concerns
-from collegium.verify.signers import Signers, parse_signers
+from collegium.verify.signers import PinnedSigners, parse_signers
 from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
 from contracts.protocol.events import (
@@ -41,13 +41,13 @@ from tests.chain.story import Story
 PINNED = parse_signers(COUNCIL_LINE)
 
 
-def verify(stage: Stage, task: int, *rpc_urls: str, signers: Signers | None = PINNED) -> Verdict:
+def verify(stage: Stage, task: int, *rpc_urls: str, signers: PinnedSigners | None = PINNED) -> Verdict:
     urls = rpc_urls or (stage.anvil.rpc_url,)
     return verify_task(urls, FolderSource(stage.artifacts), stage.deployment, task, signers)
 
 
 def facts_of(stage: Stage, task: int) -> TaskFacts:
-    return ChainSource(stage.anvil.rpc_url, stage.deployment).task(task)
+    return ChainSource(stage.anvil.rpc_url, stage.deployment).read_task(task)
 
 
 @pytest.fixture(scope="module")

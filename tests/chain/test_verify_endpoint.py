@@ -11,11 +11,11 @@ import pytest
 from eth_abi.abi import decode, encode
 from eth_utils.crypto import keccak
 
-from collegium.chain.client import Endpoints, Rpc
-from collegium.chain.errors import ChainError, RpcRefused
+from collegium.chain.client import EndpointPool, Rpc
+from collegium.chain.errors import ChainError, RpcRejectedError
 from collegium.verify import Verdict, verify_task
 from collegium.verify.artifact_source import FolderSource
-from collegium.verify.errors import NO_VERDICT, TaskUnknown
+from collegium.verify.errors import NO_VERDICT_ERRORS, UnknownTaskError
 from collegium.verify.verdict import Suspect
 from contracts.protocol import abi
 from contracts.protocol.codec import abi_type
@@ -272,9 +272,9 @@ def test_an_endpoint_without_batches_will_do(story: Story) -> None:
 
 
 def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_are_no_verdict(story: Story) -> None:
-    with pytest.raises(TaskUnknown, match="no task 9"):
+    with pytest.raises(UnknownTaskError, match="no task 9"):
         verify(story, task=9)
-    with pytest.raises(TaskUnknown, match=str(1 << 64)):
+    with pytest.raises(UnknownTaskError, match=str(1 << 64)):
         verify(story, task=1 << 64)
     elsewhere = story.stage.deployment.model_copy(update={"chain_id": 5})
     with pytest.raises(ChainError, match="chain 31337"):
@@ -288,7 +288,7 @@ def is_not_ok(story: Story, alter: Callable[[dict[str, Any], Any], Any]) -> bool
     """Whether there is no verdict, with a sentence that a terminal can show, or a wrong fact."""
     try:
         return not lied_to(story, alter).ok
-    except NO_VERDICT as error:
+    except NO_VERDICT_ERRORS as error:
         return str(error).isprintable()
 
 
@@ -414,7 +414,7 @@ def test_refusals_are_no_verdict(story: Story) -> None:
             raise AnswerWithError("query returned more than 10000 results\x1b[2J")
         return result
 
-    with pytest.raises(RpcRefused, match="more than 10000 results·"):
+    with pytest.raises(RpcRejectedError, match="more than 10000 results·"):
         lied_to(story, alter)
 
 
@@ -433,7 +433,7 @@ def test_what_is_no_answer_is_no_verdict(body: bytes) -> None:
     with endpoint(lambda request: (200, body)) as url:
         rpc = Rpc(url)
         with pytest.raises(ChainError) as refusal:
-            rpc.ask("eth_chainId")
+            rpc.request("eth_chainId")
         assert str(refusal.value).isprintable()
         with pytest.raises(ChainError):
             rpc.batch([("eth_chainId", ())] * 2)
@@ -442,6 +442,6 @@ def test_what_is_no_answer_is_no_verdict(body: bytes) -> None:
 def test_an_answer_has_bounds_of_size_and_time() -> None:
     with endpoint(lambda request: (200, b" " * 5_000 + b"{}")) as url:
         with pytest.raises(ChainError, match="more than 4999 bytes"):
-            Rpc(Endpoints([url], max_bytes=4_999)).ask("eth_chainId")
+            Rpc(EndpointPool([url], max_bytes=4_999)).request("eth_chainId")
         with pytest.raises(ChainError, match="timed out"):
-            Rpc(url, timeout_s=1e-9).ask("eth_chainId")
+            Rpc(url, timeout_s=1e-9).request("eth_chainId")

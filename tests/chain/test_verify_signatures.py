@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from collegium.chain.errors import ChainError
-from collegium.verify.errors import BadInput
+from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed import SignatureChecks
-from collegium.verify.signers import Signers, parse_signers
+from collegium.verify.signers import PinnedSigners, parse_signers
 from collegium.verify.verdict import Suspect
 from contracts.protocol.events import PhaseChanged
 from contracts.protocol.phase import Phase
@@ -207,7 +207,7 @@ def test_an_endpoint_that_fails_is_named_without_its_secrets(story: Story) -> No
 def test_a_file_of_signers_has_a_council_or_nodes() -> None:
     node, first, second = (address_of(new_private_key()) for _ in range(3))
     text = f"# from their letters\n\n{node} {first}  # Northern Hospitals\n{node.lower()}\t{second}\n"
-    assert parse_signers(text) == Signers(nodes={node: {first, second}})
+    assert parse_signers(text) == PinnedSigners(nodes={node: {first, second}})
     assert parse_signers(f"council 1 {first} {second}") == parse_signers(
         f"council 1 {second.lower()} {first}"
     )
@@ -216,5 +216,5 @@ def test_a_file_of_signers_has_a_council_or_nodes() -> None:
         *(f"council {threshold} {first} {second}" for threshold in ("", 0, 3, "two")),
         *(f"council 2 {first} {first.lower()}", f"{COUNCIL_LINE}\n{COUNCIL_LINE}", f"wallet {node} {first}"),
     ):
-        with pytest.raises(BadInput, match="signers' file"):
+        with pytest.raises(InvalidInputError, match="signers' file"):
             parse_signers(wrong)

@@ -19,14 +19,14 @@ from typer.testing import CliRunner
 
 from collegium.system.files import atomic_write
 from collegium.verify import cache, cli, verdicts_cli
-from collegium.verify.adapters import Accepted, ArtifactChecks
+from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
 from collegium.verify.artifact_source import FolderSource
-from collegium.verify.comparison import Comparison, Disagreement
-from collegium.verify.errors import BadInput
+from collegium.verify.comparison import Comparison, MismatchError
+from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.watch import folder
-from collegium.verify.watch.loop import keep_watching
-from collegium.verify.watch.watcher import VERIFY_AGAIN_S, Watched, Watcher
+from collegium.verify.watch.loop import run_watch_loop
+from collegium.verify.watch.watcher import REVERIFY_INTERVAL_S, WatchConfig, Watcher
 from collegium.verify.watch.webhook import Webhook
 from contracts.adapter.manifest import Buffer
 from contracts.digests import ZERO_DIGEST
@@ -81,7 +81,7 @@ def play(stage: Stage, **acts: Any) -> None:
 @contextmanager
 def watching(stage: Stage, webhook_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
     source, at = FolderSource(stage.artifacts), stage.deployment
-    watched = Watched([stage.anvil.rpc_url], source, at, TASK, PINNED, 0, 2 * VERIFY_AGAIN_S, 60)
+    watched = WatchConfig([stage.anvil.rpc_url], source, at, TASK, PINNED, 0, 2 * REVERIFY_INTERVAL_S, 60)
     with folder.open_folder(Path("watch"), at, TASK, KEY) as opened:
         yield Watcher(
             replace(watched, **changes), opened, Webhook(webhook_url) if webhook_url else None, print
@@ -142,10 +142,10 @@ def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(
         watcher.check(NOW)
         # The spec twice; the parent, two adapters, their reports and the aggregate.
         assert len(fetched) == 2 + 6
-        watcher.check(NOW + VERIFY_AGAIN_S)
+        watcher.check(NOW + REVERIFY_INTERVAL_S)
         assert fetched[8:] == fetched[:1]
         assert (metric("rounds"), metric("outage")) == (2, 0)
-        watcher.check(NOW + 10 * VERIFY_AGAIN_S)
+        watcher.check(NOW + 10 * REVERIFY_INTERVAL_S)
         assert "stands still" in str(watcher.status.outage)
     last = signed()[1]
     assert (last.result, last.block, last.block_hash) == ("ok", int(closing["number"], 16), closing["hash"])
@@ -221,7 +221,7 @@ def test_it_stays_up_through_an_outage_and_asks_less_often(stage: Stage) -> None
         watching(stage, rpc_urls=[url]) as watcher,
         pytest.raises(KeyboardInterrupt),
     ):
-        keep_watching(watcher, 1, once=False, exit_on_wrong=True, wait=wait)
+        run_watch_loop(watcher, 1, once=False, exit_on_wrong=True, wait=wait)
     assert (waits, len(signed())) == ([2, 4, 8, 8, 1], 1)
 
 
@@ -307,9 +307,9 @@ def test_no_second_verdict_is_signed_for_one_block(stage: Stage) -> None:
 def test_the_cache_answers_only_for_the_same_inputs(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     file, view = Path("cache"), stage.view(TASK, 1)
     file.write_bytes(f"{ZERO_DIGEST}=0x12".encode() + b"\xff")
-    one, two = (Accepted(each.node, each.adapter_digest) for each in view.proposals)
+    one, two = (AcceptedAdapter(each.node, each.adapter_digest) for each in view.proposals)
 
-    def aggregate(parent: str, *accepted: Accepted) -> str:
+    def aggregate(parent: str, *accepted: AcceptedAdapter) -> str:
         source, spec = FolderSource(stage.artifacts), stage.specs[TASK].digest
         return ArtifactChecks(source, Comparison(), spec, cache.Cache(file)).aggregate_digest(
             1, parent, accepted
@@ -325,7 +325,7 @@ def test_the_cache_answers_only_for_the_same_inputs(stage: Stage, monkeypatch: p
             (view.parent_digest, one, two._replace(weight=2)),
             (view.aggregate_digest, one, two),
         ):
-            with pytest.raises(Disagreement, match="missing"):
+            with pytest.raises(MismatchError, match="missing"):
                 aggregate(*inputs)
 
 
@@ -375,7 +375,7 @@ def test_bad_input_is_refused(stage: Stage) -> None:
         result = CliRunner().invoke(cli.app, f"{arguments} --once")
         assert (result.exit_code, words in result.output) == (2, True), result.output
         assert "Traceback" not in result.output
-    with watching(stage), pytest.raises(BadInput, match="another watcher"), watching(stage):
+    with watching(stage), pytest.raises(InvalidInputError, match="another watcher"), watching(stage):
         pass
 
 

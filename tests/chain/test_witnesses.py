@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from collegium.chain.client import Endpoints
+from collegium.chain.client import EndpointPool
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rpc_health.endpoint import open_witnesses
@@ -72,7 +72,7 @@ def watch_over(records: DatabaseRecords, world: World, *urls: str) -> Watch:
     def avoid(names: Any) -> None:
         avoided[:] = names
 
-    witnesses = open_witnesses(Endpoints(urls), world.deployment, timeout_s=5)
+    witnesses = open_witnesses(EndpointPool(urls), world.deployment, timeout_s=5)
     chain_id = world.deployment.chain_id
     service = Witnesses(records, clock, witnesses, chain_id, CONFIRMATIONS, avoid)
     return Watch(service, records, clock, avoided)
@@ -186,9 +186,9 @@ def test_it_looks_now_and_then_only(played: World, records: DatabaseRecords) -> 
 def test_a_node_that_answers_null_is_replaced_by_the_other(played: World) -> None:
     url, head = played.anvil.rpc_url, played.reader.head().number
     with tampering_proxy(url, null_logs) as tampered:
-        events = open_reader(Endpoints((tampered, url)), played.deployment).events(0, head)
+        events = open_reader(EndpointPool((tampered, url)), played.deployment).events(0, head)
         assert events == played.reader.events(0, head)
-        for alone in (tampered, Endpoints((tampered,))):
+        for alone in (tampered, EndpointPool((tampered,))):
             with pytest.raises(ChainError):
                 open_reader(alone, played.deployment).events(0, head)
 
@@ -198,12 +198,12 @@ def test_a_node_that_fails_is_replaced_by_the_other(played: World, alter: Alter)
     url = played.anvil.rpc_url
     with tampering_proxy(url, alter) as tampered:
         for urls in ((NOWHERE, url), (url, NOWHERE)):
-            reader = open_reader(Endpoints(urls), played.deployment)
+            reader = open_reader(EndpointPool(urls), played.deployment)
             assert reader.head() == played.reader.head()
         if alter is other_chain:
-            assert open_reader(Endpoints((tampered, url)), played.deployment).head().number > 0
+            assert open_reader(EndpointPool((tampered, url)), played.deployment).head().number > 0
         with pytest.raises(ChainError):
-            open_reader(Endpoints((tampered, NOWHERE)), played.deployment).head()
+            open_reader(EndpointPool((tampered, NOWHERE)), played.deployment).head()
 
 
 def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
@@ -214,7 +214,7 @@ def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
         return result
 
     with tampering_proxy(played.anvil.rpc_url, count) as url:
-        endpoints = Endpoints((url, played.anvil.rpc_url))
+        endpoints = EndpointPool((url, played.anvil.rpc_url))
         endpoints.avoid(["first RPC endpoint"])
         reader = open_reader(endpoints, played.deployment)
         reader.head()

@@ -43,7 +43,7 @@ def test_a_node_keeps_the_chains_deadlines_by_a_wrong_clock(
             checks.require_in_time(replace(facts, deadline_unix_s=int(true_time()) - SLACK_S))
         (clock,) = (each for each in check_provider(url, hub.deployment) if each.name == "clock")
     assert clock.status == ("failed" if abs(ahead_s) > 300 else "warning")
-    for said in (clock.sentence, caplog.text):
+    for said in (clock.message, caplog.text):
         assert f"the clock of {socket.gethostname()} is" in said
         assert f"s {'ahead of' if ahead_s > 0 else 'behind'} that of the chain" in said
 

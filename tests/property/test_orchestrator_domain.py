@@ -343,7 +343,7 @@ def test_a_collateral_goes_back_when_its_node_has_left_and_owes_nothing() -> Non
     staying = task(treasury=TreasuryState(collateral={NODES[0]: 5}))
     left = replace(staying, approved=NODES[1:])
     assert [each.call for each in payments(left, None, 0)] == [chain.Withdraw(1, NODES[0])]
-    assert [each.call for each in payments(replace(left, rounds_closed=1), None, 0)] == [chain.Book(1)]
+    assert [each.call for each in payments(replace(left, rounds_closed=1), None, 0)] == [chain.BookRound(1)]
     assert [*payments(staying, None, 0), *payments(left, open_round(), 0)] == []
 
 
@@ -419,7 +419,7 @@ calls = messages | st.one_of(
     st.just(chain.ExecuteOrder(signed_order(Pause(task=1)))),
     st.builds(chain.RequestRound, task_numbers),
     st.builds(chain.Advance, task_numbers),
-    st.builds(chain.Book, task_numbers),
+    st.builds(chain.BookRound, task_numbers),
     st.builds(chain.Claim, task_numbers, task_numbers),
     st.builds(chain.Withdraw, task_numbers, nodes),
     st.builds(chain.Refund, task_numbers, nodes),

@@ -22,7 +22,7 @@ import numpy as np
 from eth_utils.crypto import keccak
 from safetensors.numpy import load
 
-from collegium.client.errors import HubRefused
+from collegium.client.errors import HubRejectedError
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
 from contracts.api.rounds import RoundResponse
@@ -305,9 +305,9 @@ class SimStore:
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
         self._require_grant()
         if digest not in self.artifacts:
-            raise HubRefused(digest, 404, "not_found")
+            raise HubRejectedError(digest, 404, "not_found")
         if sha256_digest(self.artifacts[digest]) != digest:
-            raise HubRefused(digest, code="wrong_bytes")
+            raise HubRejectedError(digest, code="wrong_bytes")
         self.fetched.append(digest)
         atomic_write(file, self.artifacts[digest])
 
@@ -317,7 +317,7 @@ class SimStore:
 
     def _require_grant(self) -> None:
         if not self.is_granted:
-            raise HubRefused("the token is not known", 401, "unauthenticated")
+            raise HubRejectedError("the token is not known", 401, "unauthenticated")
 
 
 class SimHub:
@@ -364,7 +364,7 @@ class SimHub:
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         if not {opening.adapter_digest, opening.report_digest} <= self.chain.artifacts.keys():
-            raise HubRefused(opening.node, 422, "artifact_missing")
+            raise HubRejectedError(opening.node, 422, "artifact_missing")
         self.chain.spec.manifest.decode(self.chain.artifacts[opening.adapter_digest])
         self._take(Phase.TRAINING, proposal)
         self.chain.proposals[proposal.node] = proposal
@@ -381,7 +381,7 @@ class SimHub:
     def reveal(self, reveal: Reveal) -> None:
         self._take(Phase.REVEALING, reveal)
         if self.chain.commits[reveal.node].commitment != reveal.commitment:
-            raise HubRefused(reveal.node, 422, "wrong_commitment")
+            raise HubRejectedError(reveal.node, 422, "wrong_commitment")
         self.chain.reveals[reveal.node] = reveal
 
     def attest(self, attestation: Attestation, signature: str) -> None:
@@ -393,9 +393,9 @@ class SimHub:
 
     def _take(self, phase: Phase, message: Proposal | Opening | Commit | Reveal | Attestation) -> None:
         if self.chain.phase is not phase:
-            raise HubRefused(self.chain.phase.label, 409, "wrong_phase")
+            raise HubRejectedError(self.chain.phase.label, 409, "wrong_phase")
         if message.context != self.chain.context:
-            raise HubRefused(message.context, 409, "wrong_context")
+            raise HubRejectedError(message.context, 409, "wrong_context")
         self.handed_in.append(message)
 
 

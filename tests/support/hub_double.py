@@ -22,7 +22,7 @@ from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import (
     Advance,
     Call,
-    CallRefused,
+    ContractRevertError,
     RelayApproval,
     RelayAttestation,
     RelayCommit,
@@ -166,7 +166,7 @@ class HubDouble:
     def _send(self, call: Call) -> tuple[int, bytes]:
         try:
             self.world.send(call)
-        except CallRefused as refusal:
+        except ContractRevertError as refusal:
             return 409, json.dumps({"code": "refused", "detail": refusal.reason}).encode()
         return 202, b'{"intent": 1, "status": "done"}'
 

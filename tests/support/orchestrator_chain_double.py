@@ -21,12 +21,12 @@ from orchestrator.chain.outbox.rules import call_kind, decode_call, encode_call
 from orchestrator.chain.ports import (
     Block,
     Call,
-    CallRefused,
     ChainError,
-    FeeMarket,
+    ContractRevertError,
+    FeeEstimate,
     Fees,
     IndexedEvent,
-    NonceUsed,
+    NonceUsedError,
     Receipt,
     SignedBatch,
     SignedTransaction,
@@ -305,7 +305,7 @@ class LaneDouble:
     def sign(self, call: Call, nonce: int) -> SignedTransaction:
         batch = self.sign_batch([call], nonce)
         if batch.transaction is None:
-            raise CallRefused(batch.refused[0])
+            raise ContractRevertError(batch.refused[0])
         return batch.transaction
 
     def sign_batch(self, calls: Sequence[Call], nonce: int) -> SignedBatch:
@@ -321,9 +321,9 @@ class LaneDouble:
             _priced(fields, Fees(2 * self.chain.base_fee_wei + TIP_WEI, TIP_WEI)), taken, refused
         )
 
-    def market(self) -> FeeMarket:
+    def market(self) -> FeeEstimate:
         self.chain._require_up()
-        return FeeMarket(self.chain.base_fee_wei, TIP_WEI)
+        return FeeEstimate(self.chain.base_fee_wei, TIP_WEI)
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         return _priced(json.loads(transaction.raw), fees)
@@ -332,7 +332,7 @@ class LaneDouble:
         if self.receipt(transaction.hash) is not None:
             return
         if transaction.nonce < self.next_nonce():
-            raise NonceUsed(f"nonce {transaction.nonce} is used")
+            raise NonceUsedError(f"nonce {transaction.nonce} is used")
         known = self.chain._pool.get((self.sender, transaction.nonce), transaction)
         if known != transaction and not _may_replace(transaction.fees, known.fees):
             raise ChainError("replacement transaction underpriced")

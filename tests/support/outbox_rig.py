@@ -11,7 +11,7 @@ from orchestrator.chain.outbox.service import OutboxProcessor, enqueue
 from orchestrator.chain.ports import (
     Call,
     ExecuteOrder,
-    FeeMarket,
+    FeeEstimate,
     Fees,
     OutboxRules,
     Receipt,
@@ -69,7 +69,7 @@ class MortalLane:
     def knows(self, transaction_hash: str) -> bool:
         return self.lane.knows(transaction_hash)
 
-    def market(self) -> FeeMarket:
+    def market(self) -> FeeEstimate:
         return self.lane.market()
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:

@@ -48,7 +48,7 @@ def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = T
     is_admitted = False
     states = {"ok": ok, "warning": note, "failed": failed}
     provider = check_provider(config.rpc_url, deployment)
-    found += [states[each.status](f"chain's {each.name}", each.sentence) for each in provider]
+    found += [states[each.status](f"chain's {each.name}", each.message) for each in provider]
     try:
         chain = JsonRpcChainView(config.rpc_url, deployment)
         found.append(ok("council", council_of(chain, deployment)))

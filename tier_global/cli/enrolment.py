@@ -23,7 +23,7 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
 
     Raises:
         NodeRefusal: the key is not the account's.
-        SetupError, HubRefused, HubUnavailable: a file is wrong, or the hub does not take it.
+        SetupError, HubRejectedError, HubUnavailableError: a file is wrong, or the hub does not take it.
     """
     if account.address != config.address:
         raise NodeRefusal(

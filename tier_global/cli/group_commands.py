@@ -148,7 +148,7 @@ def _send(
     """Sign a message as the group's owner, send it to the registry, and return the group's new state."""
     from eth_utils.address import is_checksum_address, is_checksum_formatted_address
 
-    from collegium.chain.errors import CallRefused
+    from collegium.chain.errors import ContractRevertError
     from contracts.protocol.views import calldata
     from tier_global.cli.settings import open_settings
     from tier_global.cli.transaction import transact
@@ -189,7 +189,7 @@ def _send(
     data = calldata("Registry", function, message, signature)
     try:
         transact(chain.rpc, deployment.chain_id, deployment.registry, data, payer_key or owner_key)
-    except CallRefused as error:
+    except ContractRevertError as error:
         remedy = _REMEDIES.get(error.reason, "check the group with `collegium node group show`")
         raise NodeRefusal("chain_refused", f"the registry refused ({error.reason}): {remedy}") from error
     return _read_group(chain, settings.address)

@@ -161,7 +161,7 @@ def fetch(
 ) -> None:
     """Take a task's newest adapter home: the one that the chain names, whatever the hub says."""
     with errors_as_sentences(as_json):
-        from collegium.http.ca_bundle import authorities
+        from collegium.http.ca_bundle import load_ssl_context
         from collegium.system.privileges import create_folders, require_root_only
         from tier_global.cli.hub_link import hub_of
         from tier_global.node.assembly import read_deployment
@@ -172,7 +172,7 @@ def fetch(
             facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
             # Both load certificates that the settings name, and keep them: root must not read those files.
             hub = hub_of(settings, token)
-            authorities()
+            load_ssl_context()
         if facts.parent_digest == facts.terms.genesis_digest:
             words = f"no round of task {task} is final yet ({facts.rounds_played} were played); ask later"
             fail(ExitCode.REFUSED, words, as_json)

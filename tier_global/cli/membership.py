@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from collegium.chain.errors import CallRefused
+from collegium.chain.errors import ContractRevertError
 from collegium.http.retry import patiently
 from collegium.system.clock import SystemClock
 from contracts.digests import sha256_digest
@@ -84,7 +84,7 @@ class Offer:
 class Member:
     """A node and its way to the chain; ``relayer`` is the hub, or the key of an account that pays the gas.
 
-    Every method may raise NodeRefusal, ChainUnavailable, HubUnavailable and HubRefused.
+    Every method may raise NodeRefusal, ChainUnavailable, HubUnavailableError and HubRejectedError.
     """
 
     address: str
@@ -216,7 +216,7 @@ class Member:
         data = calldata(contract, function, message, signature)
         try:
             transact(self.chain.rpc, deployment.chain_id, domain.verifying_contract, data, self.relayer)
-        except CallRefused as error:
+        except ContractRevertError as error:
             raise NodeRefusal("chain_refused", f"the chain refuses to {function}: {error.reason}") from error
 
     def _await(self, kind: str, is_on_chain: Callable[[], bool]) -> None:

@@ -57,17 +57,17 @@ def fail(code: ExitCode, sentence: str, as_json: bool) -> NoReturn:
 @contextmanager
 def errors_as_sentences(as_json: bool) -> Iterator[None]:
     """What goes wrong becomes a sentence and an exit code."""
-    from collegium.client.errors import HubRefused, HubUnavailable
+    from collegium.client.errors import HubRejectedError, HubUnavailableError
     from contracts.errors import ProtocolError
     from tier_global.errors import NodeRefusal, SetupError, TierGlobalError
 
     try:
         yield
-    except (HubRefused, NodeRefusal, ProtocolError) as error:
+    except (HubRejectedError, NodeRefusal, ProtocolError) as error:
         fail(ExitCode.REFUSED, str(error), as_json)
     except SetupError as error:
         fail(ExitCode.BAD_INPUT, str(error), as_json)
-    except (TierGlobalError, HubUnavailable) as error:
+    except (TierGlobalError, HubUnavailableError) as error:
         fail(ExitCode.FAILED, str(error), as_json)
     except OSError as error:
         fail(ExitCode.BAD_INPUT, f"{error.filename}: {error.strerror}", as_json)

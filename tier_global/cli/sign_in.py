@@ -4,7 +4,7 @@ import time
 
 import httpx
 
-from collegium.client.session import Session, parsed
+from collegium.client.session import Session, parse_response
 from collegium.system.clock_skew import ALLOWED_S, difference_in_words
 from contracts.api.identity import ChallengeResponse, TokenSecretResponse
 from contracts.errors import InvalidMessage
@@ -27,10 +27,10 @@ def sign_in(
 
     Raises:
         NodeRefusal: the hub asks for a signature that it could use elsewhere.
-        HubRefused, HubUnavailable: the hub does not give a token.
+        HubRejectedError, HubUnavailableError: the hub does not give a token.
     """
-    with Session(url, None, timeout_s=_TIMEOUT_S, tries=1, transport=transport) as hub:
-        asked = parsed(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
+    with Session(url, None, timeout_s=_TIMEOUT_S, max_attempts=1, transport=transport) as hub:
+        asked = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
         if domain_of(asked.url) != domain_of(url):
             raise NodeRefusal(
                 "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(asked.url)}"
@@ -51,4 +51,4 @@ def sign_in(
         except InvalidMessage as error:
             raise NodeRefusal("bad_challenge", str(error)) from error
         body = {"nonce": asked.nonce, "signature": message.sign(key.reveal())}
-        return parsed(TokenSecretResponse, hub.post("/v1/sign-in/tokens", body)).secret
+        return parse_response(TokenSecretResponse, hub.post("/v1/sign-in/tokens", body)).secret

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from collegium.chain.errors import CallRefused
+from collegium.chain.errors import ContractRevertError
 from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import RoundView, calldata
@@ -45,7 +45,7 @@ def hand_in(config: NodeConfig, task: int, payer: SigningKey) -> HandedIn:
     kind = type(message).__name__.lower()
     try:
         transaction = transact(chain.rpc, deployment.chain_id, deployment.rounds, data, payer)
-    except CallRefused as error:
+    except ContractRevertError as error:
         if error.reason != "AlreadySent":
             raise NodeRefusal("chain_refused", f"the chain refuses the {kind}: {error.reason}") from error
         transaction = None

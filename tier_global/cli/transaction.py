@@ -2,7 +2,7 @@
 
 from collegium.chain.accounts import Account
 from collegium.chain.client import Rpc
-from collegium.chain.errors import CallRefused, ChainError
+from collegium.chain.errors import ChainError, ContractRevertError
 from collegium.http.retry import patiently
 from tier_global.errors import ChainUnavailable, NodeRefusal
 from tier_global.keys import SigningKey
@@ -16,12 +16,12 @@ def transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: Signing
 
     Raises:
         NodeRefusal: the payer cannot pay the gas.
-        CallRefused: the contract refuses the call.
+        ContractRevertError: the contract refuses the call.
         ChainUnavailable: the endpoint does not answer, or does not take the transaction.
     """
     try:
         return _transact(rpc, chain_id, contract, data, payer)
-    except CallRefused:
+    except ContractRevertError:
         raise
     except ChainError as error:
         raise ChainUnavailable(str(error)) from error
@@ -30,19 +30,19 @@ def transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: Signing
 def _transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: SigningKey) -> str:
     call = {"to": contract, "data": "0x" + data.hex()}
     # Both with a margin: other answers, or dearer blocks, may come first.
-    gas = rpc.number("eth_estimateGas", call) * 3 // 2
-    price_wei = rpc.number("eth_gasPrice") * 2
-    if rpc.number("eth_getBalance", payer.address, "latest") < gas * price_wei:
+    gas = rpc.request_int("eth_estimateGas", call) * 3 // 2
+    price_wei = rpc.request_int("eth_gasPrice") * 2
+    if rpc.request_int("eth_getBalance", payer.address, "latest") < gas * price_wei:
         raise NodeRefusal("no_gas", f"{payer.address} needs {gas * price_wei} wei for gas")
-    nonce = rpc.number("eth_getTransactionCount", payer.address, "pending")
+    nonce = rpc.request_int("eth_getTransactionCount", payer.address, "pending")
     signed = Account.sign_transaction(
         {**call, "chainId": chain_id, "nonce": nonce, "gas": gas, "gasPrice": price_wei}, payer.reveal()
     )
     transaction: str = signed.hash.to_0x_hex()
-    rpc.ask("eth_sendRawTransaction", signed.raw_transaction.to_0x_hex())
+    rpc.request("eth_sendRawTransaction", signed.raw_transaction.to_0x_hex())
 
     def look() -> object:
-        if (found := rpc.ask("eth_getTransactionReceipt", transaction)) is None:
+        if (found := rpc.request("eth_getTransactionReceipt", transaction)) is None:
             raise ChainError("there is no receipt")
         return found
 

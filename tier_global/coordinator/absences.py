@@ -6,7 +6,7 @@ Nothing here may cost a round: what the hub does not take is tried again, or dro
 import logging
 from collections.abc import Callable
 
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.clock import Clock
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
@@ -56,7 +56,7 @@ class Absences:
         ]
         try:
             self._hub.note_absences(view.task, view.round, view.phase, notes)
-        except (HubRefused, HubUnavailable) as error:
+        except (HubRejectedError, HubUnavailableError) as error:
             log.warning("who is missing could not be told: %s", error)
         else:
             self._told = found

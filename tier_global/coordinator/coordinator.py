@@ -19,7 +19,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
 from contracts.api.rounds import RoundResponse
@@ -142,8 +142,8 @@ class Coordinator:
 
         Raises:
             RoundOverdue: a phase is past its deadline and nobody moves the round on.
-            HubUnavailable: the orchestrator was away for too long.
-            HubRefused: the orchestrator does not know the round, or does not let this coordinator read it.
+            HubUnavailableError: the orchestrator was away for too long.
+            HubRejectedError: the orchestrator does not know the round, or does not let this coordinator read it.
         """
         seen_s = in_time_s = entered_s = self._clock.steady_s()
         phase: Phase | None = None
@@ -172,7 +172,7 @@ class Coordinator:
                         f"phase {view.phase.label} should be over, and nobody moves the round on"
                     )
                 self._tick(view)
-            except HubUnavailable as error:
+            except HubUnavailableError as error:
                 log.warning("%s", error)
                 if now_s - seen_s > HUB_PATIENCE_S and self._left_s() < 0:
                     raise
@@ -239,7 +239,7 @@ class Coordinator:
                 continue
             try:
                 request = self._request(stage, node)
-            except HubRefused as refusal:
+            except HubRejectedError as refusal:
                 log.warning("%s: there is no grant for %s: %s", stage, node, refusal)
                 self._pause((node, stage))
                 continue

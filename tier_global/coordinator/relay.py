@@ -7,7 +7,7 @@ answer is kept until then. Handing in twice is harmless, so what does not get to
 import logging
 from dataclasses import dataclass
 
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
 from contracts.api.rounds import RoundResponse
@@ -101,7 +101,7 @@ class Relay:
             else:
                 try:
                     self._hand_in_one(answer, view)
-                except HubUnavailable as error:
+                except HubUnavailableError as error:
                     log.warning("%s: the answer of %s has to wait: %s", answer.stage, answer.node, error)
                     self._pauses.count(key, max_s=LONGEST_PAUSE_S)
                     self._waiting.append(answer)
@@ -129,7 +129,7 @@ class Relay:
         try:
             self._check(answer, view)
             self._send(answer.reply)
-        except (ProtocolError, HubRefused) as refusal:
+        except (ProtocolError, HubRejectedError) as refusal:
             log.warning("%s: the answer of %s is refused (%s): %s", stage, node, refusal.code, refusal)
             if refusal.code in _OTHER_STATE:
                 # The node answers anew. Not at once, for whom it would never help.
@@ -143,7 +143,7 @@ class Relay:
 
     def _check(self, answer: Answer, view: RoundResponse) -> None:
         if not self._signers.knows(answer.node):
-            raise HubRefused(f"{answer.node} is not a node", 404, "unknown_node")
+            raise HubRejectedError(f"{answer.node} is not a node", 404, "unknown_node")
         signed = check_reply(answer.reply, answer.node, view, self._domain)
         if signed is not None and not self._signers.have_signed(answer.node, *signed):
             raise InvalidMessage(f"the signature is not by the signing key of {answer.node}")

@@ -5,7 +5,7 @@ import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
 from contracts.protocol.messages import Domain
@@ -97,7 +97,7 @@ class Roster:
             return None
         try:
             is_the_node = self._has_signed(reply, greeting)
-        except (HubRefused, HubUnavailable) as error:
+        except (HubRejectedError, HubUnavailableError) as error:
             log.warning("identify: %s", error)
             self._failures.count(greeting.connection)
             return None

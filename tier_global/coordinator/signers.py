@@ -13,7 +13,7 @@ from contracts.protocol.signatures import recover_signer
 
 
 class SignerBook(Protocol):
-    """Who knows the signing keys. Every method may raise HubUnavailable or HubRefused."""
+    """Who knows the signing keys. Every method may raise HubUnavailableError or HubRejectedError."""
 
     def signers(self) -> Mapping[str, str]:
         """Signing key address by node address."""

@@ -30,7 +30,7 @@ from flwr.supercore.interceptors import (
 from flwr.supercore.retry import make_simple_http_retry_invoker
 from flwr.supercore.runtime import RuntimeHttpClient
 
-from collegium.http.proxies import direct_to_loopback
+from collegium.http.proxies import build_no_proxy_env
 from collegium.system.parent_process import die_with_parent
 from collegium.system.sandbox import Confinement, confine
 
@@ -52,7 +52,7 @@ class FlowerApi:
 
     def for_tasks(self) -> RuntimeHttpClient:
         """The API as it hands out tasks. From here on this process and its forks ask no proxy for it."""
-        os.environ.update(direct_to_loopback(self.address.rpartition(":")[0].strip("[]")))
+        os.environ.update(build_no_proxy_env(self.address.rpartition(":")[0].strip("[]")))
         asks = SuperExecAuthHttpInterceptor(
             master_secret=self.secret, protected_methods={"/flwr.proto.Runtime/AcquireTask"}
         )

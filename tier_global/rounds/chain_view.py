@@ -8,9 +8,9 @@ from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
 from collegium.chain.client import Rpc
-from collegium.chain.errors import CallRefused, ChainError
-from collegium.chain.logs import Log, log_ranges
-from collegium.chain.values import data_bytes, quantity
+from collegium.chain.errors import ChainError, ContractRevertError
+from collegium.chain.logs import Log, iter_log_ranges
+from collegium.chain.values import parse_bytes, parse_quantity
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.views import InvalidView, NodeView, RoundView, TaskView, Views
@@ -45,7 +45,7 @@ class JsonRpcChainView:
     """The chain through one RPC endpoint, which is asked again for ``patience_s`` when it gives no answer."""
 
     def __init__(self, rpc_url: str, deployment: Deployment, patience_s: float = 0.0) -> None:
-        self.rpc = Rpc(rpc_url, deployment.chain_id, patience_s=patience_s)
+        self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=patience_s)
         self._deployment = deployment
         self._views = Views(deployment, self.rpc.call)
 
@@ -56,7 +56,7 @@ class JsonRpcChainView:
         with asking_the_chain():
             try:
                 return self._views.task(task)
-            except CallRefused as error:
+            except ContractRevertError as error:
                 # Not every endpoint says why.
                 if error.reason == "TaskUnknown" or task > self._views.read(int, "Tasks", "taskCount"):
                     raise NodeRefusal("no_task", f"there is no task {task} on chain") from error
@@ -69,12 +69,14 @@ class JsonRpcChainView:
             "0x" + encode(["address"], [node]).hex(),
         ]
         with asking_the_chain():
-            backwards = range(self.rpc.number("eth_blockNumber"), self._deployment.block - 1, -1)
-            for _, logs in log_ranges(self.rpc, [self._deployment.tasks], topics, backwards, _ALL_BLOCKS):
+            backwards = range(self.rpc.request_int("eth_blockNumber"), self._deployment.block - 1, -1)
+            for _, logs in iter_log_ranges(
+                self.rpc, [self._deployment.tasks], topics, backwards, _ALL_BLOCKS
+            ):
                 if logs:
                     # By the order of the chain: an endpoint may give them in any.
                     data = str(max(logs, key=_position).get("data"))
-                    return "0x" + data_bytes(data[:66], "policy in a log", length=32).hex()
+                    return "0x" + parse_bytes(data[:66], "policy in a log", length=32).hex()
         raise NodeRefusal("not_approved", f"the chain holds no approval of task {task} by {node}")
 
     def node(self, address: str) -> NodeView:
@@ -100,4 +102,6 @@ def asking_the_chain() -> Iterator[None]:
 
 
 def _position(log: Log) -> tuple[int, int]:
-    return quantity(log["blockNumber"], "block of a log"), quantity(log.get("logIndex"), "index of a log")
+    return parse_quantity(log["blockNumber"], "block of a log"), parse_quantity(
+        log.get("logIndex"), "index of a log"
+    )

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from collegium.client.errors import HubRefused
+from collegium.client.errors import HubRejectedError
 from collegium.system.files import PARTIAL, atomic_write, partial
 from contracts.adapter.adapter_file import FileTensors, write_tensors
 from contracts.adapter.manifest import Manifest, Named
@@ -24,7 +24,7 @@ _NOT_TO_BE_HAD = ("not_found", "wrong_bytes", "artifact_too_large")
 
 
 class Store(Protocol):
-    """Artifacts by digest. Every method may raise HubUnavailable, HubRefused or OSError."""
+    """Artifacts by digest. Every method may raise HubUnavailableError, HubRejectedError or OSError."""
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
         """Put the artifact at ``file``, whole and checked; what broke off goes on."""
@@ -33,7 +33,7 @@ class Store(Protocol):
         """Store a file, unless it is there; what broke off goes on."""
 
 
-class FileMissing(HubRefused):
+class FileMissing(HubRejectedError):
     """The store has no file with the digest."""
 
 
@@ -61,7 +61,7 @@ class RoundFiles:
         if not self.has(digest):
             try:
                 self._store.download(digest, path, max_bytes)
-            except HubRefused as refusal:
+            except HubRejectedError as refusal:
                 if refusal.code in _NOT_TO_BE_HAD:
                     raise FileMissing(
                         f"{digest} is not to be had: {refusal}", code="file_missing"

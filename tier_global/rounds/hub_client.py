@@ -12,8 +12,8 @@ from pydantic import BaseModel, ConfigDict
 
 from collegium.client import artifacts
 from collegium.client.api import Client
-from collegium.client.errors import HubError, HubRefused
-from collegium.client.session import Session, parsed
+from collegium.client.errors import HubError, HubRejectedError
+from collegium.client.session import Session, parse_response
 from collegium.http.deadline import deadline
 from contracts.api.enrolment import EnrolmentResponse
 from contracts.api.nodes import SignatureCheckResponse
@@ -57,7 +57,7 @@ class AbsenceNote(BaseModel):
 
 
 class Hub(Store, Protocol):
-    """What the coordinator asks the orchestrator. Every method may raise HubUnavailable or HubRefused."""
+    """What the coordinator asks the orchestrator. Every method may raise HubUnavailableError or HubRejectedError."""
 
     def round(self, task: int, round_number: int) -> RoundResponse:
         """The round as it stands."""
@@ -130,10 +130,10 @@ class HttpHub(HttpStore):
 
     def __init__(self, url: str, token: str | None, transport: httpx.BaseTransport | None = None) -> None:
         super().__init__(url, token, transport)
-        self._api = Client(url, token, timeout_s=_TIMEOUT_S, tries=1, transport=transport)
+        self._api = Client(url, token, timeout_s=_TIMEOUT_S, max_attempts=1, transport=transport)
 
     def round(self, task: int, round_number: int) -> RoundResponse:
-        return parsed(RoundResponse, self._api.get(f"/v1/tasks/{task}/rounds/{round_number}"))
+        return parse_response(RoundResponse, self._api.get(f"/v1/tasks/{task}/rounds/{round_number}"))
 
     def spec_digest(self, task: int) -> str:
         return self._api.task(task).spec_digest
@@ -144,7 +144,7 @@ class HttpHub(HttpStore):
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         body = {"digest": digest, "signature": signature}
         answer = self._api.post(f"/v1/nodes/{node}/signature-checks", body)
-        return parsed(SignatureCheckResponse, answer).is_accepted
+        return parse_response(SignatureCheckResponse, answer).is_accepted
 
     def spec_bytes(self, digest: str) -> bytes:
         """A task's spec, checked against its digest."""
@@ -155,7 +155,7 @@ class HttpHub(HttpStore):
     def has_artifact(self, digest: str) -> bool:
         try:
             self._api.send("HEAD", f"/v1/artifacts/{digest}")
-        except HubRefused as refusal:
+        except HubRejectedError as refusal:
             if refusal.status != HTTPStatus.NOT_FOUND:
                 raise
             return False
@@ -163,7 +163,7 @@ class HttpHub(HttpStore):
 
     def grant(self, task: int, round_number: int, node: str) -> str:
         answer = self._api.post(f"/v1/tasks/{task}/rounds/{round_number}/grants", {"node": node})
-        return parsed(GrantResponse, answer).secret
+        return parse_response(GrantResponse, answer).secret
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         self._hand_in(
@@ -202,7 +202,7 @@ class HttpHub(HttpStore):
     def enrol(self, invite: str, statement: Enrolment, signature: str) -> int:
         """Hand in a network's statement about its keys; the enrolment's number at the hub."""
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
-        return parsed(EnrolmentResponse, self._api.post("/v1/enrolments", body)).id
+        return parse_response(EnrolmentResponse, self._api.post("/v1/enrolments", body)).id
 
     def _hand_in(
         self, kind: str, message: Proposal | Opening | Commit | Reveal | Attestation, **beside: str

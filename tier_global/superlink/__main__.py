@@ -23,7 +23,7 @@ from pathlib import Path
 
 from flwr.supercore.constant import TaskType
 
-from collegium.http.proxies import port_dialled_for
+from collegium.http.proxies import find_outbound_port
 from collegium.system.sandbox import Confinement, ConfinementError, require_possible
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.tasks import FlowerApi, Work, do_tasks
@@ -127,7 +127,7 @@ def coordinator_keeps(
     journal = environment.get(server_app.JOURNAL_VARIABLE)
     if journal:
         Path(journal).touch(mode=0o600)
-    hub_port = port_dialled_for(environment.get(server_app.URL_VARIABLE, ""))
+    hub_port = find_outbound_port(environment.get(server_app.URL_VARIABLE, ""))
     return Confinement(
         read=tuple(path for path in named if path.exists()),
         write=(coordinators, *([Path(journal)] if journal else [])),

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from collegium.system.files import PARTIAL, atomic_write
 from collegium.verify.cache import Cache
-from collegium.verify.errors import BadInput
+from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.watch.status import Status
 from contracts.protocol.deployment import Deployment
@@ -21,7 +21,7 @@ MAX_WITHDRAWN = 10_000
 
 
 @contextmanager
-def open_folder(path: Path, deployment: Deployment, task: int, private_key: str) -> Iterator["Folder"]:
+def open_folder(path: Path, deployment: Deployment, task: int, private_key: str) -> Iterator["WatchFolder"]:
     """The folder at ``path``, made if need be, for this process alone.
 
     Raises:
@@ -30,21 +30,21 @@ def open_folder(path: Path, deployment: Deployment, task: int, private_key: str)
     try:
         validator = address_of(private_key)
     except ValueError:
-        raise BadInput("the key file holds a number that is no private key") from None
+        raise InvalidInputError("the key file holds a number that is no private key") from None
     for name in ("verdicts", "withdrawn"):
         (path / name).mkdir(parents=True, exist_ok=True)
     with (path / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            raise BadInput(f"another watcher uses {path}") from error
+            raise InvalidInputError(f"another watcher uses {path}") from error
         for left in (*path.glob(f"{PARTIAL}*"), *path.glob(f"verdicts/{PARTIAL}*")):
             left.unlink()
         new = Status(chain=deployment.chain_id, contract=deployment.rounds, task=task, validator=validator)
-        yield Folder(path, new, private_key)
+        yield WatchFolder(path, new, private_key)
 
 
-class Folder:
+class WatchFolder:
     """Made by ``open_folder``. ``verdicts`` are those that stand."""
 
     def __init__(self, path: Path, new: Status, private_key: str) -> None:
@@ -57,10 +57,12 @@ class Folder:
         except FileNotFoundError:
             self.status = new
         except ValidationError as error:
-            raise BadInput(f"{path / 'status.json'} is damaged, delete it: {first_fault(error)}") from error
+            raise InvalidInputError(
+                f"{path / 'status.json'} is damaged, delete it: {first_fault(error)}"
+            ) from error
         for name in ("chain", "contract", "task", "validator"):
             if any(getattr(each, name) != getattr(new, name) for each in (self.status, *self.verdicts)):
-                raise BadInput(f"{path} is the folder of another {name}: take a new one")
+                raise InvalidInputError(f"{path} is the folder of another {name}: take a new one")
 
     def save_status(self) -> None:
         """Write the status, and the metrics that follow from it."""
@@ -83,7 +85,7 @@ class Folder:
         """Raises BadInput: no more verdicts may be withdrawn."""
         withdrawn = self._path / "withdrawn"
         if len(list(withdrawn.iterdir())) >= MAX_WITHDRAWN:
-            raise BadInput(f"{withdrawn} is full: ask another endpoint, and move these files away")
+            raise InvalidInputError(f"{withdrawn} is full: ask another endpoint, and move these files away")
 
     def withdraw(self, verdict: SignedVerdict) -> None:
         """Put aside a verdict whose block has left the chain."""

@@ -13,7 +13,7 @@ from contracts.sanitize import printable
 _MAX_INTERVALS = 8
 
 
-def keep_watching(
+def run_watch_loop(
     watcher: Watcher,
     interval_s: float,
     *,
@@ -28,7 +28,7 @@ def keep_watching(
     while True:
         watcher.check(int(time.time()))
         if status.wrong is not None and (once or exit_on_wrong):
-            log(f"WRONG: {status.wrong.sentence}")
+            log(f"WRONG: {status.wrong.message}")
             return ExitCode.WRONG_FACT
         if once:
             log(

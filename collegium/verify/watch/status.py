@@ -44,7 +44,7 @@ class Status(BaseModel):
         """Take what a check found; what is new in it is queued and returned."""
         alerts = []
         if wrong is not None and wrong != self.wrong:
-            alerts.append(self.alert("wrong", f"{wrong.sentence}; suspect {wrong.suspect.advice}"))
+            alerts.append(self.alert("wrong", f"{wrong.message}; suspect {wrong.suspect.advice}"))
         if outage is not None and self.outage is None:
             alerts.append(self.alert("outage", f"no verdict, nobody is accused: {outage}"))
         if wrong is None and outage is None and not self.ok:

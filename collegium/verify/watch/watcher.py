@@ -11,30 +11,30 @@ from collegium.chain.errors import ChainError
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.checks import verify_at
 from collegium.verify.command import time_limit
-from collegium.verify.comparison import Comparison, Disagreement, disagreement
-from collegium.verify.endpoints import Endpoints
-from collegium.verify.errors import NO_VERDICT, ArtifactSourceFailed
+from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
+from collegium.verify.endpoints import CrossCheckedChain
+from collegium.verify.errors import NO_VERDICT_ERRORS, ArtifactSourceError
 from collegium.verify.signed_verdict import SignedVerdict
-from collegium.verify.signers import Signers
+from collegium.verify.signers import PinnedSigners
 from collegium.verify.verdict import MISSING, Suspect, Verdict, WrongFact
-from collegium.verify.watch.folder import Folder
+from collegium.verify.watch.folder import WatchFolder
 from collegium.verify.watch.webhook import Webhook
 from contracts.protocol.deployment import Deployment
 from contracts.sanitize import printable, shortened
 
-VERIFY_AGAIN_S = 3600
+REVERIFY_INTERVAL_S = 3600
 """Also where no round has closed: money moves between rounds, and the count of rounds may be a lie."""
 
 
 @dataclass(frozen=True)
-class Watched:
+class WatchConfig:
     """What a watcher verifies, and how patient it is."""
 
     rpc_urls: Sequence[str]
     source: ArtifactSource
     deployment: Deployment
     task: int
-    signers: Signers
+    signers: PinnedSigners
     confirmations: int
     stale_s: float
     timeout_s: float
@@ -44,9 +44,9 @@ class Watcher:
     """Watches one task; ``log`` takes a line for each thing that happens."""
 
     def __init__(
-        self, watched: Watched, folder: Folder, webhook: Webhook | None, log: Callable[[str], None]
+        self, config: WatchConfig, folder: WatchFolder, webhook: Webhook | None, log: Callable[[str], None]
     ) -> None:
-        self._watched = watched
+        self._config = config
         self._folder = folder
         self._webhook = webhook
         self._log = log
@@ -60,8 +60,8 @@ class Watcher:
         status.checked_unix_s = now_unix_s
         wrong, outage = status.wrong, None
         try:
-            with time_limit(self._watched.timeout_s):
-                verdict = self._verify_news(now_unix_s)
+            with time_limit(self._config.timeout_s):
+                verdict = self._verify_if_changed(now_unix_s)
             if verdict is not None:
                 wrong = verdict.wrong or wrong
                 # Any other wrong fact is about this validator's own sources, and says nothing of a round.
@@ -73,21 +73,21 @@ class Watcher:
                         f"round {doubted[0]} is right only if {verdict.condition}: it is signed when most "
                         "voters have gone on from it, or when a second --rpc-url says the same"
                     )
-            if (age_s := now_unix_s - status.block_time_unix_s) > self._watched.stale_s:
+            if (age_s := now_unix_s - status.block_time_unix_s) > self._config.stale_s:
                 outage = (
                     f"the newest confirmed block is {age_s} s old: the chain or the endpoint stands still, "
                     "or this machine's clock is ahead"
                 )
-        except Disagreement as found:
+        except MismatchError as found:
             wrong = found.wrong
-        except NO_VERDICT as error:
+        except NO_VERDICT_ERRORS as error:
             outage = printable(shortened(str(error)))
         self._report(wrong, outage)
 
-    def _verify_news(self, now_unix_s: int) -> Verdict | None:
-        """None if nothing is new. Raises ChainError, CannotVerify."""
-        watched = self._watched
-        endpoints = Endpoints(watched.rpc_urls, watched.deployment, watched.confirmations)
+    def _verify_if_changed(self, now_unix_s: int) -> Verdict | None:
+        """None if nothing is new. Raises ChainError, VerificationError."""
+        config = self._config
+        endpoints = CrossCheckedChain(config.rpc_urls, config.deployment, config.confirmations)
         self.status.block_time_unix_s = endpoints.block_time_unix_s
         last = max(self._folder.verdicts, key=lambda each: each.round, default=None)
         if last is not None and endpoints.block < last.block:
@@ -96,15 +96,15 @@ class Watcher:
                 f"and the verdict on round {last.round} is of block {last.block}"
             )
         since = self._verified_unix_s
-        is_recent = since is not None and 0 <= now_unix_s - since < VERIFY_AGAIN_S
+        is_recent = since is not None and 0 <= now_unix_s - since < REVERIFY_INTERVAL_S
         # Asked in any case: contracts that are not yet confirmed fail here, and are not called wrong.
-        if endpoints.is_last_closed(watched.task, last) and is_recent and self.status.ok:
+        if endpoints.is_last_closed(config.task, last) and is_recent and self.status.ok:
             return None
         cache = self._folder.cache
-        verdict = verify_at(endpoints, watched.source, watched.task, watched.signers, Comparison(), cache)
+        verdict = verify_at(endpoints, config.source, config.task, config.signers, Comparison(), cache)
         if verdict.wrong and (verdict.wrong.suspect, verdict.wrong.found) == (Suspect.STORE, MISSING):
             # A store may be late, or not mounted.
-            raise ArtifactSourceFailed(verdict.wrong.sentence)
+            raise ArtifactSourceError(verdict.wrong.message)
         for note in sorted(set(verdict.notes) - self._notes):
             self._log(f"not checked: {note}")
         self._notes = set(verdict.notes)
@@ -130,7 +130,7 @@ class Watcher:
 
     def _doubted(self, verdict: Verdict) -> range:
         """The rounds whose model rests on the word of a single endpoint that it hides no attestation."""
-        if not verdict.unconfirmed_rounds or len(set(self._watched.rpc_urls)) > 1:
+        if not verdict.unconfirmed_rounds or len(set(self._config.rpc_urls)) > 1:
             return range(0)
         return range(verdict.unconfirmed_rounds[0], len(verdict.rounds) + 1)
 
@@ -146,7 +146,7 @@ class Watcher:
         for verdict in new:
             before = folder.signed_before(verdict)
             if before is not None and before != verdict:
-                raise disagreement(
+                raise build_mismatch(
                     f"the verdict for block {verdict.block_hash}",
                     expected=f"{_summary(before)}, as was signed before",
                     found=_summary(verdict),

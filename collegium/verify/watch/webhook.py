@@ -4,7 +4,7 @@ import httpx
 
 from collegium.http.client import open_client
 from collegium.verify.command import time_limit
-from collegium.verify.errors import BadInput, TimedOut
+from collegium.verify.errors import InvalidInputError, VerificationTimeoutError
 from collegium.verify.watch.status import Status
 
 _TIMEOUT_S = 10.0
@@ -23,7 +23,7 @@ class Webhook:
         except httpx.InvalidURL:
             self._url = httpx.URL()
         if self._url.scheme not in ("http", "https") or not self._url.raw_host:
-            raise BadInput("--webhook-url is no http(s) address")
+            raise InvalidInputError("--webhook-url is no http(s) address")
 
     def send(self, status: Status) -> str | None:
         """Send the waiting alerts in order and take them off the queue; returns why some remain."""
@@ -40,7 +40,13 @@ class Webhook:
                         return f"status {response.status_code}"
             except httpx.TransportError as error:
                 return str(error)
-            except (httpx.HTTPError, httpx.InvalidURL, TimedOut, OSError, ValueError) as error:
+            except (
+                httpx.HTTPError,
+                httpx.InvalidURL,
+                VerificationTimeoutError,
+                OSError,
+                ValueError,
+            ) as error:
                 return type(error).__name__
             del status.unsent[0]
         return None

@@ -23,7 +23,7 @@ from orchestrator.chain import ports as chain
 from orchestrator.chain.ports import (
     CALLS,
     Call,
-    FeeMarket,
+    FeeEstimate,
     Fees,
     NodeMessageCall,
     RoundMessageCall,
@@ -138,7 +138,7 @@ def reorganised(intent: Intent, now_unix_s: int) -> Intent:
     )
 
 
-def replacement_fees(paid: Fees, market: FeeMarket, max_wei: int) -> Fees | None:
+def replacement_fees(paid: Fees, market: FeeEstimate, max_wei: int) -> Fees | None:
     """What to pay for a transaction that waits although it pays ``paid``.
 
     None where the base fee and the usual tip have not outgrown it, or where the least step that nodes take

@@ -24,11 +24,11 @@ from orchestrator.chain.outbox.rules import (
 )
 from orchestrator.chain.ports import (
     Call,
-    CallRefused,
     ChainError,
     ChainReader,
+    ContractRevertError,
     Fees,
-    NonceUsed,
+    NonceUsedError,
     OutboxRules,
     Receipt,
     RoundMessageCall,
@@ -226,7 +226,7 @@ class OutboxProcessor:
         try:
             with span("outbox.send", _in_traces(slot)):
                 self.lane.broadcast(slot.current)
-        except NonceUsed:
+        except NonceUsedError:
             self._look_after_lost_nonce(slot)
             return
         except ChainError:
@@ -312,7 +312,7 @@ class OutboxProcessor:
         (intent,) = intents
         try:
             return SignedBatch(self.lane.sign(intent.call, self._next_nonce()), (0,), {})
-        except CallRefused as error:
+        except ContractRevertError as error:
             if intent.nobody_sends_again and self._is_reorganising():
                 # What it builds on, its task for one, may have left the chain and not be back yet.
                 raise _NotYet(f"{intent.key} is not taken now: {error.reason}") from error

@@ -4,9 +4,9 @@ import hashlib
 import json
 from typing import Any
 
-from collegium.chain.client import Endpoints, Rpc
-from collegium.chain.errors import ChainError, QuotaUsedUp
-from collegium.chain.logs import Log, logs_of_blocks
+from collegium.chain.client import EndpointPool, Rpc
+from collegium.chain.errors import ChainError, RpcRateLimitError
+from collegium.chain.logs import Log, fetch_block_logs
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import emitters
 
@@ -25,18 +25,18 @@ class Witness:
         """For every block of a range, a digest of its header and of our contracts' logs in it."""
         headers = self.rpc.headers(range(first_block, last_block + 1))
         try:
-            logs = logs_of_blocks(self.rpc, self._addresses, headers)
-        except QuotaUsedUp:
+            logs = fetch_block_logs(self.rpc, self._addresses, headers)
+        except RpcRateLimitError:
             raise
         except ChainError:
             logs = []  # It lacks the logs of blocks that it named itself: that contradicts who has them.
         return {number: _digest(header, logs) for number, header in enumerate(headers, first_block)}
 
 
-def open_witnesses(endpoints: Endpoints, deployment: Deployment, *, timeout_s: float) -> list[Witness]:
+def open_witnesses(endpoints: EndpointPool, deployment: Deployment, *, timeout_s: float) -> list[Witness]:
     """Every endpoint by itself. Opening does no network I/O."""
     pairs = zip(endpoints.names, endpoints.all, strict=True)
-    return [Witness(name, Rpc(Endpoints([each]), timeout_s=timeout_s), deployment) for name, each in pairs]
+    return [Witness(name, Rpc(EndpointPool([each]), timeout_s=timeout_s), deployment) for name, each in pairs]
 
 
 def _digest(header: dict[str, Any], logs: list[Log]) -> str:

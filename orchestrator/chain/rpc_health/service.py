@@ -74,13 +74,13 @@ class Witnesses:
     def _seen(self, witness: Witness) -> Sighting:
         chain_id = None
         try:
-            chain_id = witness.rpc.number("eth_chainId")
+            chain_id = witness.rpc.request_int("eth_chainId")
             ahead_s = witness.rpc.clock_ahead_s()
             if abs(ahead_s - self._told_ahead_s.get(witness.name, 0)) > NOTICED_S:
                 self._told_ahead_s[witness.name] = ahead_s
                 if abs(ahead_s) > NOTICED_S:
                     logger.warning("%s", difference_in_words(f"the chain at the {witness.name}", ahead_s))
-            return Sighting(witness.name, chain_id, witness.rpc.number("eth_blockNumber"))
+            return Sighting(witness.name, chain_id, witness.rpc.request_int("eth_blockNumber"))
         except ChainError as error:
             return Sighting(witness.name, chain_id, error=error)
 

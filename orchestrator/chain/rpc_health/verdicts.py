@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from collegium.chain.errors import ChainError, QuotaUsedUp
+from collegium.chain.errors import ChainError, RpcRateLimitError
 from orchestrator.chain.rpc_health.tables import Verdict
 
 MAX_LAG_BLOCKS = 5
@@ -48,7 +48,7 @@ def _own_fault(sighting: Sighting, chain_id: int, highest: int) -> str | None:
     name = sighting.name
     if sighting.chain_id is not None and sighting.chain_id != chain_id:
         return f"the {name} is chain {sighting.chain_id}, the deployment's is {chain_id}"
-    if isinstance(sighting.error, QuotaUsedUp):
+    if isinstance(sighting.error, RpcRateLimitError):
         return f"the quota of the {name} is used up; get a larger one, or raise poll_s in hub.toml"
     if sighting.error is not None or sighting.head is None:
         return f"the {name} does not answer as it should"

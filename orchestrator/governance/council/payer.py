@@ -14,7 +14,7 @@ from orchestrator.governance.council.rules import with_quorum
 
 
 class Payer(SendingAccount):
-    """Every method waits for its transactions, and may raise ChainError, CallRefused and InvalidView."""
+    """Every method waits for its transactions, and may raise ChainError, ContractRevertError and InvalidView."""
 
     def __init__(self, rpc_url: str, deployment: Deployment, private_key: str) -> None:
         super().__init__(Rpc(rpc_url, deployment.chain_id), deployment.chain_id, private_key)
@@ -50,12 +50,12 @@ class Payer(SendingAccount):
             try:
                 self.send(call)
                 yield call, None
-            except chain.CallRefused as refusal:
+            except chain.ContractRevertError as refusal:
                 # Nobody's payment waits for another's.
                 yield call, refusal.reason
 
     def _owed(self, task: int, funders: Sequence[str]) -> Iterator[chain.TreasuryCall]:
-        yield from [chain.Book(task)] * (
+        yield from [chain.BookRound(task)] * (
             self.views.task(task).rounds_closed - self._amount("roundsBooked", task)
         )
         nodes = self.views.read(tuple[str, ...], "Registry", "nodes")

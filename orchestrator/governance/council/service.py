@@ -191,7 +191,7 @@ class OrderService:
         new = {member: signature for member, signature in given.items() if kept.get(member) != signature}
         for member, signature in new.items():
             claim = SignatureClaim(member, digest, signature)
-            if not (file.is_signed_by_key(member) or self.signatures.accept(claim)):
+            if not (file.is_signed_by_key(member) or self.signatures.is_valid(claim)):
                 raise BadSignature(f"neither the key nor a wallet of {member} signed this order")
         if known is None and not (new or is_admin):
             raise NotAllowed("a new order needs a member's signature, or an admin's token")

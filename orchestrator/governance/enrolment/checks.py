@@ -39,7 +39,7 @@ def check_statement(
 
     Raises:
         UnprocessableError: it names another network or invite.
-        UnprovenSignature: the node's account did not sign it for this registry, nor has its contract
+        UnprovenSignatureError: the node's account did not sign it for this registry, nor has its contract
             ``accepted`` it.
         Conflict: account, signing key, Flower key or certificate are in an enrolment that stands.
     """

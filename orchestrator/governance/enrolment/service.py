@@ -76,7 +76,9 @@ class EnrolmentService:
             UnprocessableError, BadSignature, Conflict: as ``check_statement``.
             TooManyRequests, Unavailable: as ``SignatureService.settle``.
         """
-        return self.signatures.settle(lambda accepted: self._enrol(secret, statement, signature, accepted))
+        return self.signatures.run_verified(
+            lambda accepted: self._enrol(secret, statement, signature, accepted)
+        )
 
     def _enrol(
         self, secret: str, statement: Enrolment, signature: str, accepted: SignatureClaim | None

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from collegium.http.proxies import direct_to_loopback
+from collegium.http.proxies import build_no_proxy_env
 from orchestrator.rounds.flower.ports import FlowerError
 
 _QUOTED_CHARACTERS = 300
@@ -65,7 +65,7 @@ def unregister_node(home: Path, number: int) -> None:
 def _environment(home: Path) -> dict[str, str]:
     return {
         **os.environ,
-        **direct_to_loopback(),
+        **build_no_proxy_env(),
         "FLWR_HOME": str(home),
         "FLWR_TELEMETRY_ENABLED": "0",
         "FLWR_DISABLE_UPDATE_CHECK": "1",

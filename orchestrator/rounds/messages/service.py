@@ -80,7 +80,9 @@ class MessageService:
             raise errors.Conflict(
                 f"the message is not for round {round_number} of task {task}", code="wrong_round"
             )
-        return self.signatures.settle(lambda accepted: self._relay(_Asked(call, accepted, copy_context())))
+        return self.signatures.run_verified(
+            lambda accepted: self._relay(_Asked(call, accepted, copy_context()))
+        )
 
     def _relay(self, asked: _Asked) -> Intent:
         if isinstance(asked.call, RelayProposal):
@@ -156,7 +158,7 @@ class MessageService:
             raise errors.Conflict(
                 f"the message is for task {call.message.task}, not for task {task}", code="wrong_round"
             )
-        return self.signatures.settle(lambda accepted: self._relay_of_node(call, accepted))
+        return self.signatures.run_verified(lambda accepted: self._relay_of_node(call, accepted))
 
     def relay_of_node(self, node: str, call: RelayRotation) -> Intent:
         """Record a node's new signing key for relay. Errors as ``relay_of_task``."""
@@ -164,7 +166,7 @@ class MessageService:
             raise errors.Conflict(
                 f"the message is of node {call.message.node}, not of {node}", code="wrong_node"
             )
-        return self.signatures.settle(lambda accepted: self._relay_of_node(call, accepted))
+        return self.signatures.run_verified(lambda accepted: self._relay_of_node(call, accepted))
 
     def has_signed(self, node: str, digest: str, signature: str) -> bool:
         """Whether the chain would take a signature over a digest as the node's signing key's, now.
@@ -175,7 +177,7 @@ class MessageService:
         """
         with self.records.read() as unit:
             state = node_of_unit(unit, node)
-        return self.signatures.accept(SignatureClaim(state.signer, digest, signature))
+        return self.signatures.is_valid(SignatureClaim(state.signer, digest, signature))
 
     def _relay_of_node(self, call: NodeMessageCall, accepted: SignatureClaim | None) -> Intent:
         key = message_key(call)

@@ -41,7 +41,7 @@ def went_astray(intent: Intent, indexed: chain.Block | None) -> bool:
 
     These calls name no round or phase: sent again after a reorganisation, one may take an earlier step.
     """
-    if not isinstance(intent.call, chain.RequestRound | chain.Advance | chain.Book) or indexed is None:
+    if not isinstance(intent.call, chain.RequestRound | chain.Advance | chain.BookRound) or indexed is None:
         return False
     return intent.is_on_chain and intent.is_final and (intent.block_number or 0) <= indexed.number
 
@@ -58,7 +58,9 @@ def payments(task: TaskState, open_round: RoundState | None, now_unix_s: int) ->
     """What is due at the treasury: the next booking, else withdrawals, claims and refunds."""
     number, money = task.task, task.treasury
     if money.rounds_booked < task.rounds_closed:
-        yield Send(f"book:{number}:{money.rounds_booked + 1}", chain.Book(number), money.rounds_booked + 1)
+        yield Send(
+            f"book:{number}:{money.rounds_booked + 1}", chain.BookRound(number), money.rounds_booked + 1
+        )
         return
     staying = () if task.is_over else (*task.approved, *(open_round.seats if open_round else ()))
     for node, held in money.collateral.items():

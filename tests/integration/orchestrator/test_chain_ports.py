@@ -34,15 +34,15 @@ from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.outbox.rules import replacement_fees
 from orchestrator.chain.ports import (
     Advance,
-    Book,
+    BookRound,
     Call,
-    CallRefused,
     ChainError,
     ChainReader,
     Claim,
+    ContractRevertError,
     ExecuteOrder,
     IndexedEvent,
-    NonceUsed,
+    NonceUsedError,
     Refund,
     RelayApproval,
     RelayReveal,
@@ -171,7 +171,7 @@ def test_signing_sees_what_waits_in_the_pool(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
     lane.broadcast(lane.sign(chain.order(admission(0)), nonce))
-    with pytest.raises(CallRefused, match="NodeKnown"):
+    with pytest.raises(ContractRevertError, match="NodeKnown"):
         lane.sign(chain.order(admission(0)), nonce + 1)
     lane.broadcast(lane.sign(chain.order(CreateTask(terms=TERMS)), nonce + 1))
     chain.mine()
@@ -192,12 +192,12 @@ def test_refusals_carry_the_reason(chain: Chain) -> None:
         (RequestRound(7), "TaskUnknown"),
         (Advance(1), "NoOpenRound"),
         (chain.order(Unpause(task=1)), "TaskNotPaused"),
-        (Book(1), "NothingToBook"),
+        (BookRound(1), "NothingToBook"),
         (Claim(1, 1), "NothingToClaim"),
         (Refund(1, node), "NothingToRefund"),
         (Withdraw(1, node), "NothingToWithdraw"),
     ):
-        with pytest.raises(CallRefused) as refused:
+        with pytest.raises(ContractRevertError) as refused:
             chain.lane.sign(call, chain.lane.next_nonce())
         assert refused.value.reason == reason
     assert (chain.reader.is_due(1), chain.reader.seats(1)) == (False, ())
@@ -209,7 +209,7 @@ def test_a_nonce_that_another_transaction_took(chain: Chain) -> None:
     late, first = lane.sign(chain.order(admission(0)), nonce), lane.sign(chain.order(admission(1)), nonce)
     lane.broadcast(first)
     chain.mine()
-    with pytest.raises(NonceUsed):
+    with pytest.raises(NonceUsedError):
         lane.broadcast(late)
     assert lane.receipt(late.hash) is None
 
@@ -227,7 +227,7 @@ def test_the_relayer_sends_what_nodes_signed(chain: Chain) -> None:
     )
     call = RelayApproval(approval, approval.sign(chain.deployment.tasks_domain, NETWORKS[0].key))
     chain.send(call)
-    with pytest.raises(CallRefused, match="InvalidAccountNonce"):
+    with pytest.raises(ContractRevertError, match="InvalidAccountNonce"):
         chain.send(call)
     rotation = Rotation(node=node, signer=NETWORKS[1].address, nonce=0, expiry_unix_s=approval.expiry_unix_s)
     signature = rotation.sign(chain.deployment.registry_domain, NETWORKS[0].key)
@@ -248,7 +248,7 @@ def test_a_task_is_paused_goes_on_and_ends(chain: Chain) -> None:
         TaskCancelled(1),
         TaskEnded(1, chain.reader.head().timestamp_unix_s),
     ]
-    with pytest.raises(CallRefused, match="TaskOver"):
+    with pytest.raises(ContractRevertError, match="TaskOver"):
         chain.send(chain.order(Pause(task=1)))
 
 

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from collegium.cli.output import ExitCode
 from collegium.client import artifacts
 from collegium.client.api import Client
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.session import Session
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
@@ -75,7 +75,7 @@ def test_what_it_reads(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     assert model.digest == played.aggregate_digest
     assert api.model_card(model.digest).startswith("# Model")
     assert api.round(1, 99) is None
-    with pytest.raises(HubRefused) as refused:
+    with pytest.raises(HubRejectedError) as refused:
         api.task(99)
     assert (refused.value.status, refused.value.code) == (404, "not_found")
 
@@ -101,7 +101,7 @@ def breaking(monkeypatch: pytest.MonkeyPatch, at: list[int]) -> Iterator[list[in
 def test_an_upload_that_breaks_off_goes_on(
     api: Client, rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(artifacts, "PIECES_FROM_BYTES", 1_000)
+    monkeypatch.setattr(artifacts, "RESUMABLE_FROM_BYTES", 1_000)
     file = tmp_path / "file"
     file.write_bytes(DATA)
     with breaking(monkeypatch, [10_000, 30_000]) as begun:
@@ -117,10 +117,10 @@ def test_an_upload_that_breaks_off_goes_on(
 def test_an_upload_that_gets_nowhere_ends(
     api: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(artifacts, "PIECES_FROM_BYTES", 1_000)
+    monkeypatch.setattr(artifacts, "RESUMABLE_FROM_BYTES", 1_000)
     file = tmp_path / "file"
     file.write_bytes(DATA[1:])
-    with breaking(monkeypatch, [0] * 9), pytest.raises(HubUnavailable):
+    with breaking(monkeypatch, [0] * 9), pytest.raises(HubUnavailableError):
         api.upload(sha256_digest(DATA[1:]), file)
 
 
@@ -144,7 +144,7 @@ def test_a_download_is_whole_or_not_there(
 
                 def some() -> Iterator[bytes]:
                     yield first
-                    raise HubUnavailable("gone")
+                    raise HubUnavailableError("gone")
 
                 response.iter_bytes = some  # type: ignore[assignment, method-assign]
                 yield response
@@ -159,7 +159,7 @@ def test_a_download_is_whole_or_not_there(
 def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path: Path) -> None:
     digest = rig.put(DATA[3:])
     rig.artifacts._path(digest).write_bytes(b"altered on the disk")
-    with pytest.raises(HubRefused, match="other bytes"):
+    with pytest.raises(HubRejectedError, match="other bytes"):
         api.download(digest, tmp_path / "file")
     assert list(tmp_path.iterdir()) == []
 
@@ -211,7 +211,7 @@ def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
     rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tier_global.rounds.hub_client._TIMEOUT_S", 3.0)
-    monkeypatch.setattr("collegium.client.artifacts._BUSY_S", 0)
+    monkeypatch.setattr("collegium.client.artifacts._BACKOFF_STEP_S", 0)
     seen: list[str | None] = []
     ended = threading.Event()
 
@@ -239,7 +239,7 @@ def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:
     with Client(url, token) as api:
         drafted = api.pause_task(1)
         assert api.order(drafted.order) == drafted
-        with pytest.raises(HubRefused) as refused:
+        with pytest.raises(HubRejectedError) as refused:
             api.cancel_task(1, if_match='"another-version"')
         assert refused.value.code == "precondition_failed"
 

@@ -13,8 +13,8 @@ import httpx
 import pytest
 
 from collegium.client.api import Client
-from collegium.client.errors import HubRefused, HubUnavailable
-from collegium.client.events import Event, Follower
+from collegium.client.errors import HubRejectedError, HubUnavailableError
+from collegium.client.events import Event, EventStream
 from contracts.api.identity import Role
 from deploy.demo.ports import free_ports
 from orchestrator.common.clock import SystemClock
@@ -114,7 +114,7 @@ class Following:
             for events in self._batches:
                 self.events += events
                 self.openings += not events
-        except (HubRefused, HubUnavailable, httpx.HTTPError) as error:
+        except (HubRejectedError, HubUnavailableError, httpx.HTTPError) as error:
             self.error = error
 
 
@@ -150,7 +150,7 @@ def test_a_stream_ends_with_its_token(hub: Hub) -> None:
         assert time.monotonic() < deadline_s
         hub.happen(1)
         time.sleep(0.05)
-    assert isinstance(following.error, HubRefused)
+    assert isinstance(following.error, HubRejectedError)
     assert following.error.status == 401
 
 
@@ -158,12 +158,12 @@ def test_following_ends_in_time_and_gives_a_dead_hub_up(hub: Hub) -> None:
     with Client(hub.url, hub.token("auditor")) as api:
         assert list(api.events(for_s=0.5)) == []
         hub.kill()
-        with pytest.raises(HubUnavailable):
-            list(Follower(api, patience_s=0.5).batches())
+        with pytest.raises(HubUnavailableError):
+            list(EventStream(api, reconnect_timeout_s=0.5).batches())
         assert list(api.events(for_s=0.5)) == []
 
 
 def test_a_token_that_nobody_knows_is_refused(hub: Hub) -> None:
-    with Client(hub.url, "nobody") as api, pytest.raises(HubRefused) as refused:
+    with Client(hub.url, "nobody") as api, pytest.raises(HubRejectedError) as refused:
         next(api.events())
     assert refused.value.status == 401

@@ -211,7 +211,7 @@ def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
         ExitCode.TIMED_OUT,
         "timed_out",
     )
-    monkeypatch.setattr("collegium.client.session.TRIES", 1)
+    monkeypatch.setattr("collegium.client.session.MAX_ATTEMPTS", 1)
     terminal.url = "http://127.0.0.1:9"
     assert terminal.as_holder(admin, "tokens", "list") == (ExitCode.FAILED, "unreachable")
 

@@ -10,7 +10,7 @@ import pytest
 from fastapi.testclient import TestClient
 
 from collegium.chain.accounts import Account
-from collegium.client.errors import HubRefused
+from collegium.client.errors import HubRejectedError
 from contracts.protocol.messages import Rotation
 from contracts.protocol.sign_in import SignIn
 from orchestrator.identity.challenges import Challenge, new_nonce
@@ -186,7 +186,7 @@ def test_a_replaced_key_is_refused_at_once(rig: Rig) -> None:
     rig.turn_until(lambda: rig.get(f"/v1/nodes/{NODE.address}")["signer"] == NEW_KEY.address)
     assert who(rig, before).status_code == 401
     assert redeem(rig, asked.nonce, asked.sign(KEY))[0] == 401
-    with pytest.raises(HubRefused, match="signing key"):
+    with pytest.raises(HubRejectedError, match="signing key"):
         sign_in(rig)
     shown = TestClient(rig.app, cookies=rig.anonymous.cookies, follow_redirects=False)
     assert shown.get("/", headers={"accept": "text/html"}).headers["location"] == "/login"
@@ -195,7 +195,7 @@ def test_a_replaced_key_is_refused_at_once(rig: Rig) -> None:
 
 def test_strangers_get_no_challenge(rig: Rig) -> None:
     key = bytes(Account.create().key)
-    with pytest.raises(HubRefused, match="never admitted"):
+    with pytest.raises(HubRejectedError, match="never admitted"):
         sign_in(rig, key=key, node=Account.from_key(key).address)
 
 

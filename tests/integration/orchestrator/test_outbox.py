@@ -16,7 +16,7 @@ from orchestrator.chain.ports import (
     AnchorEpoch,
     ChainError,
     ExecuteOrder,
-    NonceUsed,
+    NonceUsedError,
     RelayApproval,
     SignedTransaction,
 )
@@ -317,7 +317,7 @@ def test_a_nonce_taken_by_another_program_is_replaced(
         take = LaneDouble.broadcast
 
         def take_all(lane: LaneDouble, transaction: SignedTransaction) -> None:
-            with suppress(NonceUsed):
+            with suppress(NonceUsedError):
                 take(lane, transaction)
 
         monkeypatch.setattr(LaneDouble, "broadcast", take_all)

@@ -9,7 +9,7 @@ from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.rules import Intent, replacement_fees
 from orchestrator.chain.outbox.service import OutboxProcessor
-from orchestrator.chain.ports import FeeMarket, Fees
+from orchestrator.chain.ports import FeeEstimate, Fees
 from tests.support.databases import Databases, open_quick_records
 from tests.support.orchestrator_chain_double import LaneDouble
 from tests.support.outbox_rig import (
@@ -175,4 +175,4 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
 def test_what_a_replacement_pays(
     paid: Fees, base_fee_wei: int, tip_wei: int, max_wei: int, wanted: Fees | None
 ) -> None:
-    assert replacement_fees(paid, FeeMarket(base_fee_wei, tip_wei), max_wei) == wanted
+    assert replacement_fees(paid, FeeEstimate(base_fee_wei, tip_wei), max_wei) == wanted

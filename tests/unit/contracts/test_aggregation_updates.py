@@ -9,7 +9,7 @@ import pytest
 from numpy.typing import NDArray
 from pydantic import TypeAdapter
 
-from collegium.verify.adapters import Accepted, ArtifactChecks
+from collegium.verify.adapters import AcceptedAdapter, ArtifactChecks
 from collegium.verify.artifact_source import FolderSource
 from collegium.verify.comparison import Comparison
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
@@ -214,7 +214,7 @@ def test_a_verifier_recomputes_the_fold_from_files(tmp_path: Path) -> None:
     adapters = {f"0x{seed:040x}": lora_adapter(seed, PARENT) for seed in range(1, 5)}
     digests = {node: store(tmp_path, manifest.encode(adapter)) for node, adapter in adapters.items()}
     checks = ArtifactChecks(FolderSource(tmp_path), Comparison(), store(tmp_path, spec.canonical_bytes()))
-    found = checks.aggregate_digest(1, genesis, [Accepted(*each) for each in digests.items()])
+    found = checks.aggregate_digest(1, genesis, [AcceptedAdapter(*each) for each in digests.items()])
     in_memory = [Contribution(node, digests[node], adapter) for node, adapter in adapters.items()]
     parent = read_parent(spec, genesis, manifest.encode(PARENT))
     assert found == next_parent(spec, parent, in_memory).digest

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.key_file import ChainKeyError, InvalidKeyFile, UnsafeKeyFile, read_key
+from collegium.chain.key_file import ChainKeyError, InvalidKeyFileError, UnsafeKeyFileError, read_key
 
 KEY = "0x" + "5a" * 32
 
@@ -25,14 +25,14 @@ def test_a_private_key_file_is_read(key_file: Path) -> None:
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o610, 0o777])
 def test_a_file_that_others_can_use_is_refused(key_file: Path, mode: int) -> None:
     key_file.chmod(mode)
-    with pytest.raises(UnsafeKeyFile, match="0600"):
+    with pytest.raises(UnsafeKeyFileError, match="0600"):
         read_key(key_file)
 
 
 @pytest.mark.parametrize("text", ["", KEY[:-1], KEY + "00", KEY[2:], "0x" + "zz" * 32, KEY + "\n" + KEY])
 def test_a_file_without_one_key_is_refused_and_not_quoted(key_file: Path, text: str) -> None:
     key_file.write_text(text)
-    with pytest.raises(InvalidKeyFile) as refusal:
+    with pytest.raises(InvalidKeyFileError) as refusal:
         read_key(key_file)
     assert "5a5a" not in str(refusal.value)
 

@@ -9,7 +9,7 @@ import pytest
 from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
-from collegium.chain.errors import CallRefused, ChainError
+from collegium.chain.errors import ChainError, ContractRevertError
 from contracts.protocol.abi import load
 from contracts.protocol.deployment import Deployment
 from tier_global.errors import ChainUnavailable, NodeRefusal
@@ -128,18 +128,18 @@ def test_an_answer_that_is_none_is_said_so(result: object) -> None:
 
 def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
     endpoint = Endpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
-    assert endpoint.view(patience_s=30).rpc.number("eth_blockNumber") == 1
+    assert endpoint.view(patience_s=30).rpc.request_int("eth_blockNumber") == 1
     assert endpoint.questions == 4
 
     away = Endpoint([httpx.ConnectError("refused")] * 2)
     with pytest.raises(ChainError):
-        away.view().rpc.number("eth_blockNumber")
+        away.view().rpc.request_int("eth_blockNumber")
     assert away.questions == 1
 
 
 def test_what_a_contract_refuses_is_not_asked_again() -> None:
     endpoint = Endpoint([rpc(error={"code": 3, "data": "0x12345678"})])
-    with pytest.raises(CallRefused):
+    with pytest.raises(ContractRevertError):
         endpoint.view(patience_s=30).rpc.call(ADDRESS, b"")
     assert endpoint.questions == 1
 

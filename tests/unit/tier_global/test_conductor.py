@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from flwr.app import ConfigRecord, RecordDict
 
-from collegium.client.errors import HubUnavailable
+from collegium.client.errors import HubUnavailableError
 from contracts.adapter.manifest import adapter_digest
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
@@ -198,7 +198,7 @@ def test_an_answer_that_the_hub_cannot_take_now_comes_later_and_holds_up_no_othe
     def busy(proposal: Proposal, signature: str, opening: Opening) -> None:
         attempts.append(proposal.node)
         if proposal.node == first and attempts.count(first) < 3:
-            raise HubUnavailable("the orchestrator answers 503")
+            raise HubUnavailableError("the orchestrator answers 503")
         propose(proposal, signature, opening)
         came_unix_s[proposal.node] = sim.clock.now_unix_s()
 

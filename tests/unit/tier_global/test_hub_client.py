@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from collegium.client.errors import HubError, HubRefused, HubUnavailable
+from collegium.client.errors import HubError, HubRejectedError, HubUnavailableError
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import Reveal, Revocation, Rotation
 from contracts.protocol.phase import Phase
@@ -61,7 +61,7 @@ def test_a_round_is_read_and_more_fields_do_not_disturb() -> None:
     ],
 )
 def test_a_round_that_cannot_be_read_is_an_outage(change: dict[str, object]) -> None:
-    with pytest.raises(HubUnavailable):
+    with pytest.raises(HubUnavailableError):
         Server(httpx.Response(200, json=ROUND | change)).hub().round(1, 2)
 
 
@@ -77,12 +77,12 @@ def test_an_artifact_is_checked() -> None:
     hub = Server(httpx.Response(200, content=DATA), httpx.Response(200, content=DATA + b"!")).hub()
 
     assert hub.spec_bytes(sha256_digest(DATA)) == DATA
-    with pytest.raises(HubRefused, match="other bytes"):
+    with pytest.raises(HubRejectedError, match="other bytes"):
         hub.spec_bytes(sha256_digest(DATA))
 
 
 def test_an_artifact_larger_than_any_adapter_is_not_kept(tmp_path: Path) -> None:
-    with pytest.raises(HubRefused, match="more than 10 bytes"):
+    with pytest.raises(HubRejectedError, match="more than 10 bytes"):
         Server(httpx.Response(200, content=DATA)).hub().download(sha256_digest(DATA), tmp_path / "file", 10)
     assert list(tmp_path.iterdir()) == []
 
@@ -91,7 +91,7 @@ def test_an_artifact_larger_than_any_adapter_is_not_kept(tmp_path: Path) -> None
 def test_no_answer_is_unpacked_and_no_refusal_read_to_its_end(
     status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("collegium.client.artifacts._BUSY_S", 0)
+    monkeypatch.setattr("collegium.client.artifacts._BACKOFF_STEP_S", 0)
     endless = (bytes(1 << 10) for _ in count())
     headers = {"Content-Encoding": "gzip"} if status == 200 else {}
     hub = Server(*(httpx.Response(status, headers=headers, content=endless) for _ in range(3))).hub()
@@ -102,7 +102,7 @@ def test_no_answer_is_unpacked_and_no_refusal_read_to_its_end(
 def test_whether_the_store_has_an_artifact() -> None:
     hub = Server(httpx.Response(200), httpx.Response(404), httpx.Response(401)).hub()
     assert [hub.has_artifact(DIGEST), hub.has_artifact(DIGEST)] == [True, False]
-    with pytest.raises(HubRefused):
+    with pytest.raises(HubRejectedError):
         hub.has_artifact(DIGEST)
 
 
@@ -140,13 +140,13 @@ def test_what_a_node_says_outside_rounds_has_its_place(message: NodeMessage, pat
 
 @pytest.mark.parametrize("status", [500, 502, 503, 429])
 def test_an_outage_is_not_a_refusal(status: int) -> None:
-    with pytest.raises(HubUnavailable):
+    with pytest.raises(HubUnavailableError):
         Server(httpx.Response(status)).hub().round(1, 2)
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 404, 409, 422, 302])
 def test_a_refusal_is_not_an_outage(status: int) -> None:
-    with pytest.raises(HubRefused):
+    with pytest.raises(HubRejectedError):
         Server(httpx.Response(status, text="<html>")).hub().round(1, 2)
 
 
@@ -154,6 +154,6 @@ def test_the_token_is_in_no_error() -> None:
     def refuse(request: httpx.Request) -> httpx.Response:
         raise httpx.ConnectError("refused", request=request)
 
-    with pytest.raises(HubUnavailable) as outage:
+    with pytest.raises(HubUnavailableError) as outage:
         HttpHub("http://hub.test", "the-token", httpx.MockTransport(refuse)).round(1, 2)
     assert "the-token" not in str(outage.value)

@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from contracts.protocol.messages import Attestation, Opening, Proposal
 from contracts.protocol.phase import Phase
 from tests.support.global_sim import (
@@ -91,7 +91,7 @@ def test_a_round_that_a_reorganisation_took_away_for_a_moment(
     def away_once(proposal: Proposal, signature: str, opening: Opening) -> None:
         times.append(1)
         if len(times) == 1:
-            raise HubRefused("task 1 has no round 1", 404, "not_found")
+            raise HubRejectedError("task 1 has no round 1", 404, "not_found")
         propose(proposal, signature, opening)
 
     monkeypatch.setattr(sim.hub, "propose", away_once)
@@ -147,7 +147,7 @@ def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
     advance = sim.chain.advance
 
     def full(*_: object) -> None:
-        raise HubUnavailable("the orchestrator answers 507")
+        raise HubUnavailableError("the orchestrator answers 507")
 
     restarted = list[int]()
 
@@ -186,7 +186,7 @@ def test_a_coordinator_stays_until_the_store_has_taken_the_last_aggregate(
     def busy(digest: str, file: Path) -> None:
         tried.append(sim.chain.phase)
         if tried.count(Phase.FINAL) < 2:
-            raise HubRefused("another piece is on its way", 409, "upload_under_way")
+            raise HubRejectedError("another piece is on its way", 409, "upload_under_way")
         upload(digest, file)
 
     monkeypatch.setattr(sim.hub, "upload", busy)

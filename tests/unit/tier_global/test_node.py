@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from collegium.client.errors import HubUnavailable
+from collegium.client.errors import HubUnavailableError
 from contracts.adapter.manifest import adapter_digest
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
@@ -201,7 +201,7 @@ def test_an_adapter_that_the_hub_does_not_take_now_is_not_trained_again(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def away(*_: object) -> None:
-        raise HubUnavailable("the orchestrator answered 507")
+        raise HubUnavailableError("the orchestrator answered 507")
 
     with monkeypatch.context() as patch:
         patch.setattr(global_sim.SimStore, "upload", away)

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.client import Endpoints, Rpc
-from collegium.chain.errors import ChainError, NoAnswer, TimedOut
+from collegium.chain.client import EndpointPool, Rpc
+from collegium.chain.errors import ChainError, RpcTimeoutError, RpcUnavailableError
 from collegium.http.ca_bundle import CA_VARIABLE
 from tests.support.certificates import self_signed
 
@@ -130,7 +130,7 @@ def make_node() -> Iterator[Callable[..., Node]]:
 
 
 def block_number(node: Node) -> int:
-    return Rpc(node.url, timeout_s=TIMEOUT_S).number("eth_blockNumber")
+    return Rpc(node.url, timeout_s=TIMEOUT_S).request_int("eth_blockNumber")
 
 
 @pytest.mark.parametrize(
@@ -163,20 +163,20 @@ def test_nobody_is_held_in_a_tls_handshake_or_behind_it(
     monkeypatch.setenv(CA_VARIABLE, str(certificate))
     good = make_node(well, context)
     rpc = Rpc(good.url, timeout_s=PATIENCE_S)
-    assert [rpc.number(BLOCK_NUMBER) for _ in range(2)] == [7, 7]
+    assert [rpc.request_int(BLOCK_NUMBER) for _ in range(2)] == [7, 7]
     assert good.connections == 1, "a connection is used again"
     for node in (make_node(trickle(HEAD), context), make_node(silent)):
-        with pytest.raises(NoAnswer, match="timed out"):
-            Rpc(node.url.replace("http:", "https:"), timeout_s=TIMEOUT_S).ask(BLOCK_NUMBER)
+        with pytest.raises(RpcUnavailableError, match="timed out"):
+            Rpc(node.url.replace("http:", "https:"), timeout_s=TIMEOUT_S).request(BLOCK_NUMBER)
 
 
 def test_an_exchange_after_one_that_took_too_long_is_fine(make_node: Callable[..., Node]) -> None:
     answers = [trickle(HEAD), well]
     node = make_node(lambda connection, stop: answers.pop(0)(connection, stop))
-    endpoints = Endpoints([node.url])
-    with pytest.raises(TimedOut):
-        Rpc(endpoints, timeout_s=TIMEOUT_S).ask(BLOCK_NUMBER)
-    assert Rpc(endpoints, timeout_s=PATIENCE_S).number(BLOCK_NUMBER) == 7
+    endpoints = EndpointPool([node.url])
+    with pytest.raises(RpcTimeoutError):
+        Rpc(endpoints, timeout_s=TIMEOUT_S).request(BLOCK_NUMBER)
+    assert Rpc(endpoints, timeout_s=PATIENCE_S).request_int(BLOCK_NUMBER) == 7
     assert node.connections == 2
 
 
@@ -185,8 +185,8 @@ def test_threads_do_not_end_one_anothers_exchanges(make_node: Callable[..., Node
     with ThreadPoolExecutor() as threads:
         asked = threads.submit(block_number, slow)
         while not asked.done():
-            assert good.number(BLOCK_NUMBER) == 7
-    assert isinstance(asked.exception(), TimedOut)
+            assert good.request_int(BLOCK_NUMBER) == 7
+    assert isinstance(asked.exception(), RpcTimeoutError)
 
 
 USELESS = {
@@ -210,9 +210,9 @@ def test_what_one_endpoint_does_not_answer_another_does(
     bad = make_node(says(BODY, useless))
     for good_answer in (BODY, TWO):
         good = make_node(says(BODY, good_answer))
-        connection = Rpc(Endpoints([bad.url, good.url]), CHAIN_ID, timeout_s=PATIENCE_S)
+        connection = Rpc(EndpointPool([bad.url, good.url]), CHAIN_ID, timeout_s=PATIENCE_S)
         if good_answer == BODY:
-            assert connection.number(BLOCK_NUMBER) == 7
+            assert connection.request_int(BLOCK_NUMBER) == 7
         else:
             assert len(connection.batch([(BLOCK_NUMBER, []), (BLOCK_NUMBER, [])])) == 2
 
@@ -220,32 +220,32 @@ def test_what_one_endpoint_does_not_answer_another_does(
 def test_what_all_endpoints_refuse_is_refused_in_few_words(make_node: Callable[..., Node]) -> None:
     refusals = [b'{"id": 1, "error": {"message": "%s"}}' % (word * 10_000) for word in (b"one ", b"two ")]
     nodes = [make_node(says(BODY, refusal)) for refusal in refusals]
-    connection = Rpc(Endpoints([node.url for node in nodes]), CHAIN_ID, timeout_s=PATIENCE_S)
+    connection = Rpc(EndpointPool([node.url for node in nodes]), CHAIN_ID, timeout_s=PATIENCE_S)
     with pytest.raises(ChainError, match="one one") as refused:
-        connection.ask(BLOCK_NUMBER)
+        connection.request(BLOCK_NUMBER)
     assert len(str(refused.value)) < 400
 
 
 def test_a_transaction_goes_to_every_endpoint(make_node: Callable[..., Node]) -> None:
     """One that swallows transactions, and is right in all else, would stop every round."""
     swallows, passes_on, is_away = make_node(well), make_node(well), make_node(silent)
-    endpoints = Endpoints([swallows.url, is_away.url, passes_on.url])
-    endpoints.failed(endpoints.all[1])
+    endpoints = EndpointPool([swallows.url, is_away.url, passes_on.url])
+    endpoints.mark_failed(endpoints.all[1])
     connection = Rpc(endpoints, CHAIN_ID, timeout_s=PATIENCE_S)
-    connection.ask(BLOCK_NUMBER)
+    connection.request(BLOCK_NUMBER)
     assert passes_on.connections == 0
-    connection.ask("eth_sendRawTransaction", "0x00")
+    connection.request("eth_sendRawTransaction", "0x00")
     assert (passes_on.connections, is_away.connections) == (1, 0)
 
 
 def test_an_answer_has_a_size(make_node: Callable[..., Node]) -> None:
     def bounded(node: Node) -> Rpc:
-        return Rpc(Endpoints([node.url], max_bytes=2 * len(BODY)), timeout_s=PATIENCE_S)
+        return Rpc(EndpointPool([node.url], max_bytes=2 * len(BODY)), timeout_s=PATIENCE_S)
 
     compressed = make_node(says(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n"))
     for node in (compressed, make_node(says(BODY + b" " * len(BODY) + b" "))):
         with pytest.raises(ChainError, match=r"compressed|more than"):
-            bounded(node).ask(BLOCK_NUMBER)
+            bounded(node).request(BLOCK_NUMBER)
     # What is too much at once is asked for by halves.
     node = make_node(says(TWO + b" " * len(BODY), BODY))
     assert bounded(node).batch([(BLOCK_NUMBER, [])] * 2) == ["0x7", "0x7"]

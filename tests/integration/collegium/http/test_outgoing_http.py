@@ -18,13 +18,13 @@ import pytest
 
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
-from collegium.client.errors import HubUnavailable
+from collegium.client.errors import HubUnavailableError
 from collegium.client.session import Session
-from collegium.http.ca_bundle import CA_VARIABLE, authorities, authorities_file
-from collegium.http.proxies import direct_to_loopback, port_dialled_for, proxy_for
+from collegium.http.ca_bundle import CA_VARIABLE, ca_bundle_path, load_ssl_context
+from collegium.http.proxies import build_no_proxy_env, find_outbound_port, find_proxy
 from collegium.system.sandbox import Confinement
 from collegium.verify.artifact_source import HttpSource
-from collegium.verify.errors import ArtifactSourceFailed
+from collegium.verify.errors import ArtifactSourceError
 from tests.support.certificates import self_signed
 
 DEAD = "http://me:password@127.0.0.1:9"
@@ -32,11 +32,11 @@ NAME = "hub.example"
 """Only the proxy knows where that is."""
 BODY = b'{"id": 1, "result": "0x7"}'
 LOGIN = "Basic bWU6cGFzc3dvcmQ="
-FAILURES = (HubUnavailable, ChainError, ArtifactSourceFailed)
+FAILURES = (HubUnavailableError, ChainError, ArtifactSourceError)
 Ask = Callable[[str], object]
 CLIENTS: dict[str, Ask] = {
     "the hub's API": lambda url: Session(url, None).get("/"),
-    "the chain": lambda url: Rpc(url).ask("eth_chainId"),
+    "the chain": lambda url: Rpc(url).request("eth_chainId"),
     "artifacts": lambda url: HttpSource(url).read("0x00", max_bytes=100),
 }
 EVERY_CLIENT = pytest.mark.parametrize("ask", CLIENTS.values(), ids=CLIENTS)
@@ -156,7 +156,7 @@ def test_the_authority_is_added_to_the_systems(tmp_path: Path, monkeypatch: pyte
     for variable in ("SSL_CERT_FILE", CA_VARIABLE):
         (tmp_path / variable).mkdir()
         monkeypatch.setenv(variable, str(self_signed(tmp_path / variable, variable)[0]))
-    for context in (authorities(), ssl.create_default_context(cafile=authorities_file())):
+    for context in (load_ssl_context(), ssl.create_default_context(cafile=ca_bundle_path())):
         assert context.cert_store_stats()["x509"] == 2
 
 
@@ -172,9 +172,9 @@ def test_no_proxy_takes_names_and_networks(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setenv("ALL_PROXY", "proxy.example:3128")
     monkeypatch.setenv("NO_PROXY", ".hospital.example, 10.0.0.0/8")
     hosts = ("hub.hospital.example", "10.1.2.3", "127.0.0.2", "::1", "11.1.2.3", "localhost.example")
-    assert [host for host in hosts if proxy_for("https", host, 443)] == ["11.1.2.3", "localhost.example"]
+    assert [host for host in hosts if find_proxy("https", host, 443)] == ["11.1.2.3", "localhost.example"]
     # A coordinator may connect to that port alone.
-    assert [port_dialled_for(f"https://{host}") for host in ("10.1.2.3", NAME)] == [443, 3128]
+    assert [find_outbound_port(f"https://{host}") for host in ("10.1.2.3", NAME)] == [443, 3128]
 
 
 def test_flowers_own_client_goes_straight_to_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -183,7 +183,7 @@ def test_flowers_own_client_goes_straight_to_loopback(monkeypatch: pytest.Monkey
     with serving() as port:
         with pytest.raises(httpx.ConnectError):
             httpx.get(f"http://127.0.0.1:{port}")
-        for name, value in direct_to_loopback().items():
+        for name, value in build_no_proxy_env().items():
             assert value.startswith("hospital.example,")
             monkeypatch.setenv(name, value)
         assert httpx.get(f"http://127.0.0.1:{port}").is_success

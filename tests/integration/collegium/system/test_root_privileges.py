@@ -23,7 +23,7 @@ from typer.testing import CliRunner
 
 from collegium.cli import plugins
 from collegium.cli.output import CommandError
-from collegium.http.ca_bundle import CA_VARIABLE, UnusableAuthorities, authorities
+from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
 from collegium.system import privileges
 from collegium.system.privileges import (
     UnsafePath,
@@ -33,7 +33,7 @@ from collegium.system.privileges import (
     require_root_only,
 )
 from collegium.verify.artifact_source import open_source
-from collegium.verify.errors import ArtifactSourceFailed
+from collegium.verify.errors import ArtifactSourceError
 from contracts.digests import sha256_digest
 from deploy.hub import backup, database_copy, folders
 from deploy.network import machine, node_setup, units
@@ -341,8 +341,8 @@ def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: 
         (lambda: model_cache.resolve_source(str(model), top / "roots/cache"), InvalidInputError),
         (lambda: inner_cli.named_files([f"new={theirs}"], "--adapter", ()), InvalidInputError),
         (lambda: inputs.object_in(theirs), CommandError),
-        (lambda: open_source(str(top / "users")), ArtifactSourceFailed),
-        (authorities, UnusableAuthorities),
+        (lambda: open_source(str(top / "users")), ArtifactSourceError),
+        (load_ssl_context, CaBundleError),
     ):
         with pytest.raises(error) as refused:
             use()

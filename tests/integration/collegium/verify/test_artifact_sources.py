@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.client import Endpoints, Rpc
+from collegium.chain.client import EndpointPool, Rpc
 from collegium.chain.errors import ChainError
 from collegium.verify.artifact_source import (
     MAPPED_FROM_BYTES,
@@ -22,7 +22,7 @@ from collegium.verify.artifact_source import (
     open_source,
 )
 from collegium.verify.command import time_limit
-from collegium.verify.errors import ArtifactSourceFailed, TimedOut
+from collegium.verify.errors import ArtifactSourceError, VerificationTimeoutError
 from contracts.digests import sha256_digest
 
 DATA = b"an artifact of some bytes"
@@ -85,7 +85,7 @@ def test_a_named_pipe_in_the_folder_is_named_and_not_waited_for(tmp_path: Path) 
     path = tmp_path / DIGEST[2:4] / DIGEST[2:]
     path.parent.mkdir()
     os.mkfifo(path)
-    with pytest.raises(ArtifactSourceFailed, match=f"{DIGEST} is not a file"):
+    with pytest.raises(ArtifactSourceError, match=f"{DIGEST} is not a file"):
         open_source(str(tmp_path)).read(DIGEST, max_bytes=100)
 
 
@@ -115,18 +115,18 @@ def test_a_large_file_of_a_folder_is_mapped_and_read_only(tmp_path: Path) -> Non
 
 def test_a_refusal_and_a_dead_address_are_failures_and_not_missing_artifacts() -> None:
     with serving(orchestrator) as url:
-        with pytest.raises(ArtifactSourceFailed, match="401"):
+        with pytest.raises(ArtifactSourceError, match="401"):
             HttpSource(url).read(DIGEST, max_bytes=100)
-        with pytest.raises(ArtifactSourceFailed, match="401") as refusal:
+        with pytest.raises(ArtifactSourceError, match="401") as refusal:
             HttpSource(url, token="wrong").read(DIGEST, max_bytes=100)
         assert "wrong" not in str(refusal.value)
-    with pytest.raises(ArtifactSourceFailed):
+    with pytest.raises(ArtifactSourceError):
         HttpSource("http://127.0.0.1:1").read(DIGEST, max_bytes=100)
 
 
 def test_an_address_that_is_none_is_a_failure() -> None:
     for location in ("http://[", "http://", "https://:99999"):
-        with pytest.raises(ArtifactSourceFailed):
+        with pytest.raises(ArtifactSourceError):
             open_source(location).read(DIGEST, max_bytes=100)
 
 
@@ -148,7 +148,7 @@ def test_a_source_that_drips_is_given_up() -> None:
 
     with running(Handler) as url:
         source = HttpSource(url, timeout_s=0.3)
-        with pytest.raises(ArtifactSourceFailed, match=r"did not come within 0\.3 s") as failure:
+        with pytest.raises(ArtifactSourceError, match=r"did not come within 0\.3 s") as failure:
             source.read(DIGEST, max_bytes=1 << 40)
     assert DIGEST in str(failure.value)
     assert url.removeprefix("http://") in str(failure.value)
@@ -158,7 +158,7 @@ def test_the_overall_time_limit_names_the_store_and_the_file() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         host = f"127.0.0.1:{silent.getsockname()[1]}"
         source = HttpSource(f"http://user:secret@{host}")
-        with pytest.raises(TimedOut) as failure, time_limit(0.5):
+        with pytest.raises(VerificationTimeoutError) as failure, time_limit(0.5):
             source.read(DIGEST, max_bytes=100)
     assert [part in str(failure.value) for part in (DIGEST, host, "secret")] == [True, True, False]
 
@@ -168,12 +168,12 @@ def read_artifact(url: str) -> None:
 
 
 def ask_endpoint(url: str) -> None:
-    Rpc(Endpoints([url], max_bytes=100)).ask("eth_chainId")
+    Rpc(EndpointPool([url], max_bytes=100)).request("eth_chainId")
 
 
 @pytest.mark.parametrize(
     ("ask", "failure"),
-    [(read_artifact, ArtifactSourceFailed), (ask_endpoint, ChainError)],
+    [(read_artifact, ArtifactSourceError), (ask_endpoint, ChainError)],
     ids=["artifact", "endpoint"],
 )
 def test_what_is_compressed_twice_is_never_unpacked(
@@ -216,8 +216,8 @@ def test_an_empty_artifact_is_read(tmp_path: Path) -> None:
 
 
 def test_a_folder_must_exist_and_its_files_be_readable(tmp_path: Path) -> None:
-    with pytest.raises(ArtifactSourceFailed, match="not a folder"):
+    with pytest.raises(ArtifactSourceError, match="not a folder"):
         FolderSource(tmp_path / "nothing")
     (tmp_path / DIGEST[2:4] / DIGEST[2:]).mkdir(parents=True)
-    with pytest.raises(ArtifactSourceFailed, match="cannot be read"):
+    with pytest.raises(ArtifactSourceError, match="cannot be read"):
         FolderSource(tmp_path).read(DIGEST, max_bytes=100)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from collegium.client.api import Client
-from collegium.client.errors import HubUnavailable
+from collegium.client.errors import HubUnavailableError
 from contracts.api.status import (
     MAX_SITES,
     MAX_SUMMARY_TASKS,
@@ -167,7 +167,7 @@ class Running:
 
     def _sign_in(self) -> Client:
         if self.is_hub_away:
-            raise HubUnavailable("away")
+            raise HubUnavailableError("away")
         self.sign_ins += 1
         return self.rig.client_of(NODE)
 

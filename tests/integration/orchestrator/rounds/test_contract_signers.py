@@ -17,8 +17,8 @@ from contracts.protocol.signatures import personal_digest, sign
 from orchestrator.app import create_app
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.ports import ChainError
-from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignature
-from orchestrator.chain.signatures import MAX_AT_A_TIME, SignatureService
+from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
+from orchestrator.chain.signatures import MAX_CONCURRENT_CHECKS, SignatureService
 from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.errors import TooManyRequests, Unavailable
 from orchestrator.governance.enrolment.service import invite_digest
@@ -118,7 +118,7 @@ def test_a_wallet_that_answers_at_length_is_believed(real: Chain, anvil: Anvil) 
 
 
 def doubted(_: SignatureClaim | None) -> None:
-    raise UnprovenSignature("doubtful", claim(WALLET))
+    raise UnprovenSignatureError("doubtful", claim(WALLET))
 
 
 class Nested:
@@ -131,18 +131,18 @@ class Nested:
     def have_signed(self, _: SignatureClaim) -> bool:
         """Ask once more."""
         self.depth += 1
-        self.service.settle(doubted)
+        self.service.run_verified(doubted)
         return True
 
 
 def test_few_questions_wait_at_a_time() -> None:
     nested = Nested()
     with pytest.raises(Unavailable, match="too many"):
-        nested.service.settle(doubted)
-    assert nested.depth == MAX_AT_A_TIME
+        nested.service.run_verified(doubted)
+    assert nested.depth == MAX_CONCURRENT_CHECKS
     with pytest.raises(Unavailable):
-        nested.service.settle(doubted)
-    assert nested.depth == 2 * MAX_AT_A_TIME, "the places are free again"
+        nested.service.run_verified(doubted)
+    assert nested.depth == 2 * MAX_CONCURRENT_CHECKS, "the places are free again"
 
 
 def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:

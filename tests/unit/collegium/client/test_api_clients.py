@@ -13,7 +13,7 @@ import jsonschema_rs
 import pytest
 
 from collegium.client.api import Client
-from collegium.client.errors import HubRefused, HubUnavailable
+from collegium.client.errors import HubRejectedError, HubUnavailableError
 from contracts.api.base import Answer
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import Approval, Attestation, Commit, Opening, Reveal, Revocation, Rotation
@@ -206,15 +206,15 @@ def test_a_post_is_sent_again_with_the_same_key() -> None:
 
 
 def test_it_does_not_ask_for_ever() -> None:
-    with pytest.raises(HubUnavailable):
+    with pytest.raises(HubUnavailableError):
         client(*(httpx.ConnectError("no") for _ in range(3))).pause_task(1)
-    with pytest.raises(HubUnavailable):
+    with pytest.raises(HubUnavailableError):
         client(httpx.ConnectError("no")).task(1)
 
 
 def test_a_refusal_keeps_its_code() -> None:
     problem = {"code": "wrong_phase", "detail": "too late", "correlation_id": "abc"}
-    with pytest.raises(HubRefused) as refused:
+    with pytest.raises(HubRejectedError) as refused:
         client(httpx.Response(409, json=problem)).task(1)
     error = refused.value
     assert (error.status, error.code, str(error), error.correlation_id) == (
@@ -224,16 +224,16 @@ def test_a_refusal_keeps_its_code() -> None:
         "abc",
     )
     for body in (b"", b"<html>", b"[]", b'{"code": 1}'):
-        with pytest.raises(HubUnavailable) as outage:
+        with pytest.raises(HubUnavailableError) as outage:
             client(httpx.Response(502, content=body)).task(1)
         assert outage.value.code == "unexpected_answer"
 
 
 def test_an_answer_that_is_none() -> None:
-    with pytest.raises(HubUnavailable):
+    with pytest.raises(HubUnavailableError):
         client(httpx.Response(200, json={"task": "one"})).task(1)
     for body in (b"<html>", b"[" * 100_000, b"[]", b'{"items": 1}'):
-        with pytest.raises(HubUnavailable):
+        with pytest.raises(HubUnavailableError):
             list(client(httpx.Response(200, content=body)).nodes())
     assert client(httpx.Response(404, json={"code": "x", "detail": "y"})).round(1, 2) is None
 
