@@ -29,8 +29,8 @@ from tier_global.errors import ChainUnavailable, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
 from tier_global.keys import SigningKey, create_key, read_key
-from tier_global.node.assembly import read_deployment
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
+from tier_global.node.factory import read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.network import Network

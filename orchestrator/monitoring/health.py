@@ -7,8 +7,8 @@ from fastapi import APIRouter, Response
 
 from contracts.api.health import HealthResponse, ReadyResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.rpc_health.assessment import sentences
 from orchestrator.chain.rpc_health.tables import last_verdicts
-from orchestrator.chain.rpc_health.verdicts import sentences
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database.alerts.tables import notices
 from orchestrator.web.authorization import OpenRoute

@@ -13,7 +13,7 @@ from contracts.errors import ProtocolError
 from orchestrator.cli.inputs import object_in
 from orchestrator.common.private_files import PrivateFileError, read_private
 from tests.support.paths import REPOSITORY
-from tests.unit.tier_global.test_node_files import CONFIG
+from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 from tier_local.data.task_files import read_draft

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from orchestrator.chain.rpc_health.assessment import MAX_LAG_BLOCKS
 from orchestrator.chain.rpc_health.service import CHECKED_EVERY_S
-from orchestrator.chain.rpc_health.verdicts import MAX_LAG_BLOCKS
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.provider import Fault, running_provider
 from tests.faults.chain import from_state

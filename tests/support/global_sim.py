@@ -50,9 +50,9 @@ from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
 from tier_global.coordinator.mailbox import Arrival
 from tier_global.keys import SigningKey
+from tier_global.node.database import NodeRecord, StoredVote
 from tier_global.node.inner import InnerJob, Trained
 from tier_global.node.node import Node
-from tier_global.node.record import NodeRecord, StoredVote
 from tier_global.rounds.checks import HOLD_S
 from tier_global.rounds.exchange import Reply, Request
 from tier_global.rounds.hub_client import AbsenceNote

@@ -63,7 +63,7 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
     from collegium.system.parent_process import die_with_parent
     from tier_global.cli.settings import open_settings
     from tier_global.logs import show_logs
-    from tier_global.node.assembly import open_signer
+    from tier_global.node.factory import open_signer
     from tier_global.signer.unix_socket import listening, serve
 
     with errors_as_sentences(as_json=False), suppress(KeyboardInterrupt):

@@ -20,8 +20,8 @@ from contracts.sanitize import shown
 from tier_global.cli.hub_link import token_of
 from tier_global.errors import InnerJobFailed, TierGlobalError
 from tier_global.keys import read_key
-from tier_global.node.assembly import transport_of
 from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.node.factory import transport_of
 from tier_global.node.heartbeat import NEWS_FOLDER, news_of
 from tier_global.node.inner import InnerProcess
 from tier_global.supernode.message_sandbox import confinement_of

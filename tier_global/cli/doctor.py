@@ -22,8 +22,8 @@ from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError, TierGl
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
-from tier_global.node.assembly import inner_of, read_deployment, signer_of, transport_of
 from tier_global.node.config import NodeConfig
+from tier_global.node.factory import inner_of, read_deployment, signer_of, transport_of
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.supernode.supervisor import is_running, require_free
 

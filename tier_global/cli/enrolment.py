@@ -12,8 +12,8 @@ from tier_global.cli.membership import signing_key
 from tier_global.errors import NodeRefusal
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
-from tier_global.node.assembly import read_deployment
 from tier_global.node.config import NodeConfig
+from tier_global.node.factory import read_deployment
 
 
 def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> tuple[int, str]:

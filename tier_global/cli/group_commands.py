@@ -59,7 +59,7 @@ def show(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Show the owner and the payee of this node's group, and whether its pay is held."""
     with errors_as_sentences(as_json):
         from tier_global.cli.settings import open_settings
-        from tier_global.node.assembly import read_deployment
+        from tier_global.node.factory import read_deployment
         from tier_global.rounds.chain_view import JsonRpcChainView
 
         settings = open_settings(config)
@@ -154,7 +154,7 @@ def _send(
     from tier_global.cli.transaction import transact
     from tier_global.errors import NodeRefusal
     from tier_global.keys import read_key
-    from tier_global.node.assembly import read_deployment
+    from tier_global.node.factory import read_deployment
     from tier_global.rounds.chain_view import JsonRpcChainView
 
     for address in addresses.values():

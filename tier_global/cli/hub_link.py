@@ -2,8 +2,8 @@
 
 from tier_global.cli.sign_in import sign_in
 from tier_global.keys import SigningKey
-from tier_global.node.assembly import read_deployment, transport_of
 from tier_global.node.config import NodeConfig
+from tier_global.node.factory import read_deployment, transport_of
 from tier_global.rounds.hub_client import HttpHub
 
 

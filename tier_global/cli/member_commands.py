@@ -76,7 +76,7 @@ def approve(
     """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
     from collegium.system.checks import all_pass, words_of
     from tier_global.cli.membership import signing_key
-    from tier_global.node.assembly import inner_of
+    from tier_global.node.factory import inner_of
 
     with _member(config, token_file, payer_key_file, as_json) as (member, settings):
         key = signing_key(settings)
@@ -164,7 +164,7 @@ def fetch(
         from collegium.http.ca_bundle import load_ssl_context
         from collegium.system.privileges import create_folders, require_root_only
         from tier_global.cli.hub_link import hub_of
-        from tier_global.node.assembly import read_deployment
+        from tier_global.node.factory import read_deployment
         from tier_global.rounds.chain_view import JsonRpcChainView
         from tier_global.rounds.files import MAX_ARTIFACT_BYTES
 
@@ -203,7 +203,7 @@ def withdraw(
     with errors_as_sentences(as_json):
         from collegium.client.api import Client
         from tier_global.cli.withdrawal import round_named, words_of
-        from tier_global.node.assembly import transport_of
+        from tier_global.node.factory import transport_of
 
         with (
             _signed_in(config) as (settings, token),

@@ -24,8 +24,8 @@ from contracts.task import TaskSpec
 from tier_global.cli.transaction import BLOCK_PATIENCE_S, transact
 from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
 from tier_global.keys import SigningKey, read_key
-from tier_global.node.assembly import read_deployment
 from tier_global.node.config import NodeConfig
+from tier_global.node.factory import read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.hub_client import HttpHub, NodeMessage

@@ -14,8 +14,8 @@ from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import SetupError
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import read_key
-from tier_global.node.assembly import open_record, read_deployment
 from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.node.factory import open_record, read_deployment
 from tier_global.supernode.message_sandbox import make_scratch_folder, require_confinement
 from tier_global.supernode.supervisor import keep_up, require_free, running_alone, supernode_commands
 

@@ -9,9 +9,9 @@ from contracts.protocol.views import RoundView, calldata
 from tier_global.cli.transaction import transact
 from tier_global.errors import NodeRefusal
 from tier_global.keys import SigningKey
-from tier_global.node.assembly import open_record, read_deployment, signer_of
 from tier_global.node.config import NodeConfig
-from tier_global.node.record import NodeRecord, StoredAttestation, StoredProposal, StoredVote
+from tier_global.node.database import NodeRecord, StoredAttestation, StoredProposal, StoredVote
+from tier_global.node.factory import open_record, read_deployment, signer_of
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 _FUNCTION = {Proposal: "propose", Opening: "open", Commit: "commit", Reveal: "reveal", Attestation: "attest"}

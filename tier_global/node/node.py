@@ -31,8 +31,8 @@ from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from tier_global.errors import ChainUnavailable, InnerJobFailed, NodeRefusal
+from tier_global.node.database import NodeRecord, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.inner import InnerJob, InnerTier
-from tier_global.node.record import NodeRecord, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import ChainView
 from tier_global.rounds.checks import NodeChecks

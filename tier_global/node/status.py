@@ -5,9 +5,9 @@ from pydantic import BaseModel, ConfigDict
 from contracts.digests import Digest
 from contracts.protocol.messages import Address
 from tier_global.errors import ChainUnavailable
-from tier_global.node.assembly import open_record, read_deployment, signer_of
 from tier_global.node.config import NodeConfig
-from tier_global.node.record import Kind
+from tier_global.node.database import Kind
+from tier_global.node.factory import open_record, read_deployment, signer_of
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.stages import Stage
 

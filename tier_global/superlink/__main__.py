@@ -26,11 +26,11 @@ from flwr.supercore.constant import TaskType
 from collegium.http.proxies import find_outbound_port
 from collegium.system.sandbox import Confinement, ConfinementError, require_possible
 from tier_global.flower.bundle import installed_bundle
-from tier_global.flower.tasks import FlowerApi, Work, do_tasks
+from tier_global.flower_patches.server_app_runner import coordinate_run
+from tier_global.flower_patches.task_executor import FlowerApi, Work, do_tasks
 from tier_global.keys import write_private
 from tier_global.logs import show_logs
 from tier_global.superlink import server_app
-from tier_global.superlink.coordinator_process import coordinate_run
 
 _OWN_VARIABLES = "COLLEGIUM_"
 

@@ -41,9 +41,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
 from collegium.system.parent_process import die_with_parent
 from contracts.sanitize import printable, shortened
-from tier_global.superlink.chunks import Pieces
-from tier_global.superlink.letters import Letters
-from tier_global.superlink.registrations import RegisteredNodes
+from tier_global.flower_patches.link_state import Letters
+from tier_global.flower_patches.node_registry import RegisteredNodes
+from tier_global.flower_patches.object_store import Pieces
 
 _ANNOUNCES = "/v1/fleet/push-messages"
 _HUB_ANNOUNCES = "/v1/runtime/push-messages"

@@ -18,9 +18,9 @@ from contracts.sanitize import shown
 from tier_global.coordinator.mailbox import Arrival
 from tier_global.errors import MalformedExchange
 from tier_global.flower.wire import decode_reply, encode
+from tier_global.flower_patches.reply_fetcher import Answers
 from tier_global.rounds.exchange import IdentifyRequest, Request
 from tier_global.rounds.stages import Stage
-from tier_global.superlink.flower_replies import Answers
 
 FOLLOW_AFTER_S = 30.0
 """So long a node may be silent before a short letter follows the one that it has."""

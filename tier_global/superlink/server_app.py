@@ -17,10 +17,10 @@ from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalFile, NoJournal
 from tier_global.coordinator.node_id_cache import ConnectionBookFile
 from tier_global.errors import SetupError
+from tier_global.flower_patches.reply_fetcher import FlowerAnswers
 from tier_global.logs import show_logs
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.superlink.flower_mailbox import FlowerMailbox
-from tier_global.superlink.flower_replies import FlowerAnswers
 
 URL_VARIABLE = "COLLEGIUM_URL"
 TOKEN_VARIABLE = "COLLEGIUM_COORDINATOR_TOKEN_FILE"

@@ -13,8 +13,8 @@ from flwr.clientapp import ClientApp
 from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import MalformedExchange
 from tier_global.flower.wire import decode_request, encode
-from tier_global.node.assembly import open_node
 from tier_global.node.config import NodeConfig
+from tier_global.node.factory import open_node
 
 NODE_FAILED = 0
 """Flower's error code for what has no code of its own."""

@@ -32,10 +32,10 @@ from collegium.system.sandbox import Confinement
 from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import BundleRefused
 from tier_global.flower.bundle import require_allowed
-from tier_global.flower.tasks import FlowerApi, Work, do_tasks
+from tier_global.flower_patches.task_executor import FlowerApi, Work, do_tasks
 from tier_global.logs import show_logs
-from tier_global.node.assembly import open_record
 from tier_global.node.config import NodeConfig
+from tier_global.node.factory import open_record
 from tier_global.supernode.client_app import app, failed
 from tier_global.supernode.message_sandbox import confinement_of
 

@@ -8,9 +8,9 @@ from sqlalchemy import delete
 
 from collegium.system.clock_skew import NOTICED_S, difference_in_words
 from orchestrator.chain.ports import ChainError
+from orchestrator.chain.rpc_health.assessment import Sighting, first_dispute, judge
 from orchestrator.chain.rpc_health.endpoint import Witness
 from orchestrator.chain.rpc_health.tables import Verdict
-from orchestrator.chain.rpc_health.verdicts import Sighting, first_dispute, judge
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database
 

@@ -16,7 +16,7 @@ from orchestrator.database.engine import LONGEST_WAIT_S
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.migrations.migrate import migrate
-from tests.integration.orchestrator.test_worker import Running, eventually, indexed
+from tests.integration.orchestrator.worker.test_loop import Running, eventually, indexed
 from tests.support.databases import Databases, PostgresqlDatabases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.postgresql import PostgresqlServer, running_postgresql

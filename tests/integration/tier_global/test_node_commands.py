@@ -31,9 +31,9 @@ from tier_global.cli.cli import app
 from tier_global.errors import ChainUnavailable, NodeRefusal
 from tier_global.flower.bundle import installed_bundle
 from tier_global.keys import create_key, write_private
-from tier_global.node.assembly import open_record
 from tier_global.node.config import NodeConfig
-from tier_global.node.record import StoredAttestation, StoredProposal, StoredVote
+from tier_global.node.database import StoredAttestation, StoredProposal, StoredVote
+from tier_global.node.factory import open_record
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import Stage

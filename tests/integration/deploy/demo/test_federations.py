@@ -20,7 +20,7 @@ from deploy.network.node_setup import AUTHORITY, SERVER
 from tests.support.flower_rig import free_port
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
-from tests.unit.tier_global.test_node_files import CONFIG
+from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_local.provisioning.provision import provision_locally
 
 NETWORK = "east"

@@ -18,7 +18,7 @@ from orchestrator.governance.drafts import service
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import withdrawals_touching
 from orchestrator.tasks.queries import SpecRepository, TaskHeading
-from tests.integration.orchestrator.test_retention import age, retention
+from tests.integration.orchestrator.worker.test_retention import age, retention
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import GENESIS, NETWORKS, adapter, task_spec, tensors, terms_of

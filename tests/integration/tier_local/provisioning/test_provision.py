@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from deploy.network import hospital_cli, node_cli
 from deploy.network.units import hospital_units
 from tests.support.node_settings import set_settings
-from tests.unit.tier_global.test_node_files import CONFIG
+from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning import provision

@@ -19,8 +19,8 @@ from flwr.supercore.object_store import ObjectStore, object_store_factory
 from flwr.superlink import extensions
 
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
+from tier_global.flower_patches.object_store import Pieces
 from tier_global.superlink import daemon as superlink_daemon
-from tier_global.superlink.chunks import Pieces
 from tier_global.superlink.daemon import MAX_LOGGED_ALIKE, LogRateLimitFilter, fault_of, main
 
 NODE, RUN = 5, 7

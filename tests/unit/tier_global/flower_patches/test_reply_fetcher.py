@@ -17,7 +17,7 @@ from flwr.supercore.inflatable.inflatable_object import get_all_nested_objects, 
 
 from tier_global.errors import MalformedExchange
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
-from tier_global.superlink.flower_replies import FlowerAnswers
+from tier_global.flower_patches.reply_fetcher import FlowerAnswers
 
 
 @dataclass

@@ -7,7 +7,7 @@ import pytest
 
 from contracts.protocol.messages import Reveal
 from tests.support.global_sim import SimClock, SimNode
-from tier_global.node.record import (
+from tier_global.node.database import (
     MAX_FAILURES,
     MAX_REASON_CHARACTERS,
     MAX_REFUSED_BUNDLES,

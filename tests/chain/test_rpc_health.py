@@ -10,10 +10,10 @@ import pytest
 from collegium.chain.client import EndpointPool
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.ports import ChainError
+from orchestrator.chain.rpc_health.assessment import Sighting, judge, sentences
 from orchestrator.chain.rpc_health.endpoint import open_witnesses
 from orchestrator.chain.rpc_health.service import CHECKED_EVERY_S, Witnesses
 from orchestrator.chain.rpc_health.tables import Verdict, last_verdicts
-from orchestrator.chain.rpc_health.verdicts import Sighting, judge, sentences
 from orchestrator.database import DatabaseRecords
 from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.world import World

@@ -7,8 +7,8 @@ import pytest
 from flwr.common.constant import NOOP_ACCOUNT_NAME, NOOP_FLWR_AID
 from flwr.superlink.federation import NoOpFederationManager
 
-from tier_global.superlink.chunks import Pieces
-from tier_global.superlink.registrations import RegisteredNodes
+from tier_global.flower_patches.node_registry import RegisteredNodes
+from tier_global.flower_patches.object_store import Pieces
 
 KEY = b"-----BEGIN PUBLIC KEY-----\n" + b"a" * 160 + b"\n-----END PUBLIC KEY-----\n"
 
@@ -47,7 +47,7 @@ def test_a_node_that_cannot_be_written_down_is_not_registered(
 ) -> None:
     state = started()
     with monkeypatch.context() as full:
-        full.setattr("tier_global.superlink.registrations.atomic_write", _no_space)
+        full.setattr("tier_global.flower_patches.node_registry.atomic_write", _no_space)
         with pytest.raises(OSError, match="full"):
             state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     assert state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)

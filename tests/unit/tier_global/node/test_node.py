@@ -27,8 +27,8 @@ from tests.support.global_sim import (
 )
 from tier_global.errors import ChainUnavailable, InnerJobLate, InnerJobRefused
 from tier_global.keys import SigningKey
+from tier_global.node.database import NodeRecord
 from tier_global.node.inner import InnerJob, Trained
-from tier_global.node.record import NodeRecord
 from tier_global.rounds.exchange import (
     AttestReply,
     AttestRequest,

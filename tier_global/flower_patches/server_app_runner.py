@@ -19,7 +19,7 @@ from flwr.superlink.grid import HttpGrid
 from flwr.supernode.runtime.run_clientapp import push_task_output
 
 from tier_global.flower.bundle import APP_FOLDER, require_allowed
-from tier_global.flower.tasks import FlowerApi
+from tier_global.flower_patches.task_executor import FlowerApi
 from tier_global.logs import show_logs
 from tier_global.superlink.server_app import app
 

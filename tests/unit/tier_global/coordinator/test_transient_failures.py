@@ -25,7 +25,7 @@ from tier_global.coordinator.absences import PAUSE_S, Absences
 from tier_global.coordinator.aggregates import Aggregates
 from tier_global.coordinator.journal import JournalFile
 from tier_global.errors import InnerJobFailed, NodeRefusal
-from tier_global.node.record import NodeRecord
+from tier_global.node.database import NodeRecord
 from tier_global.rounds.checks import HOLD_S, NodeChecks
 from tier_global.rounds.exchange import Reply, Request, RevealRequest
 from tier_global.rounds.hub_client import AbsenceNote, HttpHub

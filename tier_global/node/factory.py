@@ -15,10 +15,10 @@ from contracts.protocol.deployment import Deployment
 from tier_global.errors import SetupError
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.node.database import NodeRecord
 from tier_global.node.heartbeat import NEWS_FOLDER
 from tier_global.node.inner import InnerProcess
 from tier_global.node.node import Node
-from tier_global.node.record import NodeRecord
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.hub_client import HttpStore
 from tier_global.signer.rules import RuledSigner, SignedRecord

@@ -15,8 +15,8 @@ from flwr.supercore.inflatable.inflatable_object import get_all_nested_objects, 
 from flwr.supercore.task_identity import TaskIdentity
 from flwr.superlink.federation import NoOpFederationManager
 
-from tier_global.superlink.chunks import Pieces
-from tier_global.superlink.letters import Letters
+from tier_global.flower_patches.link_state import Letters
+from tier_global.flower_patches.object_store import Pieces
 
 
 class Sending:
