@@ -18,7 +18,7 @@ from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, DatabaseRecords, open_records
 from orchestrator.events.feed import EventFeed
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.members.policies import DeclarationService
@@ -66,7 +66,7 @@ def build_services(
     records = AuditedRecords(unaudited, clock)
     tokens, throttle = TokenService(records, clock), Throttle(options.limits)
     signatures = SignatureService(contract_signers, throttle)
-    orders = OrderService(records, artifacts, deployment, clock, signatures)
+    actions = GovernanceActionService(records, artifacts, deployment, clock, signatures)
     allowance = GasAllowance(options.node_gas_daily)
     return Services(
         records,
@@ -74,13 +74,13 @@ def build_services(
         tokens,
         options,
         throttle,
-        orders,
+        actions,
         Places(),
         # What strangers cause without being let in is no deed: attempts have audit rows of their own.
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
         ModelService(records, artifacts),
-        DraftService(records, artifacts, orders),
+        DraftService(records, artifacts, actions),
         EvidenceService(records, artifacts, deployment),
         EventFeed(records, tokens.filter_valid),
         ArtifactService(
@@ -95,7 +95,7 @@ def build_services(
         RemarkService(records, clock),
         AuditSelfCheck(records, clock),
         deployment,
-        EnrolmentService(records, deployment, clock, signatures, orders),
+        EnrolmentService(records, deployment, clock, signatures, actions),
         EvaluationService(records, clock),
         IdempotencyService(records, clock),
         WebhookService(records, outlet.receivers, outlet.key, clock),

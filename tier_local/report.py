@@ -65,7 +65,7 @@ class TrainReport(_Report):
     batch_size: int
     micro_batch_size: int
     """So many of a batch are computed at a time; where that is not all, gradients are accumulated."""
-    checkpointing: bool
+    gradient_checkpointing: bool
     learning_rate: float
     schedule: Schedule
     trained_tokens: int

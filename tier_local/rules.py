@@ -5,9 +5,7 @@ The sentences hold no figure and no path: whoever reads a refusal learns which r
 
 from enum import Enum
 
-REDUCE_MEMORY_HINT = (
-    "smaller data.max_tokens or training.micro_batch_size need less, and so does training.checkpointing"
-)
+REDUCE_MEMORY_HINT = "smaller data.max_tokens or training.micro_batch_size need less, and so does training.gradient_checkpointing"
 """What of a task to change."""
 
 

@@ -11,7 +11,7 @@ from collegium.client.events import Event, EventStream
 from collegium.client.session import Session, parse_response
 from contracts.api.base import Answer
 from contracts.api.comparison import ComparisonResponse
-from contracts.api.council import CouncilResponse, OrderResponse
+from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.api.drafts import OfferResponse
 from contracts.api.enrolment import EnrolmentApproval, EnrolmentResponse, InviteResponse
 from contracts.api.events import DeliveryResponse, WebhookMade, WebhookResponse
@@ -23,7 +23,7 @@ from contracts.api.rounds import RoundResponse
 from contracts.api.status import EgressSummary, NetworkStatus
 from contracts.api.tasks import TaskResponse
 from contracts.api.withdrawals import WithdrawalResponse
-from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
 
 Item = TypeVar("Item", bound=Answer)
@@ -38,44 +38,52 @@ class Client(Session):
         """Its members, and how many must sign."""
         return parse_response(CouncilResponse, self.get("/v1/council"))
 
-    def orders(self, status: str | None = None) -> Iterator[OrderResponse]:
+    def actions(self, status: str | None = None) -> Iterator[GovernanceActionResponse]:
         """Orders, newest first; all, or those ``waiting``."""
-        return self._list(OrderResponse, "/v1/orders", status=status)
+        return self._list(GovernanceActionResponse, "/v1/governance-actions", status=status)
 
-    def order(self, digest: str) -> OrderResponse:
+    def action(self, digest: str) -> GovernanceActionResponse:
         """One of them."""
-        return parse_response(OrderResponse, self.get(f"/v1/orders/{digest}"))
+        return parse_response(GovernanceActionResponse, self.get(f"/v1/governance-actions/{digest}"))
 
-    def submit_order(self, file: OrderFile) -> OrderResponse:
+    def submit_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
         """Hand in an order with the signatures that it has."""
-        return parse_response(OrderResponse, self.post("/v1/orders", file.model_dump(mode="json")))
-
-    def discard_order(self, digest: str) -> None:
-        """Have the hub forget an order."""
-        self.delete(f"/v1/orders/{digest}")
-
-    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> OrderResponse:
-        """Draft a node's admission."""
-        body = {"node": node, "signer": signer, "group": group, "name": name}
-        return parse_response(OrderResponse, self.post("/v1/nodes", body))
-
-    def create_task(self, *, name: str, terms: Terms) -> OrderResponse:
-        """Draft a task's creation; its spec and genesis adapter are stored already."""
         return parse_response(
-            OrderResponse, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()})
+            GovernanceActionResponse, self.post("/v1/governance-actions", file.model_dump(mode="json"))
         )
 
-    def pause_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
+    def discard_action(self, digest: str) -> None:
+        """Have the hub forget an order."""
+        self.delete(f"/v1/governance-actions/{digest}")
+
+    def admit_node(self, node: str, *, signer: str, group: int, name: str) -> GovernanceActionResponse:
+        """Draft a node's admission."""
+        body = {"node": node, "signer": signer, "group": group, "name": name}
+        return parse_response(GovernanceActionResponse, self.post("/v1/nodes", body))
+
+    def create_task(self, *, name: str, terms: Terms) -> GovernanceActionResponse:
+        """Draft a task's creation; its spec and initial adapter are stored already."""
+        return parse_response(
+            GovernanceActionResponse, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()})
+        )
+
+    def pause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
         """Draft the order to abort the open round, without faults, and open no other."""
-        return parse_response(OrderResponse, self.post(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parse_response(
+            GovernanceActionResponse, self.post(f"/v1/tasks/{task}/pause", if_match=if_match)
+        )
 
-    def unpause_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
+    def unpause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
         """Draft the order to let rounds be requested again."""
-        return parse_response(OrderResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match))
+        return parse_response(
+            GovernanceActionResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match)
+        )
 
-    def cancel_task(self, task: int, *, if_match: str | None = None) -> OrderResponse:
+    def cancel_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
         """Draft the order to end a task."""
-        return parse_response(OrderResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match))
+        return parse_response(
+            GovernanceActionResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match)
+        )
 
     # Nodes
 
@@ -148,7 +156,7 @@ class Client(Session):
         return self._list(OfferResponse, "/v1/offers")
 
     def offer(self, spec_digest: str) -> OfferResponse:
-        """Offer a spec as a template; it and its genesis adapter are stored already."""
+        """Offer a spec as a template; it and its initial adapter are stored already."""
         return parse_response(OfferResponse, self.put(f"/v1/offers/{spec_digest}"))
 
     def withdraw_offer(self, spec_digest: str) -> None:

@@ -64,8 +64,10 @@ class ArtifactChecks:
         Raises:
             Disagreement: the chain and the spec name different ones, or the artifact is wrong.
         """
-        self._compare.assert_equal("the genesis digest", expected=self.spec.genesis_digest, found=digest)
-        self._check_parent("the genesis adapter", digest, None)
+        self._compare.assert_equal(
+            "the initial adapter digest", expected=self.spec.initial_adapter_digest, found=digest
+        )
+        self._check_parent("the initial adapter", digest, None)
 
     def check_proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
         """Check a proposed adapter.

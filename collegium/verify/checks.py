@@ -78,7 +78,7 @@ def verify_facts(
         block=task.block,
         block_time_unix_s=task.blocks[task.block].time_unix_s,
         pinned=signers.pins,
-        orders=compare.orders,
+        actions=compare.actions,
         signatures=compare.signatures,
         facts_compared=compare.facts_compared,
         facts_unchecked=len(compare.notes),

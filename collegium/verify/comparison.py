@@ -27,7 +27,7 @@ class Comparison:
         self._list_facts = list_facts
         self.facts: list[str] = []
         self.facts_compared = 0
-        self.orders = 0
+        self.actions = 0
         self.signatures = 0
         self.notes: list[str] = []
 

@@ -5,14 +5,14 @@ from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts, ViewCall
 from collegium.verify.signed import SignatureChecks
 from collegium.verify.verdict import Suspect
-from contracts.protocol.events import CouncilChanged, HelperNamed, OrderExecuted
+from contracts.protocol.events import ActionExecuted, CouncilChanged, HelperNamed
 from contracts.protocol.governance_actions import (
     LONGEST_VALIDITY_S,
-    Action,
-    InvalidOrder,
-    Order,
+    GovernanceAction,
+    GovernanceCall,
+    InvalidGovernanceActionError,
     SetMember,
-    action_of,
+    decode_call,
 )
 from contracts.protocol.settlement import ascending
 
@@ -46,36 +46,36 @@ class CouncilChecks:
         log.take()
         self._helper = named.helper
 
-    def check_action(self, event: OrderExecuted) -> Action | None:
+    def check_action(self, event: ActionExecuted) -> GovernanceCall | None:
         """What enough members ordered; None if it is for a contract of another deployment."""
         deployment, compare, now = self._facts.deployment, self._compare, self._log.now_unix_s
         try:
-            action = action_of(bytes.fromhex(event.call[2:]))
-        except InvalidOrder as error:
+            call = decode_call(bytes.fromhex(event.call[2:]))
+        except InvalidGovernanceActionError as error:
             raise build_mismatch(
                 "the call of an order", expected="valid", found=f"broken: {error}"
             ) from error
-        order = Order(
+        action = GovernanceAction(
             chain_id=deployment.chain_id,
             council=deployment.council,
             target=event.target,
-            action=action,
+            call=call,
             salt=event.salt,
             expiry_unix_s=event.expiry_unix_s,
         )
-        name = f"the order {type(action).__name__}"
-        compare.assert_equal(f"the digest of {name}", expected=order.digest, found=event.digest)
+        name = f"the order {type(call).__name__}"
+        compare.assert_equal(f"the digest of {name}", expected=action.digest, found=event.digest)
         compare.require(f"{name} is executed only once", event.digest not in self._executed)
         compare.require(f"{name} is current", now <= event.expiry_unix_s <= now + LONGEST_VALIDITY_S)
         self._executed.add(event.digest)
         self._signatures.check_action(name, event, self._council)
-        return action if event.target == deployment.addresses.get(action.CONTRACT) else None
+        return call if event.target == deployment.addresses.get(call.CONTRACT) else None
 
-    def set_member(self, action: SetMember) -> None:
+    def set_member(self, call: SetMember) -> None:
         """Change the council, as it has ordered."""
-        others = set(self._council.members) - {action.member}
-        members = others | {action.member} if action.is_member else others
-        self._council = CouncilChanged(ascending(members), action.threshold)
+        others = set(self._council.members) - {call.member}
+        members = others | {call.member} if call.is_member else others
+        self._council = CouncilChanged(ascending(members), call.threshold)
         self._log.expect(self._council)
 
     def name_helper(self, helper: str) -> None:

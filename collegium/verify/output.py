@@ -79,7 +79,7 @@ def _say_result(verdict: Verdict, console: Console) -> None:
         say(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
     for note in verdict.notes:
         say(console, f"not checked: {note}", "yellow")
-    say(console, f"signed: {verdict.orders} orders, {verdict.signatures} messages", "default")
+    say(console, f"signed: {verdict.actions} orders, {verdict.signatures} messages", "default")
     if log := verdict.audit_log:
         say(console, "bundle: artifacts and audit log only; the chain is your endpoint's word", "default")
         say(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them as anchored", "default")

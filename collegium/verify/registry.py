@@ -40,9 +40,9 @@ class RegistryChecks:
             raise build_mismatch("the admission", expected="in the events", found=None, node=node)
         return self.nodes[node]
 
-    def admit(self, action: Admit) -> None:
+    def admit(self, call: Admit) -> None:
         """Admit a node, as the council has ordered."""
-        node, signer, group, now = action.node, action.signer, action.group, self._log.now_unix_s
+        node, signer, group, now = call.node, call.signer, call.group, self._log.now_unix_s
         if known := self.nodes.get(node):
             is_return = (known.admitted, known.signer, known.group) == (False, signer, group)
             self._compare.require("a second admission follows a dismissal and changes nothing", is_return)

@@ -21,11 +21,11 @@ from collegium.verify.treasury import Booking, TreasuryChecks
 from collegium.verify.verdict import Suspect
 from contracts.protocol import governance_actions
 from contracts.protocol.events import (
+    ActionExecuted,
     Approved,
     Drawn,
     Event,
     GroupEvent,
-    OrderExecuted,
     PhaseChanged,
     Revoked,
     RoundRequested,
@@ -88,10 +88,10 @@ class Replay:
 
     def _apply(self, event: Event, council: CouncilChecks) -> None:
         match event:
-            case OrderExecuted():
+            case ActionExecuted():
                 self._log.take()
-                if (action := council.check_action(event)) and concerns(action, self._facts.task):
-                    self._execute(action, council)
+                if (call := council.check_action(event)) and concerns(call, self._facts.task):
+                    self._execute(call, council)
             case SignerRotated():
                 self._registry.rotate(event)
             case Approved() | Revoked() if event.task != self._facts.task:
@@ -116,24 +116,24 @@ class Replay:
                 number = getattr(event, "round", None)
                 raise build_mismatch(fact, expected="just before it", found=None, round_number=number)
 
-    def _execute(self, action: governance_actions.Action, council: CouncilChecks) -> None:
-        match action:
+    def _execute(self, call: governance_actions.GovernanceCall, council: CouncilChecks) -> None:
+        match call:
             case governance_actions.SetMember():
-                council.set_member(action)
+                council.set_member(call)
             case governance_actions.NameHelper():
-                council.name_helper(action.helper)
+                council.name_helper(call.helper)
             case governance_actions.Admit():
-                self._registry.admit(action)
+                self._registry.admit(call)
             case governance_actions.Dismiss():
-                self._registry.dismiss(action.node)
+                self._registry.dismiss(call.node)
             case governance_actions.CreateTask():
-                self._create(action.terms)
+                self._create(call.terms)
             case governance_actions.VoidRound():
-                self._require_task().void(action.round)
+                self._require_task().void(call.round)
             case governance_actions.Waive():
-                self._require_treasury().waive(action)
+                self._require_treasury().waive(call)
             case _:
-                self._require_task().apply_action(action)
+                self._require_task().apply_action(call)
 
     def _create(self, terms: Terms) -> None:
         facts, log, compare = self._facts, self._log, self._compare
@@ -154,7 +154,7 @@ class Replay:
     def _read_spec(self, terms: Terms) -> ArtifactChecks:
         try:
             artifacts = ArtifactChecks(self._source, self._compare, terms.spec_digest, self._cache)
-            artifacts.check_initial_adapter(terms.genesis_digest)
+            artifacts.check_initial_adapter(terms.initial_adapter_digest)
         except MismatchError as found:
             if found.wrong.suspect is not Suspect.NODE or self._require_task().has_proven_approval:
                 raise

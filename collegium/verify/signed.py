@@ -16,13 +16,13 @@ from collegium.verify.verdict import Suspect, fact_name
 from contracts.errors import InvalidMessage
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import (
+    ActionExecuted,
     Approved,
     Attested,
     Committed,
     ConsentGiven,
     CouncilChanged,
     GroupEvent,
-    OrderExecuted,
     OwnerChanged,
     PayeeChanged,
     Proposed,
@@ -82,7 +82,7 @@ class SignatureChecks:
         self._unproven_keys: set[str] = set()
         """Nodes whose last rotation is not proven: their key may be the endpoint's."""
 
-    def check_action(self, name: str, event: OrderExecuted, council: CouncilChanged) -> None:
+    def check_action(self, name: str, event: ActionExecuted, council: CouncilChanged) -> None:
         """Raises Disagreement: fewer members than the threshold signed the order's digest."""
         digest = bytes.fromhex(event.digest[2:])
         signed = {
@@ -104,7 +104,7 @@ class SignatureChecks:
             found=enough if len(signed) >= council.threshold else few,
             suspect=Suspect.SIGNERS if needs_wallets else Suspect.ENDPOINT,
         )
-        self._compare.orders += 1
+        self._compare.actions += 1
 
     def check_rotation(self, event: SignerRotated) -> None:
         """As ``message``, for what a node's own account signs."""

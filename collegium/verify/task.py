@@ -43,7 +43,9 @@ class TaskChecks:
         signatures: SignatureChecks,
         compare: Comparison,
     ) -> None:
-        self.view = TaskView(terms, log.now_unix_s, 0, 0, 0, 0, False, False, terms.genesis_digest, ())
+        self.view = TaskView(
+            terms, log.now_unix_s, 0, 0, 0, 0, False, False, terms.initial_adapter_digest, ()
+        )
         self.rounds: list[RoundView] = []
         """Those that agree, from the first on."""
         self.open_round: RoundChecks | None = None
@@ -144,10 +146,10 @@ class TaskChecks:
 
     # What the council orders
 
-    def apply_action(self, action: Pause | Unpause | Cancel) -> None:
+    def apply_action(self, call: Pause | Unpause | Cancel) -> None:
         """Pause, unpause or cancel the task."""
         self._compare.require("a task that takes an order is not over", not self.view.is_over)
-        match action:
+        match call:
             case Pause():
                 self._set_paused(True)
                 self._abort()

@@ -83,14 +83,14 @@ class TreasuryChecks:
                 expect(Refunded(task, funder, self._refundable(funder)))
                 self._refunded.add(funder)
 
-    def waive(self, action: Waive) -> None:
+    def waive(self, call: Waive) -> None:
         """Give a fine back, as the council has ordered."""
-        key = action.round, action.node
+        key = call.round, call.node
         is_open = key in self._fines and self._log.now_unix_s < self._fines[key].appeal_until_unix_s
-        self._compare.require("the fine may be waived", is_open, action.round)
+        self._compare.require("the fine may be waived", is_open, call.round)
         amount = self._fines.pop(key).amount
-        self._held[action.node] += amount
-        self._log.expect(Waived(self._number, action.round, action.node, amount))
+        self._held[call.node] += amount
+        self._log.expect(Waived(self._number, call.round, call.node, amount))
 
     def expected_views(self) -> dict[ViewCall, object]:
         """What the views have to say now. Other tasks count as their events state them."""

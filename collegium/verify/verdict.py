@@ -97,7 +97,7 @@ class Verdict(_Part):
     pinned: tuple[str, ...]
     """Of "council" and "nodes", whose keys the validator knew without the endpoint."""
     wrong: WrongFact | None
-    orders: int = 0
+    actions: int = 0
     """Orders that are signed by enough members."""
     signatures: int = 0
     """Messages that are signed by their node."""

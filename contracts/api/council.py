@@ -4,9 +4,9 @@ from typing import Literal
 
 from contracts.api.base import AddressText, Answer
 from contracts.digests import Digest
-from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile
 
-OrderStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
+GovernanceActionStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
 """Waiting: for signatures. Refused: by the chain; the signatures are still good until the order expires."""
 
 
@@ -18,17 +18,17 @@ class CouncilResponse(Answer):
     helper: AddressText | None
 
 
-class OrderResponse(Answer):
+class GovernanceActionResponse(Answer):
     """An order by its digest. ``signed`` are those whose signatures count now.
 
     ``task`` is the task that it is about, or that it created. ``intent`` is its call in the outbox, and
     ``error`` says why the chain refused that.
     """
 
-    order: Digest
+    action: Digest
     kind: str
-    file: OrderFile
-    status: OrderStatus
+    file: GovernanceActionFile
+    status: GovernanceActionStatus
     signed: tuple[AddressText, ...]
     threshold: int
     task: int | None

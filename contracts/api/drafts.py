@@ -40,7 +40,7 @@ class OfferResponse(Answer):
     method: str
     rank: int | None
     adapter_bytes: int
-    genesis_digest: Digest
+    initial_adapter_digest: Digest
     trainer: str
     max_tokens: int
     steps: int
@@ -57,7 +57,7 @@ class TaskDraft(BaseModel):
     """A task in the order of a form's steps. Its bounds are those of the spec and of the terms.
 
     ``offer`` is one of the offers, or the spec digest of a task on chain. With ``start_from``, a model of
-    the same layout is the first adapter. ``prompt``, ``labels`` and ``shown`` are for choices, ``strata``
+    the same layout is the first adapter. ``prompt``, ``labels`` and ``label_words`` are for choices, ``strata``
     for chat. Where ``max_tokens``, ``steps``, ``batch_size``, ``learning_rate`` or ``rule`` is null, it
     is the offer's. ``asked`` are the nodes that the pages ask, all if it is empty; it is not on chain.
     """
@@ -73,10 +73,10 @@ class TaskDraft(BaseModel):
     system: str | None = None
     prompt: str | None = None
     labels: tuple[str, ...] | None = None
-    shown: dict[str, str] | None = None
+    label_words: dict[str, str] | None = None
     strata: tuple[str, ...] | None = None
     example_text: str | None = None
-    example_answer: str | None = None
+    example_completion: str | None = None
     max_tokens: Integer | None = None
     too_long: Literal["cut", "skip"] = "cut"
 

@@ -36,4 +36,4 @@ class EnrolmentApproval(Answer):
     """The enrolment, and the order that the council is to sign; null if the chain has it so already."""
 
     enrolment: EnrolmentResponse
-    order: Digest | None
+    action: Digest | None

@@ -125,7 +125,7 @@ class ModelResponse(Answer):
 
 
 class AncestorResponse(Answer):
-    """One step of a lineage; round 0 is the genesis adapter. The counts are of its proposals."""
+    """One step of a lineage; round 0 is the initial adapter. The counts are of its proposals."""
 
     round: int
     digest: str
@@ -160,7 +160,7 @@ class ContributorResponse(NetworkResponse):
 class ModelCardResponse(Answer):
     """What is known of a model: from the chain, the task's spec, and what the networks declared.
 
-    ``lineage`` goes from the genesis adapter to the model, and ``evaluations`` are of the task up to it.
+    ``lineage`` goes from the initial adapter to the model, and ``evaluations`` are of the task up to it.
     ``results`` are the model's own, on the most records first. ``limits`` says what is not known.
     """
 

@@ -5,7 +5,7 @@ from typing import Literal
 from contracts.api.base import Answer
 
 DecisionKind = Literal[
-    "order", "enrolment", "fine", "withdrawal", "approvals", "paused", "asked", "own_fine", "own_certificate"
+    "action", "enrolment", "fine", "withdrawal", "approvals", "paused", "asked", "own_fine", "own_certificate"
 ]
 """The last three wait for a network's operator, the others for the admin."""
 TroubleKind = Literal[

@@ -13,7 +13,7 @@ Retention = Literal["named_artifacts_kept", "audit_log_kept", "chain_not_erasabl
 Measure = Literal[
     "records_stay_in_hospitals",
     "approval_by_each_network",
-    "council_signs_orders",
+    "council_signs_actions",
     "signed_messages",
     "artifacts_checked_by_digest",
     "proposals_scored_by_vote",

@@ -26,7 +26,7 @@ from contracts.sanitize import shown
 
 
 @dataclass(frozen=True)
-class OrderExecuted:
+class ActionExecuted:
     """Stands before the events of the call that it makes."""
 
     digest: str
@@ -362,7 +362,7 @@ class Refunded:
     amount: int
 
 
-CouncilEvent = OrderExecuted | CouncilChanged
+CouncilEvent = ActionExecuted | CouncilChanged
 GroupEvent = ConsentGiven | PayeeChanged | OwnerChanged
 """The signed messages of a group's owner."""
 RegistryEvent = NodeAdmitted | NodeDismissed | SignerRotated | GroupEvent | HelperNamed

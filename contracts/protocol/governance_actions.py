@@ -38,17 +38,17 @@ MemberSignature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){0,
 """A wallet's (ERC-1271) may have any length, even none."""
 
 
-class InvalidOrder(ProtocolError):
+class InvalidGovernanceActionError(ProtocolError):
     """An order is malformed, or is not for this deployment."""
 
-    code = "invalid_order"
+    code = "invalid_governance_action"
 
 
 class _Frozen(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True, defer_build=True)
 
 
-class _Action(_Frozen):
+class _Call(_Frozen):
     """A call that only the council may make. The class's name is the EIP-712 type's and the function's."""
 
     CONTRACT: ClassVar[ContractName]
@@ -82,7 +82,7 @@ class _Action(_Frozen):
         return [value for name, value in self if name != "kind"]
 
 
-class Admit(_Action):
+class Admit(_Call):
     """Admit a node."""
 
     CONTRACT = "Registry"
@@ -100,7 +100,7 @@ class Admit(_Action):
         )
 
 
-class Dismiss(_Action):
+class Dismiss(_Call):
     """Dismiss a node."""
 
     CONTRACT = "Registry"
@@ -117,7 +117,7 @@ class Dismiss(_Action):
         )
 
 
-class NameHelper(_Action):
+class NameHelper(_Call):
     """Name the account that may request rounds."""
 
     CONTRACT = "Registry"
@@ -130,7 +130,7 @@ class NameHelper(_Action):
         return (f"Make {self.helper} the helper, in place of the present one.", "It may only request rounds.")
 
 
-class CreateTask(_Action):
+class CreateTask(_Call):
     """Create a task."""
 
     CONTRACT = "Tasks"
@@ -150,7 +150,7 @@ class CreateTask(_Action):
         return (f"Create a task with the terms {self.terms.digest}.", *self.terms.sentences())
 
 
-class Pause(_Action):
+class Pause(_Call):
     """Pause a task."""
 
     CONTRACT = "Tasks"
@@ -163,7 +163,7 @@ class Pause(_Action):
         return (f"Pause task {self.task}.", "An open round is aborted, and nobody is at fault for it.")
 
 
-class Unpause(_Action):
+class Unpause(_Call):
     """Let a paused task go on."""
 
     CONTRACT = "Tasks"
@@ -176,7 +176,7 @@ class Unpause(_Action):
         return (f"Let the paused task {self.task} go on.",)
 
 
-class Cancel(_Action):
+class Cancel(_Call):
     """End a task early."""
 
     CONTRACT = "Tasks"
@@ -189,7 +189,7 @@ class Cancel(_Action):
         return (f"Cancel task {self.task}.", "An open round is played to its end. This cannot be undone.")
 
 
-class VoidRound(_Action):
+class VoidRound(_Call):
     """Take back the points of a final round."""
 
     CONTRACT = "Rounds"
@@ -206,7 +206,7 @@ class VoidRound(_Action):
         )
 
 
-class Waive(_Action):
+class Waive(_Call):
     """Give a fine back."""
 
     CONTRACT = "Treasury"
@@ -221,7 +221,7 @@ class Waive(_Action):
         return (f"Waive the fine of the node {self.node} for round {self.round} of task {self.task}.",)
 
 
-class SetMember(_Action):
+class SetMember(_Call):
     """Add or remove a member of the council, and say how many must sign."""
 
     CONTRACT = "Council"
@@ -237,89 +237,93 @@ class SetMember(_Action):
         return (f"{change} the council; from then on {self.threshold} of its members must sign an order.",)
 
 
-Action = Admit | Dismiss | NameHelper | CreateTask | Pause | Unpause | Cancel | VoidRound | Waive | SetMember
-ACTIONS: tuple[type[Action], ...] = get_args(Action)
+GovernanceCall = (
+    Admit | Dismiss | NameHelper | CreateTask | Pause | Unpause | Cancel | VoidRound | Waive | SetMember
+)
+CALL_TYPES: tuple[type[GovernanceCall], ...] = get_args(GovernanceCall)
 
 
-def parse_action(kind: str, fields: dict[str, object]) -> Action:
-    """The action of that kind with these fields. Raises InvalidOrder, which says what there is."""
-    by_kind = {each.model_fields["kind"].default: each for each in ACTIONS}
+def parse_call(kind: str, fields: dict[str, object]) -> GovernanceCall:
+    """The action of that kind with these fields. Raises InvalidGovernanceActionError, which says what there is."""
+    by_kind = {each.model_fields["kind"].default: each for each in CALL_TYPES}
     if kind not in by_kind:
-        raise InvalidOrder(f"the kinds of orders are {', '.join(by_kind)}")
+        raise InvalidGovernanceActionError(f"the kinds of orders are {', '.join(by_kind)}")
     try:
         return by_kind[kind].model_validate(fields)
     except ValidationError as error:
         names = ", ".join(name for name in by_kind[kind].model_fields if name != "kind")
-        raise InvalidOrder(f"{first_fault(error)}; {kind} takes {names}") from error
+        raise InvalidGovernanceActionError(f"{first_fault(error)}; {kind} takes {names}") from error
 
 
-def action_of(calldata: bytes) -> Action:
-    """The action that makes exactly this call. Raises InvalidOrder: there is none."""
-    kind = next((each for each in ACTIONS if each.selector() == calldata[:4]), None)
+def decode_call(calldata: bytes) -> GovernanceCall:
+    """The action that makes exactly this call. Raises InvalidGovernanceActionError: there is none."""
+    kind = next((each for each in CALL_TYPES if each.selector() == calldata[:4]), None)
     if kind is None:
-        raise InvalidOrder(f"no order calls the function 0x{calldata[:4].hex()}")
+        raise InvalidGovernanceActionError(f"no order calls the function 0x{calldata[:4].hex()}")
     fields = [field for field in field_types(kind).items() if field[0] != "kind"]
     try:
         parts = zip(fields, decode(kind.abi_types(), calldata[4:]), strict=True)
-        action = kind.model_validate({name: typed(of_part, part) for (name, of_part), part in parts})
+        call = kind.model_validate({name: typed(of_part, part) for (name, of_part), part in parts})
     except UNREADABLE as error:
-        raise InvalidOrder(f"the call has no valid arguments for {kind.__name__}") from error
-    if action.calldata != calldata:
-        raise InvalidOrder(f"the call has more bytes than {kind.__name__} takes")
-    return action
+        raise InvalidGovernanceActionError(f"the call has no valid arguments for {kind.__name__}") from error
+    if call.calldata != calldata:
+        raise InvalidGovernanceActionError(f"the call has more bytes than {kind.__name__} takes")
+    return call
 
 
-class Order(_Frozen):
+class GovernanceAction(_Frozen):
     """All that a member signs. ``council`` is the council's contract, ``target`` the one that it calls."""
 
     chain_id: Annotated[int, Field(ge=1, lt=1 << 256)]
     council: Address
     target: Address
-    action: Annotated[Action, Field(discriminator="kind")]
+    call: Annotated[GovernanceCall, Field(discriminator="kind")]
     salt: Digest
     expiry_unix_s: UnixSeconds
 
     @classmethod
     def draft(
-        cls, action: Action, deployment: Deployment, *, expiry_unix_s: int, salt: str | None = None
+        cls, call: GovernanceCall, deployment: Deployment, *, expiry_unix_s: int, salt: str | None = None
     ) -> Self:
-        """A new order, by default with a random salt. Raises InvalidOrder: as ``require_for``."""
+        """A new order, by default with a random salt. Raises InvalidGovernanceActionError: as ``require_for``."""
         return cls(
             chain_id=deployment.chain_id,
             council=deployment.council,
-            target=_target_of(action, deployment),
-            action=action,
+            target=_target_of(call, deployment),
+            call=call,
             salt=salt or digest_text(secrets.token_bytes(32)),
             expiry_unix_s=expiry_unix_s,
         )
 
     def require_for(self, deployment: Deployment) -> None:
-        """Raises InvalidOrder: chain, council, target or a task's gate is not this deployment's."""
+        """Raises InvalidGovernanceActionError: chain, council, target or a task's gate is not this deployment's."""
         for name, stated, expected in (
             ("chain", self.chain_id, deployment.chain_id),
             ("council", self.council, deployment.council),
-            ("target", self.target, _target_of(self.action, deployment)),
+            ("target", self.target, _target_of(self.call, deployment)),
         ):
             if stated != expected:
-                raise InvalidOrder(f"the order's {name} is {stated}; in this deployment it is {expected}")
+                raise InvalidGovernanceActionError(
+                    f"the order's {name} is {stated}; in this deployment it is {expected}"
+                )
 
     def require_current(self, now_unix_s: int) -> None:
-        """Raises InvalidOrder: it has expired, or its expiry lies further ahead than the contract allows."""
+        """Raises InvalidGovernanceActionError: it has expired, or its expiry lies further ahead than the contract allows."""
         until, now = time_text(self.expiry_unix_s), f"it is {time_text(now_unix_s)} now"
         if self.expiry_unix_s < now_unix_s:
-            raise InvalidOrder(f"the order expired at {until}; {now}")
+            raise InvalidGovernanceActionError(f"the order expired at {until}; {now}")
         if self.expiry_unix_s > now_unix_s + LONGEST_VALIDITY_S:
-            raise InvalidOrder(f"the order holds until {until}: more than 30 days; {now}")
+            raise InvalidGovernanceActionError(f"the order holds until {until}: more than 30 days; {now}")
 
     @property
     def digest(self) -> str:
         """The EIP-712 digest: what is signed, and the order's name everywhere."""
-        hashed = struct_hash(type(self.action).__name__, self._members())
+        hashed = struct_hash(type(self.call).__name__, self._members())
         return digest_text(typed_digest(Domain(self.chain_id, self.council).separator, hashed))
 
     def typed_data(self) -> dict[str, Any]:
         """What a wallet takes (``eth_signTypedData_v4``), ready for JSON."""
-        name = type(self.action).__name__
+        name = type(self.call).__name__
         structs = {"EIP712Domain": Domain(self.chain_id, self.council).members, name: self._members()}
         # JavaScript would round a larger number, and the wallet sign another one.
         domain, message = (
@@ -338,63 +342,65 @@ class Order(_Frozen):
     def sentences(self) -> tuple[str, ...]:
         """What it does, where and until when, in plain words."""
         return (
-            *self.action.sentences(),
+            *self.call.sentences(),
             f"The council {self.council} on chain {self.chain_id} orders this of the contract {self.target}.",
             f"The order can be executed once, until {time_text(self.expiry_unix_s)}.",
         )
 
     def _members(self) -> list[Member]:
-        parameters = f"{self.action.PARAMETERS},address target,bytes32 salt,uint64 expiry".split(",")
-        values = [*self.action.signed_values(), self.target, self.salt, self.expiry_unix_s]
+        parameters = f"{self.call.PARAMETERS},address target,bytes32 salt,uint64 expiry".split(",")
+        values = [*self.call.signed_values(), self.target, self.salt, self.expiry_unix_s]
         return [
             (kind, name, value)
             for (kind, name), value in zip(map(str.split, parameters), values, strict=True)
         ]
 
 
-def _target_of(action: Action, deployment: Deployment) -> str:
-    if isinstance(action, CreateTask) and action.terms.has_money and action.terms.gate != deployment.treasury:
-        raise InvalidOrder(f"the task's gate {action.terms.gate} is not this deployment's treasury")
-    if action.CONTRACT not in deployment.addresses:
-        raise InvalidOrder("this deployment has no treasury, so there are no fines")
-    return deployment.addresses[action.CONTRACT]
+def _target_of(call: GovernanceCall, deployment: Deployment) -> str:
+    if isinstance(call, CreateTask) and call.terms.has_money and call.terms.gate != deployment.treasury:
+        raise InvalidGovernanceActionError(
+            f"the task's gate {call.terms.gate} is not this deployment's treasury"
+        )
+    if call.CONTRACT not in deployment.addresses:
+        raise InvalidGovernanceActionError("this deployment has no treasury, so there are no fines")
+    return deployment.addresses[call.CONTRACT]
 
 
-class OrderFile(_Frozen):
+class GovernanceActionFile(_Frozen):
     """An order with the signatures that it has so far, by member. Nobody has checked them."""
 
     model_config = ConfigDict(defer_build=False)  # FastAPI warns of a body that is built late.
 
-    order: Order
+    action: GovernanceAction
     signatures: Annotated[dict[Address, MemberSignature], Field(max_length=MAX_MEMBERS)] = {}
 
     @classmethod
     def parse(cls, data: bytes | str) -> Self:
-        """The file in ``data`` (JSON). Raises InvalidOrder, which names the field."""
+        """The file in ``data`` (JSON). Raises InvalidGovernanceActionError, which names the field."""
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
-            raise InvalidOrder(f"no order file: {first_fault(error, 'the file')}") from error
+            raise InvalidGovernanceActionError(f"no order file: {first_fault(error, 'the file')}") from error
 
     def to_json(self) -> bytes:
         """The file as indented JSON, ending with a line feed."""
         return (self.model_dump_json(indent=2) + "\n").encode()
 
     def with_signature(self, member: str, signature: str) -> Self:
-        """With this as the member's signature. Raises InvalidOrder: malformed, or one too many."""
+        """With this as the member's signature. Raises InvalidGovernanceActionError: malformed, or one too many."""
         try:
-            return type(self)(order=self.order, signatures=self.signatures | {member: signature})
+            return type(self)(action=self.action, signatures=self.signatures | {member: signature})
         except ValidationError as error:
-            raise InvalidOrder(first_fault(error)) from error
+            raise InvalidGovernanceActionError(first_fault(error)) from error
 
     def signed(self, private_key: str | bytes) -> Self:
         """With the signature of this key. Raises ValueError: the key is none."""
-        signature = sign(bytes.fromhex(self.order.digest[2:]), private_key)
+        signature = sign(bytes.fromhex(self.action.digest[2:]), private_key)
         return self.with_signature(address_of(private_key), signature)
 
     def is_signed_by_key(self, member: str) -> bool:
         """Whether the member's own key signed. Whether a wallet did, only the chain can say."""
-        digest, signature = bytes.fromhex(self.order.digest[2:]), self.signatures.get(member, "")
+        digest, signature = bytes.fromhex(self.action.digest[2:]), self.signatures.get(member, "")
         try:
             return is_canonical(signature) and recover_signer(digest, signature) == member
         except InvalidMessage:
@@ -403,8 +409,8 @@ class OrderFile(_Frozen):
     @property
     def calldata(self) -> bytes:
         """The call of ``Council.execute`` with all signatures; one that does not hold makes it fail."""
-        order, signers = self.order, sorted(self.signatures, key=str.lower)
+        action, signers = self.action, sorted(self.signatures, key=str.lower)
         types = ["address", "bytes", "bytes32", "uint64", "address[]", "bytes[]"]
         signatures = [self.signatures[signer] for signer in signers]
-        values = [order.target, order.action.calldata, order.salt, order.expiry_unix_s, signers, signatures]
+        values = [action.target, action.call.calldata, action.salt, action.expiry_unix_s, signers, signatures]
         return keccak(text=f"execute({','.join(types)})")[:4] + encoded(types, values)

@@ -63,14 +63,14 @@ class Terms(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, hide_input_in_errors=True)
 
     STRUCT: ClassVar[str] = (
-        "bytes32 specDigest,bytes32 genesisDigest,uint32 rounds,uint8 proposers,uint8 voters,uint16 minSeats,"
+        "bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,uint8 voters,uint16 minSeats,"
         "uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,uint32 revealingSeconds,"
         "uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,uint64 notBefore,address gate"
     )
     """The fields as Solidity has them, in the same order."""
 
     spec_digest: Digest
-    genesis_digest: Digest
+    initial_adapter_digest: Digest
     rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     proposers: Annotated[int, Field(ge=2, le=MAX_PROPOSERS)]
     voters: Annotated[int, Field(ge=3, le=MAX_VOTERS)]
@@ -85,7 +85,7 @@ class Terms(BaseModel):
     not_before_unix_s: Annotated[int, Field(ge=0, lt=_YEAR_10000_UNIX_S)]
     gate: Address
 
-    @field_validator("spec_digest", "genesis_digest")
+    @field_validator("spec_digest", "initial_adapter_digest")
     @classmethod
     def _not_zero(cls, digest: str) -> str:
         if digest == ZERO_DIGEST:
@@ -149,7 +149,7 @@ class Terms(BaseModel):
             cost, waive = "are recorded as faults", ""
             money = "There is no money in this task: nobody pays, is paid or is fined."
         return (
-            f"The task trains by the spec {self.spec_digest}, from the adapter {self.genesis_digest}, for "
+            f"The task trains by the spec {self.spec_digest}, from the adapter {self.initial_adapter_digest}, for "
             f"{_counted(self.rounds, 'round')}; an aborted round is played again.",
             "Networks of one owner share one seat and take turns in it; a round begins only with at least "
             f"{self.min_seats} seats{start}.",

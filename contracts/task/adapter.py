@@ -46,14 +46,14 @@ class PromptTuning(Part):
     """Prompt tuning (arXiv:2104.08691): learnt embeddings in front of every record."""
 
     method: Literal["prompt_tuning"]
-    virtual_tokens: Annotated[int, Field(ge=1, le=512)]
+    num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
 
 
 class PrefixTuning(Part):
     """Prefix tuning (arXiv:2101.00190) without its projection: learnt keys and values for every block."""
 
     method: Literal["prefix_tuning"]
-    virtual_tokens: Annotated[int, Field(ge=1, le=512)]
+    num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
 
 
 class FullFineTuning(Part):

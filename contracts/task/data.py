@@ -43,20 +43,20 @@ class ChatData(_Data):
 class ChoicesData(_Data):
     """Questions with one of a few answers, which are told apart by their log-probabilities.
 
-    A record's loss is the cross-entropy over the labels, in nats. Its stratum is its label. ``shown`` has
+    A record's loss is the cross-entropy over the labels, in nats. Its stratum is its label. ``label_words`` has
     the words by which the model is to answer where a label is not such a word itself.
     """
 
     kind: Literal["choices"]
     prompt: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] = "{text}"
     labels: Annotated[tuple[Words, ...], Field(min_length=2, max_length=1000)]
-    shown: dict[Words, Words] | None = None
+    label_words: dict[Words, Words] | None = None
 
     @property
     def answers(self) -> tuple[str, ...]:
         """The words that the model answers with, in the order of the labels."""
-        shown = self.shown or {}
-        return tuple(shown.get(label, label) for label in self.labels)
+        label_words = self.label_words or {}
+        return tuple(label_words.get(label, label) for label in self.labels)
 
     @field_validator("prompt")
     @classmethod
@@ -72,16 +72,18 @@ class ChoicesData(_Data):
             raise ValueError("each label appears once")
         return labels
 
-    @field_validator("shown")
+    @field_validator("label_words")
     @classmethod
-    def _fits_the_labels(cls, shown: dict[str, str] | None, info: ValidationInfo) -> dict[str, str] | None:
-        if shown is None or (labels := info.data.get("labels")) is None:
-            return shown
-        if unknown := sorted(shown.keys() - set(labels)):
-            raise ValueError(f"shown has {unknown[0]!r}, which is no label")
-        if len({shown.get(label, label) for label in labels}) != len(labels):
+    def _fits_the_labels(
+        cls, label_words: dict[str, str] | None, info: ValidationInfo
+    ) -> dict[str, str] | None:
+        if label_words is None or (labels := info.data.get("labels")) is None:
+            return label_words
+        if unknown := sorted(label_words.keys() - set(labels)):
+            raise ValueError(f"label_words has {unknown[0]!r}, which is no label")
+        if len({label_words.get(label, label) for label in labels}) != len(labels):
             raise ValueError("two labels are shown by the same words")
-        return shown
+        return label_words
 
 
 Data = Annotated[ChatData | ChoicesData, Field(discriminator="kind")]

@@ -14,7 +14,7 @@ class ExampleRecord(Part):
     """A record's text or question, and its answer: for choices a label. All networks read it."""
 
     text: _Text
-    answer: _Text
+    completion: _Text
 
 
 def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[tuple[str, bool]]:
@@ -22,7 +22,7 @@ def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[
 
     What the base model's chat template puts around them is left out: only its tokenizer knows that.
     """
-    question, answer = example.text, example.answer
+    question, answer = example.text, example.completion
     if isinstance(data, ChoicesData):
         question, answer = data.prompt.replace("{text}", question), data.answers[data.labels.index(answer)]
     system = [] if data.system is None else [(data.system, False)]

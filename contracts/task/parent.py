@@ -86,7 +86,7 @@ def adapter_of(spec: TaskSpec, data: Buffer) -> Tensors:
 
 
 def _manifest(spec: TaskSpec, digest: str) -> Manifest:
-    return spec.manifest if digest == spec.genesis_digest else spec.parent_manifest
+    return spec.manifest if digest == spec.initial_adapter_digest else spec.parent_manifest
 
 
 def _parent(digest: str, data: Buffer, tensors: Tensors) -> Parent:

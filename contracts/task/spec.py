@@ -38,7 +38,7 @@ class TaskSpec(Part):
     base_model: BaseModelSpec
     adapter: Adapter
     manifest: Manifest
-    genesis_digest: Digest
+    initial_adapter_digest: Digest
     data: Data
     example: ExampleRecord | None = None
     training: Training
@@ -51,7 +51,7 @@ class TaskSpec(Part):
         cls, example: ExampleRecord | None, info: ValidationInfo
     ) -> ExampleRecord | None:
         data = info.data.get("data")
-        if example is not None and isinstance(data, ChoicesData) and example.answer not in data.labels:
+        if example is not None and isinstance(data, ChoicesData) and example.completion not in data.labels:
             raise ValueError("the answer is none of the labels")
         return example
 
@@ -67,8 +67,8 @@ class TaskSpec(Part):
     def _the_method_can_be_trained_so(self) -> Self:
         if isinstance(self.adapter, FullFineTuning) and self.base_model.precision != "float32":
             raise ValueError('full fine-tuning needs the base model in "precision": "float32"')
-        if isinstance(self.adapter, PrefixTuning) and self.training.checkpointing:
-            raise ValueError("prefix tuning and checkpointing do not go together")
+        if isinstance(self.adapter, PrefixTuning) and self.training.gradient_checkpointing:
+            raise ValueError("prefix tuning and gradient_checkpointing do not go together")
         return self
 
     @model_validator(mode="after")

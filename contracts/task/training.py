@@ -33,7 +33,7 @@ class Training(Part):
 
     ``trainer`` is ``builtin`` or the name of training code that the hospitals have installed
     (``tier_local.training.trainers``). ``micro_batch_size`` of a batch are computed at a time, and
-    ``checkpointing`` computes blocks a second time instead of keeping what they gave: both save memory and
+    ``gradient_checkpointing`` computes blocks a second time instead of keeping what they gave: both save memory and
     change no result but by rounding.
     """
 
@@ -44,6 +44,6 @@ class Training(Part):
     learning_rate: Annotated[float, Field(gt=0, le=1)]
     schedule: Schedule = Schedule()
     weight_decay: Annotated[float, Field(ge=0, le=1)] = 0.0
-    gradient_clip_norm: Annotated[float, Field(gt=0, le=1000)] = 1.0
-    checkpointing: bool = False
+    max_grad_norm: Annotated[float, Field(gt=0, le=1000)] = 1.0
+    gradient_checkpointing: bool = False
     seed: Annotated[int, Field(ge=0, lt=1 << 32)]

@@ -30,7 +30,7 @@ def train_alone(
 
 
 def _train(commands: Commands, layout: Layout, name: str, inner_rounds: int) -> Path:
-    parent = layout.genesis
+    parent = layout.initial_adapter
     for number in range(1, inner_rounds + 1):
         out = layout.baselines / name / f"round-{number}"
         commands.run(

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from contracts.protocol.governance_actions import Action
+from contracts.protocol.governance_actions import GovernanceCall
 from deploy.demo.layout import Layout, write_json
 from deploy.demo.supervisor import Supervisor
 from deploy.demo.system import HubAddresses, make_account
@@ -36,9 +36,9 @@ def start_council(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> 
 
 
 @contextmanager
-def agreed(layout: Layout, *actions: Action) -> Iterator[None]:
+def agreed(layout: Layout, *calls: GovernanceCall) -> Iterator[None]:
     """Meanwhile the members sign orders of these actions."""
-    write_json(layout.minutes, [action.model_dump(mode="json") for action in actions])
+    write_json(layout.minutes, [call.model_dump(mode="json") for call in calls])
     try:
         yield
     finally:

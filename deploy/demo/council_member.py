@@ -14,7 +14,11 @@ from collegium.chain.key_file import read_key
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import InvalidOrder, Order, OrderFile
+from contracts.protocol.governance_actions import (
+    GovernanceAction,
+    GovernanceActionFile,
+    InvalidGovernanceActionError,
+)
 from contracts.protocol.signatures import address_of
 
 LOOK_EVERY_S = 1.0
@@ -22,13 +26,13 @@ LOOK_EVERY_S = 1.0
 _log = logging.getLogger(__name__)
 
 
-def is_agreed(order: Order, deployment: Deployment, minutes: Path) -> bool:
+def is_agreed(action: GovernanceAction, deployment: Deployment, minutes: Path) -> bool:
     """Whether the order is for this deployment, and its action stands in the minutes (a JSON list)."""
     try:
-        order.require_for(deployment)
-    except InvalidOrder:
+        action.require_for(deployment)
+    except InvalidGovernanceActionError:
         return False
-    return order.action.model_dump(mode="json") in json.loads(minutes.read_bytes())
+    return action.call.model_dump(mode="json") in json.loads(minutes.read_bytes())
 
 
 def main() -> None:
@@ -53,11 +57,11 @@ def main() -> None:
 
 def _sign_waiting(hub: Client, key: str, deployment: Deployment, minutes: Path) -> None:
     member = address_of(key)
-    for waiting in list(hub.orders(status="waiting")):
-        order = waiting.file.order
-        if member not in waiting.signed and is_agreed(order, deployment, minutes):
-            hub.submit_order(OrderFile(order=order).signed(key))
-            _log.info("signed: %s", " ".join(order.sentences()))
+    for waiting in list(hub.actions(status="waiting")):
+        action = waiting.file.action
+        if member not in waiting.signed and is_agreed(action, deployment, minutes):
+            hub.submit_action(GovernanceActionFile(action=action).signed(key))
+            _log.info("signed: %s", " ".join(action.sentences()))
 
 
 if __name__ == "__main__":

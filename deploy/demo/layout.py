@@ -84,7 +84,7 @@ class Layout:
         return self.task / "task.json"
 
     @property
-    def genesis(self) -> Path:
+    def initial_adapter(self) -> Path:
         return self.task / "adapter.safetensors"
 
     @property

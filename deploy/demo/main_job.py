@@ -63,7 +63,7 @@ from tier_local.training.model_cache import model_path
 from tier_local.training.records import HELDOUT_FILE, count_lines
 
 COMMAND_TIMEOUT_S = 120.0
-GENESIS_TIMEOUT_S = 600.0
+INIT_ADAPTER_TIMEOUT_S = 600.0
 MODEL_TIMEOUT_S = 3_600.0
 """A base model may come from a hub first."""
 MAY_ASK_A_HUB = {"HF_HUB_OFFLINE": "0", "TRANSFORMERS_OFFLINE": "0"}
@@ -210,12 +210,12 @@ class MainJob:
             random_llama.write(made)
             self._add_model("folder:random-llama", "--at", made)
         self._commands.run(
-            "genesis",
+            "init-adapter",
             [
-                *(sys.executable, "-P", "-m", "tier_local", "genesis", "--draft", draft),
+                *(sys.executable, "-P", "-m", "tier_local", "init-adapter", "--draft", draft),
                 *("--model-cache", self._options.model_cache, "--out", self._layout.task),
             ],
-            timeout_s=GENESIS_TIMEOUT_S,
+            timeout_s=INIT_ADAPTER_TIMEOUT_S,
         )
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
         fewest = min(map(count_lines, self._layout.data.glob(f"*/*/{HELDOUT_FILE}")))
@@ -289,7 +289,9 @@ class MainJob:
         spec = TaskSpec.parse(layout.spec.read_bytes())
         treasury = Deployment.parse(layout.deployment.read_bytes()).treasury
         chosen = {**self._profile.terms, "gate": treasury or ZERO_ADDRESS}
-        terms = Terms.parse({**chosen, "spec_digest": spec.digest, "genesis_digest": spec.genesis_digest})
+        terms = Terms.parse(
+            {**chosen, "spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
+        )
         write_json(layout.task / "terms.json", chosen)
         with agreed(layout, CreateTask(terms=terms)):
             created = self._collegium(

@@ -13,13 +13,13 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
     """Refuse terms with which no round could be played.
 
     Raises:
-        UnprocessableError: the spec or the genesis adapter is not stored, or the terms contradict the spec.
-        ProtocolError: the spec or the genesis adapter is not what it should be.
+        UnprocessableError: the spec or the initial adapter is not stored, or the terms contradict the spec.
+        ProtocolError: the spec or the initial adapter is not what it should be.
     """
     spec = stored_spec(artifacts, terms.spec_digest)
-    if spec.genesis_digest != terms.genesis_digest:
+    if spec.initial_adapter_digest != terms.initial_adapter_digest:
         raise UnprocessableError(
-            f"the spec's genesis adapter is {spec.genesis_digest}, not {terms.genesis_digest}",
+            f"the spec's initial adapter is {spec.initial_adapter_digest}, not {terms.initial_adapter_digest}",
             code="wrong_terms",
         )
     if (fewest := min(terms.proposers, terms.min_seats)) < (least := spec.aggregation.min_contributions):
@@ -28,7 +28,7 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
             f"a round may have {fewest} proposers; raise proposers and min_seats",
             code="wrong_terms",
         )
-    check_stored_adapter(artifacts, spec.manifest, terms.genesis_digest)
+    check_stored_adapter(artifacts, spec.manifest, terms.initial_adapter_digest)
 
 
 def stored_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:

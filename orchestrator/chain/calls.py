@@ -7,7 +7,7 @@ from eth_abi.exceptions import EncodingError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.views import calldata
-from orchestrator.chain.ports import CALLS, Call, ContractRevertError, ExecuteOrder, RelayProposal
+from orchestrator.chain.ports import CALLS, Call, ContractRevertError, ExecuteAction, RelayProposal
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class CallData:
 
 def call_data(deployment: Deployment, call: Call) -> CallData:
     """What a transaction carries that makes a call. Errors as ``function_data``."""
-    if isinstance(call, ExecuteOrder):
+    if isinstance(call, ExecuteAction):
         return CallData(deployment.council, "0x" + call.file.calldata.hex())
     _, contract, function = CALLS[type(call)]
     # The other fields of a proposal are the secret that its seal keeps.

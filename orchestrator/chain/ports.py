@@ -15,7 +15,7 @@ from collegium.chain.errors import ContractRevertError as ContractRevertError
 from contracts.digests import Digest
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import Event
-from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.messages import (
     Approval,
     Attestation,
@@ -54,10 +54,10 @@ class IndexedEvent:
 
 
 @dataclass(frozen=True)
-class ExecuteOrder:
+class ExecuteAction:
     """An order of the council, with just the signatures that are sent."""
 
-    file: OrderFile
+    file: GovernanceActionFile
 
 
 @dataclass(frozen=True)
@@ -166,7 +166,9 @@ NodeMessageCall = RelayApproval | RelayRevocation | RelayRotation
 """Messages without a round: each uses up one of the node's nonces."""
 RoundMessageCall = RelayProposal | RelayOpening | RelayCommit | RelayReveal | RelayAttestation
 TreasuryCall = BookRound | Claim | Withdraw | Refund
-Call = ExecuteOrder | AnchorEpoch | RequestRound | Advance | TreasuryCall | NodeMessageCall | RoundMessageCall
+Call = (
+    ExecuteAction | AnchorEpoch | RequestRound | Advance | TreasuryCall | NodeMessageCall | RoundMessageCall
+)
 
 
 @dataclass(frozen=True)
@@ -296,7 +298,7 @@ class TransactionLane(Protocol):
 
 
 CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
-    ExecuteOrder: ("order", "Council", "execute"),
+    ExecuteAction: ("action", "Council", "execute"),
     AnchorEpoch: ("anchor", "Anchors", "anchor"),
     RequestRound: ("request_round", "Rounds", "requestRound"),
     Advance: ("advance", "Rounds", "advance"),

@@ -17,10 +17,10 @@ from collegium.system.files import atomic_write
 from orchestrator.cli import inputs
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import DeploymentOption, Paying
-from orchestrator.cli.waiting import Wait, answer_of_order, order_line
+from orchestrator.cli.waiting import Wait, action_line, action_result
 
 if TYPE_CHECKING:
-    from contracts.protocol.governance_actions import OrderFile
+    from contracts.protocol.governance_actions import GovernanceActionFile
 
 council = Commands(no_args_is_help=True, help="The council: k of n people sign each order.")
 
@@ -52,14 +52,19 @@ def draft(
     lasts_h: Annotated[int, typer.Option(min=1, max=719, help="For how many hours it is good.")] = 168,
 ) -> Answer:
     """Write a new order into a file; no hub is needed."""
-    from contracts.protocol.governance_actions import CreateTask, Order, OrderFile, parse_action
+    from contracts.protocol.governance_actions import (
+        CreateTask,
+        GovernanceAction,
+        GovernanceActionFile,
+        parse_call,
+    )
 
     where, now_unix_s = inputs.deployment_in(deployment), int(time.time())
-    action = parse_action(kind, dict(map(_field, fields)))
-    if isinstance(action, CreateTask):
-        action.terms.require_creatable(min_phase_s=where.min_phase_s, now_unix_s=now_unix_s)
-    order = Order.draft(action, where, expiry_unix_s=now_unix_s + lasts_h * 3600)
-    return _written(out, OrderFile(order=order))
+    call = parse_call(kind, dict(map(_field, fields)))
+    if isinstance(call, CreateTask):
+        call.terms.require_creatable(min_phase_s=where.min_phase_s, now_unix_s=now_unix_s)
+    action = GovernanceAction.draft(call, where, expiry_unix_s=now_unix_s + lasts_h * 3600)
+    return _written(out, GovernanceActionFile(action=action))
 
 
 @council.answering("show")
@@ -71,10 +76,10 @@ def show(
 ) -> Answer:
     """Say in plain words what an order does; no hub is needed."""
     found = _checked(_read(file), deployment)
-    order = found.order
+    action = found.action
     if typed_data and not as_json:
-        typer.echo(json.dumps(order.typed_data(), indent=2))
-    facts = {"order": order.digest, "sentences": order.sentences(), "typed_data": order.typed_data()}
+        typer.echo(json.dumps(action.typed_data(), indent=2))
+    facts = {"action": action.digest, "sentences": action.sentences(), "typed_data": action.typed_data()}
     return Answer(facts, _words(found))
 
 
@@ -107,17 +112,17 @@ def approve(
 ) -> Answer:
     """Fetch, sign and submit in one step."""
     signed = _signed(_checked(_fetched(api, digest), deployment), key_file, yes)
-    return answer_of_order(api, api.submit_order(signed), wait_s)
+    return action_result(api, api.submit_action(signed), wait_s)
 
 
 @council.answering("send")
 def send(file: FileArgument, deployment: DeploymentOption, paying: Paying) -> Answer:
     """Send an order with enough signatures straight to the chain; any account with gas can."""
     found = _read(file)
-    found.order.require_for(inputs.deployment_in(deployment))
+    found.action.require_for(inputs.deployment_in(deployment))
     with paying as payer:
         sent = payer.execute(found)
-    return Answer({"order": found.order.digest, "transaction": sent}, f"executed in transaction {sent}")
+    return Answer({"action": found.action.digest, "transaction": sent}, f"executed in transaction {sent}")
 
 
 @council.answering("members")
@@ -128,12 +133,12 @@ def members(api: Hub) -> Answer:
 
 
 @council.answering("list")
-def list_orders(
+def list_actions(
     api: Hub,
     status: Annotated[str | None, typer.Option(help="waiting: only those that lack signatures.")] = None,
 ) -> Answer:
     """List the orders that the hub has, newest first."""
-    return listed(api.orders(status), order_line, "there is no such order")
+    return listed(api.actions(status), action_line, "there is no such order")
 
 
 @council.answering("fetch")
@@ -146,17 +151,17 @@ def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> Answer:
 def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> Answer:
     """Hand an order's signatures to the hub, which sends it when it has enough."""
     found = _read(file)
-    answer = api.submit_order(found)
+    answer = api.submit_action(found)
     if answer.status != "executed" and (ignored := sorted(found.signatures.keys() - set(answer.signed))):
         say(f"no members, so their signatures do not count: {', '.join(ignored)}")
-    return answer_of_order(api, answer, wait_s)
+    return action_result(api, answer, wait_s)
 
 
 @council.answering("discard")
 def discard(digest: DigestArgument, api: Hub) -> Answer:
     """Have the hub forget an order (needs an admin's token)."""
-    api.discard_order(digest)
-    return Answer({"order": digest}, "the hub forgot it; copies of its signatures are good until it expires")
+    api.discard_action(digest)
+    return Answer({"action": digest}, "the hub forgot it; copies of its signatures are good until it expires")
 
 
 def _field(given: str) -> tuple[str, object]:
@@ -166,20 +171,20 @@ def _field(given: str) -> tuple[str, object]:
     return name, inputs.object_in(Path(value))
 
 
-def _read(file: Path) -> "OrderFile":
-    from contracts.protocol.governance_actions import OrderFile
+def _read(file: Path) -> "GovernanceActionFile":
+    from contracts.protocol.governance_actions import GovernanceActionFile
 
-    return OrderFile.parse(inputs.read_file(file))
+    return GovernanceActionFile.parse(inputs.read_file(file))
 
 
-def _fetched(api: Hub, digest: str) -> "OrderFile":
-    found = api.order(digest).file
-    if found.order.digest != digest:
-        raise CommandError(f"the hub gave another order, {found.order.digest}", code="wrong_bytes")
+def _fetched(api: Hub, digest: str) -> "GovernanceActionFile":
+    found = api.action(digest).file
+    if found.action.digest != digest:
+        raise CommandError(f"the hub gave another order, {found.action.digest}", code="wrong_bytes")
     return found
 
 
-def _signed(found: "OrderFile", key_file: Path, yes: bool) -> "OrderFile":
+def _signed(found: "GovernanceActionFile", key_file: Path, yes: bool) -> "GovernanceActionFile":
     private_key = inputs.key_in(key_file)
     say(_words(found))
     if not yes:
@@ -189,23 +194,23 @@ def _signed(found: "OrderFile", key_file: Path, yes: bool) -> "OrderFile":
     return found.signed(private_key)
 
 
-def _checked(found: "OrderFile", deployment: Path) -> "OrderFile":
-    found.order.require_for(inputs.deployment_in(deployment))
+def _checked(found: "GovernanceActionFile", deployment: Path) -> "GovernanceActionFile":
+    found.action.require_for(inputs.deployment_in(deployment))
     # The chain looks at the expiry only when the order comes: one dated far ahead could be kept for years.
-    found.order.require_current(int(time.time()))
+    found.action.require_current(int(time.time()))
     return found
 
 
-def _words(file: "OrderFile") -> str:
+def _words(file: "GovernanceActionFile") -> str:
     signers = (
         f"Signed by the key of {each}." if file.is_signed_by_key(each) else f"NOT proven: that {each} signed."
         for each in file.signatures
     )
-    return "\n".join((f"Order {file.order.digest}", *file.order.sentences(), *signers))
+    return "\n".join((f"Order {file.action.digest}", *file.action.sentences(), *signers))
 
 
-def _written(out: Path, file: "OrderFile") -> Answer:
+def _written(out: Path, file: "GovernanceActionFile") -> Answer:
     with inputs.file_errors(out):
         atomic_write(out, file.to_json())
-    facts = {"order": file.order.digest, "file": str(out), "signed": list(file.signatures)}
-    return Answer(facts, f"{out} holds order {file.order.digest}; signatures: {len(file.signatures)}")
+    facts = {"action": file.action.digest, "file": str(out), "signed": list(file.signatures)}
+    return Answer(facts, f"{out} holds order {file.action.digest}; signatures: {len(file.signatures)}")

@@ -10,7 +10,7 @@ from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import deployment_in, read_file
 from orchestrator.cli.server import settings_or_error
 from orchestrator.cli.tokens import write_secret
-from orchestrator.cli.waiting import Wait, answer_of_order
+from orchestrator.cli.waiting import Wait, action_result
 
 if TYPE_CHECKING:
     from contracts.api.enrolment import EnrolmentResponse
@@ -63,9 +63,9 @@ def approve(
     wait_s: Wait = None,
 ) -> Answer:
     """Draft the council's order that admits the network's node."""
-    if (order := api.approve_enrolment(number, check_number).order) is None:
-        return Answer({"order": None}, f"enrolment {number} is approved; its node is admitted already")
-    return answer_of_order(api, api.order(order), wait_s)
+    if (action := api.approve_enrolment(number, check_number).action) is None:
+        return Answer({"action": None}, f"enrolment {number} is approved; its node is admitted already")
+    return action_result(api, api.action(action), wait_s)
 
 
 @enrolment.answering("refuse")
@@ -82,9 +82,9 @@ def refuse(
 @enrolment.answering("end")
 def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> Answer:
     """End an approved enrolment: draft the order that dismisses its node. The name is free again."""
-    if (order := api.end_enrolment(number).order) is None:
-        return Answer({"order": None}, f"enrolment {number} is ended; its node is not admitted")
-    return answer_of_order(api, api.order(order), wait_s)
+    if (action := api.end_enrolment(number).action) is None:
+        return Answer({"action": None}, f"enrolment {number} is ended; its node is not admitted")
+    return action_result(api, api.action(action), wait_s)
 
 
 def _line(each: "EnrolmentResponse") -> str:

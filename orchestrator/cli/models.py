@@ -33,7 +33,9 @@ def offer(
     model_cache: Annotated[Path, typer.Option(help="The folder of base models.")] = Path("models"),
     rank: Annotated[int, typer.Option(min=1, help="Of the LoRA adapter.")] = 16,
     max_tokens: Annotated[int | None, typer.Option(min=2, help="The most in a record; else 1,024.")] = None,
-    folder: Annotated[Path | None, typer.Option(help="In place of MODEL: what `task genesis` wrote.")] = None,
+    folder: Annotated[
+        Path | None, typer.Option(help="In place of MODEL: what `task init-adapter` wrote.")
+    ] = None,
 ) -> Answer:
     """Let admins choose a base model when they draft a task at the hub (needs an admin's token)."""
     if (model is None) == (folder is None):

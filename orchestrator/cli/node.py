@@ -8,7 +8,7 @@ from collegium.cli.output import Answer, Commands, listed
 from collegium.cli.plugins import SharedGroup
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import address_in
-from orchestrator.cli.waiting import Wait, answer_of_order
+from orchestrator.cli.waiting import Wait, action_result
 
 node = Commands(cls=SharedGroup, no_args_is_help=True, help="Networks' nodes.")
 
@@ -25,8 +25,8 @@ def admit(
     wait_s: Wait = None,
 ) -> Answer:
     """Draft the council's order that admits a node (needs an admin's token)."""
-    order = api.admit_node(address_in(address), signer=address_in(signer or address), group=group, name=name)
-    return answer_of_order(api, order, wait_s)
+    action = api.admit_node(address_in(address), signer=address_in(signer or address), group=group, name=name)
+    return action_result(api, action, wait_s)
 
 
 @node.answering("list")

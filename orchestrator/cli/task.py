@@ -11,7 +11,7 @@ from collegium.system.files import written_whole
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, file_errors, object_in
 from orchestrator.cli.task_folder import make_task, spec_in, upload_task
-from orchestrator.cli.waiting import Wait, answer_of_order
+from orchestrator.cli.waiting import Wait, action_result
 
 task = Commands(
     cls=SharedGroup, no_args_is_help=True, help="Tasks: one model, fine-tuned over a number of rounds."
@@ -22,7 +22,9 @@ task = Commands(
 def create(
     api: Hub,
     folder: Annotated[Path, typer.Option(help="With task.json and adapter.safetensors.")],
-    draft: Annotated[Path | None, typer.Option(help="First make them of this, as `genesis` does.")] = None,
+    draft: Annotated[
+        Path | None, typer.Option(help="First make them of this, as `init-adapter` does.")
+    ] = None,
     model_cache: Annotated[Path, typer.Option(help="With --draft: the base models.")] = Path("models"),
     terms: Annotated[Path | None, typer.Option(help="Terms (JSON) that differ from the usual ones.")] = None,
     term: Annotated[list[str] | None, typer.Option(help="One such as NAME=VALUE: rounds=3.")] = None,
@@ -34,11 +36,13 @@ def create(
 
     chosen = DEFAULT_TERMS | (object_in(terms) if terms else {}) | terms_in_words(term or ())
     if draft is not None:
-        make_task("genesis", "--draft", draft, "--model-cache", model_cache, "--out", folder)
+        make_task("init-adapter", "--draft", draft, "--model-cache", model_cache, "--out", folder)
     spec = spec_in(folder)
-    whole = Terms.parse(chosen | {"spec_digest": spec.digest, "genesis_digest": spec.genesis_digest})
+    whole = Terms.parse(
+        chosen | {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
+    )
     upload_task(api, spec, folder)
-    return answer_of_order(api, api.create_task(name=name or spec.name, terms=whole), wait_s)
+    return action_result(api, api.create_task(name=name or spec.name, terms=whole), wait_s)
 
 
 @task.answering("list")
@@ -69,4 +73,4 @@ def evidence(api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(hel
 def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> Answer:
     """Draft the order that the command is named after."""
     drafts = {"pause": api.pause_task, "unpause": api.unpause_task, "cancel": api.cancel_task}
-    return answer_of_order(api, drafts[str(context.info_name)](number), wait_s)
+    return action_result(api, drafts[str(context.info_name)](number), wait_s)

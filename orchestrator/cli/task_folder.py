@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collegium.client.api import Client
     from contracts.task import TaskSpec
 
-_GENESIS = "adapter.safetensors"
+_INITIAL_ADAPTER = "adapter.safetensors"
 
 
 def make_task(*arguments: str | Path) -> None:
@@ -29,10 +29,13 @@ def spec_in(folder: Path) -> "TaskSpec":
     from contracts.digests import sha256_digest
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
 
-    spec, genesis = TaskSpec.parse(read_file(folder / "task.json", MAX_SPEC_BYTES)), folder / _GENESIS
-    with file_errors(genesis):
-        if sha256_digest(genesis.read_bytes()) != spec.genesis_digest:
-            message = f"{genesis} does not have the digest that the spec names, {spec.genesis_digest}"
+    spec, initial_adapter = (
+        TaskSpec.parse(read_file(folder / "task.json", MAX_SPEC_BYTES)),
+        folder / _INITIAL_ADAPTER,
+    )
+    with file_errors(initial_adapter):
+        if sha256_digest(initial_adapter.read_bytes()) != spec.initial_adapter_digest:
+            message = f"{initial_adapter} does not have the digest that the spec names, {spec.initial_adapter_digest}"
             raise bad_input(message, "digest_mismatch")
     return spec
 
@@ -40,4 +43,4 @@ def spec_in(folder: Path) -> "TaskSpec":
 def upload_task(api: "Client", spec: "TaskSpec", folder: Path) -> None:
     """Store both at the hub."""
     api.upload_bytes(spec.digest, spec.canonical_bytes())
-    api.upload(spec.genesis_digest, folder / _GENESIS)
+    api.upload(spec.initial_adapter_digest, folder / _INITIAL_ADAPTER)

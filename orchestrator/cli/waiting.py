@@ -9,7 +9,7 @@ from collegium.cli.output import Answer, CommandError, ExitCode, say
 
 if TYPE_CHECKING:
     from collegium.client.api import Client
-    from contracts.api.council import OrderResponse
+    from contracts.api.council import GovernanceActionResponse
 
 _POLL_S = 0.25
 
@@ -30,34 +30,34 @@ def timed_out(what: str, timeout_s: float) -> CommandError:
     return CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
-def order_line(answer: "OrderResponse") -> str:
+def action_line(answer: "GovernanceActionResponse") -> str:
     """Where an order stands, and what it does; digest and words are made here, not by the hub."""
     from contracts.sanitize import shown
 
-    order = answer.file.order
+    action = answer.file.action
     more = {
         "waiting": f", {len(answer.signed)} of {answer.threshold} signatures",
         "refused": f" by the chain ({shown(answer.error or '')})",
         "executed": f", task {answer.task}" if answer.task else "",
     }
-    return f"{order.digest}  {answer.status}{more.get(answer.status, '')}: {order.sentences()[0]}"
+    return f"{action.digest}  {answer.status}{more.get(answer.status, '')}: {action.sentences()[0]}"
 
 
-def answer_of_order(api: "Client", order: "OrderResponse", wait_s: float | None) -> Answer:
+def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: float | None) -> Answer:
     """A command's answer: the order as it is, or with ``wait_s`` once it is executed.
 
     Raises:
         CommandError: it is refused or expired (exit code 3), or not executed in time (4).
     """
-    if order.status == "waiting":
-        say(f"members sign it: collegium council approve {order.order} --key-file FILE")
+    if action.status == "waiting":
+        say(f"members sign it: collegium council approve {action.action} --key-file FILE")
     if wait_s is not None:
         deadline_s = monotonic() + wait_s
-        while order.status in ("waiting", "sending"):
+        while action.status in ("waiting", "sending"):
             if monotonic() >= deadline_s:
-                raise timed_out(f"order {order.order}", wait_s)
+                raise timed_out(f"order {action.action}", wait_s)
             sleep(_POLL_S)
-            order = api.order(order.order)
-    if order.status in ("refused", "expired"):
-        raise CommandError(order_line(order), code=order.status, exit_code=ExitCode.REFUSED)
-    return Answer(order.model_dump(mode="json"), order_line(order))
+            action = api.action(action.action)
+    if action.status in ("refused", "expired"):
+        raise CommandError(action_line(action), code=action.status, exit_code=ExitCode.REFUSED)
+    return Answer(action.model_dump(mode="json"), action_line(action))

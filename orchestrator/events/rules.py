@@ -47,7 +47,7 @@ def is_visible(event: Announcement, reader: Principal) -> bool:
 
 
 _TOLD: dict[type[events.Event], tuple[str, ...]] = {
-    events.OrderExecuted: ("order.executed",),
+    events.ActionExecuted: ("action.executed",),
     events.CouncilChanged: ("council.changed", "threshold"),
     events.HelperNamed: ("council.helper_named", "helper"),
     events.NodeAdmitted: ("node.admitted", "group"),
@@ -94,8 +94,8 @@ def announcements_of(event: events.Event) -> Iterator[Announcement]:
     # An amount is beyond what a number of JSON holds exactly.
     facts: dict[str, Fact] = {name: str(fields[name]) if name == "amount" else fields[name] for name in names}
     match event:
-        case events.OrderExecuted():
-            facts["order"] = event.digest
+        case events.ActionExecuted():
+            facts["action"] = event.digest
         case events.TaskPauseChanged(is_paused=False):
             kind = "task.unpaused"
         case events.PhaseChanged() | events.RoundClosed():

@@ -49,7 +49,7 @@ class EvaluationRepository(Repository):
         record, found = EvaluationRecord, {task.task: list[EvaluationRecord]() for task in tasks}
         is_model = select(LABELS.c.key).filter_by(label=Label.MODEL, value=record.digest).exists()
         is_first = tuple_(record.task, record.digest).in_(
-            [(each.task, each.terms.genesis_digest) for each in tasks]
+            [(each.task, each.terms.initial_adapter_digest) for each in tasks]
         )
         wanted = (
             record.task.in_(found),

@@ -20,7 +20,7 @@ router = APIRouter(prefix="/v1/models", tags=["models"], route_class=Authenticat
 
 ModelInPath = Annotated[Digest, Path(alias="digest", description="the adapter's digest")]
 Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only models of this task")]
-Compared = Annotated[Digest, Query(description="an adapter's digest; a genesis adapter is the base model")]
+Compared = Annotated[Digest, Query(description="an adapter's digest; an initial adapter is the base model")]
 
 
 @router.get("")

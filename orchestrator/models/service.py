@@ -87,7 +87,7 @@ def model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) -> Model
         rule=spec.aggregation.rule,
         outer_optimiser=spec.outer_optimiser.name,
         lineage=(
-            AncestorResponse(round=0, digest=terms.genesis_digest, proposed=0, accepted=0),
+            AncestorResponse(round=0, digest=terms.initial_adapter_digest, proposed=0, accepted=0),
             *(
                 AncestorResponse(
                     round=each.round,

@@ -9,7 +9,7 @@ from orchestrator.database.base import DigestText, Record
 
 
 class EvaluationRecord(Record):
-    """How one adapter did on a test set; round 0 is the genesis adapter, the base model."""
+    """How one adapter did on a test set; round 0 is the initial adapter, the base model."""
 
     __tablename__ = "evaluations"
 

@@ -67,4 +67,4 @@ class SpecRepository(Repository):
 
     def names_digest(self, digest: str) -> bool:
         """Whether an offer needs an artifact."""
-        return any(digest in (offer.offer, offer.genesis_digest) for offer in self.offers())
+        return any(digest in (offer.offer, offer.initial_adapter_digest) for offer in self.offers())

@@ -19,7 +19,7 @@ class Tokens(Protocol):
 
 
 class Services:
-    """One of each: ``services[OrderService]``. What is written to ``records`` is audited."""
+    """One of each: ``services[GovernanceActionService]``. What is written to ``records`` is audited."""
 
     def __init__(self, records: Database, clock: Clock, tokens: Tokens, *others: object) -> None:
         self.records = records

@@ -9,7 +9,7 @@ from orchestrator.audit.tables import UsageRow
 from orchestrator.common.clock import DAY_S, Clock
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
-from orchestrator.governance.council.tables import OrderRow
+from orchestrator.governance.council.tables import GovernanceActionRow
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.rounds.flower.tables import FlowerRunRecord
@@ -30,7 +30,7 @@ def forget_what_is_old(records: Database, clock: Clock) -> None:
         needed = [unit.scalar(select(func.min(event))) for event in of_webhooks]
         unit[StreamRepository].remove_before(oldest_unix_s, needed)
         unit.execute(delete(FlowerRunRecord).where(FlowerRunRecord.changed_unix_s < oldest_unix_s))
-        unit.execute(delete(OrderRow).where(OrderRow.expiry_unix_s < oldest_unix_s))
+        unit.execute(delete(GovernanceActionRow).where(GovernanceActionRow.expiry_unix_s < oldest_unix_s))
         ended_long_ago = InviteRecord.expires_unix_s < now_unix_s - INVITES_KEPT_S
         unit.execute(delete(InviteRecord).where(ended_long_ago, InviteRecord.enrolment.is_(None)))
         remove_expired(unit, TokenRecord, now_unix_s)

@@ -27,7 +27,7 @@ from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
 from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, LeaseLost, WorkerLease
-from orchestrator.governance.council.service import release_orders
+from orchestrator.governance.council.service import release_actions
 from orchestrator.governance.drafts.service import note_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
@@ -163,7 +163,7 @@ class Worker:
 
     def _decide(self) -> bool:
         self.anchoring.run_once()
-        release_orders(self.outbox.records, self.outbox.clock)
+        release_actions(self.outbox.records, self.outbox.clock)
         decided = self.reconciler.run_once()
         for run in decided.runs:
             if self.coordinators is not None:

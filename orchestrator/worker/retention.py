@@ -17,7 +17,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
 from orchestrator.composition import open_artifacts
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.governance.council.queries import OrderRepository
+from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.settings import Settings
 from orchestrator.tasks.queries import SpecRepository
@@ -78,7 +78,7 @@ def is_named(unit: UnitOfWork, digest: str) -> bool:
     """Whether anything that is recorded names an artifact."""
     return (
         unit[ProjectionRepository].digest_is_named(digest)
-        or unit[OrderRepository].names_digest(digest)
+        or unit[GovernanceActionRepository].names_digest(digest)
         # Also the adapter and the report behind a seal.
         or unit[OutboxRepository].names_digest(digest)
         or unit[EvaluationRepository].names_digest(digest)

@@ -79,7 +79,7 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
     """The held-out records' losses (B, nats per answer token) after each way to learn."""
     import torch
 
-    from tier_local.training.adapters import genesis
+    from tier_local.training.adapters import create_initial_adapter
     from tier_local.training.encoding import Encoder, load_tokenizer
     from tier_local.training.language_model import load_model
 
@@ -92,7 +92,7 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
     if len(files) != HOSPITALS:
         raise SystemExit(f"{data_folder} has {len(files)} files of records, and {HOSPITALS} are needed")
     train, heldout = zip(*(_records(file, spec, encoder, tokenizer) for file in files), strict=True)
-    first = genesis(spec.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
+    first = create_initial_adapter(spec.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
 
     with processes() as pool:
         # One run, so that the optimiser keeps its memory, as it would.

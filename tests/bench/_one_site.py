@@ -40,7 +40,7 @@ SPEC = task_spec(
     data={"kind": "chat", "max_tokens": 512},
     training=TRAINING,
 )
-SAVING_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "checkpointing": True})
+SAVING_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "gradient_checkpointing": True})
 """The same steps in little memory."""
 
 
@@ -71,7 +71,7 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
             "×",
             0.25,
             "most memory of a site above its start, the adapter and its optimiser, by the model's file, with "
-            f"checkpointing and a record at a time; {between_steps:.2f} between steps; {what}",
+            f"gradient_checkpointing and a record at a time; {between_steps:.2f} between steps; {what}",
         ),
     ]
 
@@ -108,12 +108,12 @@ def _ours(model: Path, file: Path) -> float:
 def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Example"]]:
     import torch
 
-    from tier_local.training.adapters import genesis
+    from tier_local.training.adapters import create_initial_adapter
     from tier_local.training.encoding import Encoder, load_tokenizer
     from tier_local.training.language_model import load_model
 
     encoder = Encoder(load_tokenizer(model), SPEC.data)
-    parent = genesis(SPEC.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
+    parent = create_initial_adapter(SPEC.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
     return encoder, parent, encoder.encode(_records(file)).examples
 
 

@@ -32,7 +32,7 @@ from eth_account import Account
 from contracts.digests import sha256_digest
 from contracts.protocol import events
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from deploy.demo.ports import free_ports
@@ -46,7 +46,7 @@ from tests.bench._hub import process, wait_until_it_answers
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
-from tests.support.orchestrator_rig import GENESIS, REPORT, Network, adapter, task_spec, terms_of
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, REPORT, Network, adapter, task_spec, terms_of
 
 NODES, TASKS, ROUNDS, PROPOSERS, VOTERS = 200, 2, 20, 16, 64
 CLIENTS = 64
@@ -119,8 +119,12 @@ class Consortium:
 
     def sign(self, drafted: dict[str, Any]) -> None:
         """Two members of the council sign a drafted order."""
-        file = OrderFile.model_validate(drafted["file"]).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
-        self.post("/v1/orders", file.model_dump(mode="json"))
+        file = (
+            GovernanceActionFile.model_validate(drafted["file"])
+            .signed(COUNCIL_KEYS[0])
+            .signed(COUNCIL_KEYS[1])
+        )
+        self.post("/v1/governance-actions", file.model_dump(mode="json"))
 
     def put(self, data: bytes) -> str:
         """Store an artifact; its digest."""
@@ -178,9 +182,9 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
         consortium = set_up(open_things, folder, nodes)
         for task in numbers:
             spec, voters = task_spec(f"task-{task}"), min(VOTERS, nodes)
-            for data in (GENESIS, REPORT):
+            for data in (INITIAL_ADAPTER, REPORT):
                 consortium.put(data)
-            order(
+            submit_task(
                 consortium, task, spec, rounds=rounds // tasks, proposers=min(PROPOSERS, nodes), voters=voters
             )
         drivers = open_things.enter_context(ThreadPoolExecutor(tasks))
@@ -255,7 +259,7 @@ def _gather(consortium: Consortium, networks: Sequence[Network]) -> None:
     consortium.until(lambda: len(consortium.get("/v1/nodes?limit=200")["items"]) == len(networks))
 
 
-def order(
+def submit_task(
     consortium: Consortium, task: int, spec: TaskSpec, *, rounds: int, proposers: int, voters: int
 ) -> None:
     """A task that all nodes approve, whose first parent is stored; not measured."""

@@ -20,7 +20,7 @@ from deploy.demo.profile import DEMO, NETWORK_NAMES
 from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row
 from tests.bench.training import MODEL_CACHE
-from tier_local.runners.commands import genesis
+from tier_local.runners.commands import init_adapter
 from tier_local.training import model_cache
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
 from tier_local.training.learner import batch_seed
@@ -37,7 +37,7 @@ def run() -> list[Row]:
         # Not in the threads: while the library makes its list of codes, it gives others a part of it.
         for seed in SEEDS:
             icd10.build(seed, folder / str(seed), NETWORK_NAMES, len(HOSPITALS))
-        spec = pool.submit(genesis, DEMO.draft, MODEL_CACHE, folder).result()
+        spec = pool.submit(init_adapter, DEMO.draft, MODEL_CACHE, folder).result()
         first = adapter_of(spec, (folder / "adapter.safetensors").read_bytes())
         found = list(seeds.map(partial(_accuracy, Consortium(model, spec, pool), first, folder), SEEDS))
     how = "mean of seeds 1 to 5 after the last round: " + ", ".join(f"{each:.3f}" for each in found)

@@ -47,7 +47,7 @@ RECEIPT_TIMEOUT_S = 30.0
 DAY_S = 86_400
 FOREVER_S = 2**63
 SPEC_DIGEST = keccak(b"spec")
-GENESIS_DIGEST = keccak(b"genesis")
+INITIAL_ADAPTER_DIGEST = keccak(b"genesis")
 TASK = 1
 
 
@@ -195,7 +195,7 @@ def _admit(chain: Chain, gate: str) -> dict[str, str]:
         keys[node] = signer.key.hex()
         chain.send(COUNCIL, "Registry", "admit", node, signer.address, number)
     terms = (
-        SPEC_DIGEST, GENESIS_DIGEST, 3, PROPOSERS, NODES, NODES, 250_000,
+        SPEC_DIGEST, INITIAL_ADAPTER_DIGEST, 3, PROPOSERS, NODES, NODES, 250_000,
         400, 300, 100, 200, DAY_S, DAY_S, 0, gate,
     )  # fmt: skip
     chain.send(COUNCIL, "Tasks", "createTask", terms)
@@ -227,7 +227,9 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
     voters = chain.round()["voters"]
     sealed = {node: (keccak(text=node), keccak(b"report")) for node in chain.round()["proposers"]}
     for node, digests in sealed.items():
-        seal = keccak(encode(["address", "bytes32", "bytes32", "bytes32"], [node, GENESIS_DIGEST, *digests]))
+        seal = keccak(
+            encode(["address", "bytes32", "bytes32", "bytes32"], [node, INITIAL_ADAPTER_DIGEST, *digests])
+        )
         chain.say("Rounds", "propose", keys[node], node, TASK, 1, context, seal, label="proposal")
     _advance(chain, "to_opening")
     for node, digests in sealed.items():

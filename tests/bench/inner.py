@@ -102,7 +102,7 @@ def _demo_world(folder: Path) -> LocalWorld:
     model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE)
     task = Path(icd10.__file__).with_name("icd10_task.json")
     done = run_command(
-        *("genesis", "--draft", str(task), "--model-cache", str(world.model_cache)),
+        *("init-adapter", "--draft", str(task), "--model-cache", str(world.model_cache)),
         *("--out", str(world.spec_file.parent)),
     )
     _require(done.returncode == 0, done.stderr)
@@ -119,7 +119,7 @@ class _Bare:
 
 
 def _bare(world: LocalWorld) -> _Bare:
-    files = [str(world.spec_file), str(world.genesis_file), str(world.model_cache), "2"]
+    files = [str(world.spec_file), str(world.initial_adapter_file), str(world.model_cache), "2"]
     folders = [str(world.hospital(number)) for number in (1, 2)]
     done = subprocess.run(
         [sys.executable, "-m", "tests.bench._bare_steps", *files, *folders],
@@ -240,9 +240,9 @@ def _set_adapter(world: LocalWorld, adapter: dict[str, FloatArray]) -> None:
     """Make it the task's first."""
     manifest = Manifest.of(adapter)
     data = manifest.encode(adapter)
-    world.genesis_file.write_bytes(data)
+    world.initial_adapter_file.write_bytes(data)
     fields = json.loads(world.spec_file.read_bytes())
-    fields |= {"manifest": manifest.model_dump(mode="json"), "genesis_digest": sha256_digest(data)}
+    fields |= {"manifest": manifest.model_dump(mode="json"), "initial_adapter_digest": sha256_digest(data)}
     world.spec_file.write_text(json.dumps(fields))
 
 

@@ -44,11 +44,11 @@ def run() -> list[Row]:
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
         story = Story(Path(folder))
         app = app_over(story)
-        order = tell(story, app)
+        action = tell(story, app)
         _grow(story, app.state.services)
         counts, times_ms = {}, {}
         for shown in (*PAGES, *AT_SCALE):
-            path = shown.path.format(order=order)
+            path = shown.path.format(action=action)
             with browser_of(story, app, shown.role, BIRS if shown.role == "operator" else None) as browser:
                 with statements(story.records) as sent:
                     browser.get(path).raise_for_status()

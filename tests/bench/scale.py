@@ -34,7 +34,7 @@ from orchestrator.database import open_records
 from orchestrator.identity.tokens import TokenService
 from tests.bench._hub import peak_resident_bytes, resident_bytes
 from tests.bench._rows import Row
-from tests.bench.chain import Consortium, order, set_up
+from tests.bench.chain import Consortium, set_up, submit_task
 from tests.support.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_rig import Network
@@ -92,7 +92,7 @@ def run() -> list[Row]:
         idle_link_bytes = resident_bytes(superlink.pid)
         spec = _stored_task(hub, folder)
         began_s = time.monotonic()
-        order(hub, 1, spec, rounds=1, proposers=PROPOSERS, voters=VOTERS)
+        submit_task(hub, 1, spec, rounds=1, proposers=PROPOSERS, voters=VOTERS)
         coordinator_bytes, proposers = _watch(hub, rig)
         taken_s = time.monotonic() - began_s
         peaks = {name: peak_resident_bytes(pid) for name, pid in hub.pids.items()} | {
@@ -171,14 +171,14 @@ def _stored_task(hub: Consortium, folder: Path) -> TaskSpec:
     manifest = Manifest(
         tensors=tuple(TensorSpec(name=name, dtype="F32", shape=shapes[name]) for name in sorted(shapes))
     )
-    random, genesis = np.random.default_rng(1), folder / "genesis"
+    random, initial_adapter = np.random.default_rng(1), folder / "genesis"
     tensors = ((name, random.random(shape, np.float32) / math.sqrt(4096)) for name, shape in shapes.items())
-    write_tensors(manifest, tensors, genesis)
+    write_tensors(manifest, tensors, initial_adapter)
     token = hub.session.headers["Authorization"].removeprefix("Bearer ")
     with Session(str(hub.session.base_url), token) as session:
-        artifacts.upload(session, digest := file_digest(genesis), genesis)
-    genesis.unlink()
-    return task_spec(manifest, genesis_digest=digest)
+        artifacts.upload(session, digest := file_digest(initial_adapter), initial_adapter)
+    initial_adapter.unlink()
+    return task_spec(manifest, initial_adapter_digest=digest)
 
 
 def _coordinators_environment(hub: Consortium, folder: Path, line: Line) -> dict[str, str]:

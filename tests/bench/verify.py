@@ -33,11 +33,11 @@ def run() -> list[Row]:
 
 
 def _measure(folder: Path) -> Row:
-    genesis = adapter(ADAPTERS)
-    manifest = Manifest.of(genesis)
-    genesis_digest = _store(folder, manifest.encode(genesis))
+    initial_adapter = adapter(ADAPTERS)
+    manifest = Manifest.of(initial_adapter)
+    initial_adapter_digest = _store(folder, manifest.encode(initial_adapter))
     digests = [_store(folder, manifest.encode(adapter(seed))) for seed in range(ADAPTERS)]
-    spec_digest = _store(folder, _spec(manifest, genesis_digest).canonical_bytes())
+    spec_digest = _store(folder, _spec(manifest, initial_adapter_digest).canonical_bytes())
     source = FolderSource(folder)
     accepted = [AcceptedAdapter(f"0x{number:040x}", digest) for number, digest in enumerate(digests, start=1)]
 
@@ -45,14 +45,16 @@ def _measure(folder: Path) -> Row:
         checks = ArtifactChecks(source, Comparison(), spec_digest)
         for each in accepted:
             checks.check_proposal(1, each.node, each.digest, accepted=True)
-        return checks, checks.aggregate_digest(1, genesis_digest, accepted)
+        return checks, checks.aggregate_digest(1, initial_adapter_digest, accepted)
 
     checks, aggregate_digest = checked()
     contributions = [
         Contribution(node, digest, manifest.decode(_path(folder, digest).read_bytes()))
         for node, digest, _ in accepted
     ]
-    parent = read_parent(checks.spec, genesis_digest, _path(folder, genesis_digest).read_bytes())
+    parent = read_parent(
+        checks.spec, initial_adapter_digest, _path(folder, initial_adapter_digest).read_bytes()
+    )
     assert _store(folder, next_parent(checks.spec, parent, contributions).data) == aggregate_digest
 
     def verify() -> None:
@@ -84,5 +86,5 @@ def _path(folder: Path, digest: str) -> Path:
     return folder / digest[2:4] / digest[2:]
 
 
-def _spec(manifest: Manifest, genesis_digest: str) -> TaskSpec:
-    return task_spec(manifest, name="benchmark", genesis_digest=genesis_digest)
+def _spec(manifest: Manifest, initial_adapter_digest: str) -> TaskSpec:
+    return task_spec(manifest, name="benchmark", initial_adapter_digest=initial_adapter_digest)

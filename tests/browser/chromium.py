@@ -75,7 +75,7 @@ class Showcase:
     """The made-up consortium, being served."""
 
     url: str
-    order: str
+    action: str
     cookies: dict[str, str]
 
     def show(self, page: Page, shown: dashboard_showcase.Shown) -> None:
@@ -83,7 +83,7 @@ class Showcase:
         page.context.add_cookies(
             [{"name": "collegium_session", "value": self.cookies[shown.role], "url": self.url}]
         )
-        answer = page.goto(shown.path.format(order=self.order))
+        answer = page.goto(shown.path.format(action=self.action))
         assert answer is not None
         assert answer.ok, shown
 
@@ -93,11 +93,11 @@ def showcase(folder: Path) -> Iterator[Showcase]:
     """On a port of its own."""
     story, (port,) = Story(folder), free_ports(1)
     app = app_over(story, public_url=f"http://localhost:{port}")
-    order = dashboard_showcase.tell(story, app)
+    action = dashboard_showcase.tell(story, app)
     cookies = {"admin": session_of(story, "admin"), "auditor": session_of(story, "auditor")}
     with served(app, port):
         yield Showcase(
-            f"http://localhost:{port}", order, cookies | {"operator": session_of(story, "operator", BIRS)}
+            f"http://localhost:{port}", action, cookies | {"operator": session_of(story, "operator", BIRS)}
         )
     story.records.close()
 

@@ -33,7 +33,7 @@ from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub
 from tests.chain.world import (
     COUNCIL_KEYS,
-    GENESIS,
+    INITIAL_ADAPTER,
     MEMBERS,
     Script,
     ScriptedNode,
@@ -115,7 +115,7 @@ def whole(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         world.artifacts = folder / "stored"
         world.artifacts.mkdir(exist_ok=True)
         (folder / "deployment.json").write_bytes(world.deployment.to_json())
-        template = make_spec(world.store(GENESIS), "template")
+        template = make_spec(world.store(INITIAL_ADAPTER), "template")
         assert hub.ask("PUT", f"/v1/offers/{world.store(template.canonical_bytes())}").is_success
         with served(hub.app, port):
             yield Consortium(hub, f"http://localhost:{port}", folder, tabs)
@@ -199,11 +199,11 @@ def test_an_admin_drafts_a_task(whole: Consortium, admin: Page) -> None:
         prompt="{text}\nWhich ward?",
         labels="skin\neyes",
         example_text="A rash.",
-        example_answer="heart",
+        example_completion="heart",
     )
     press(admin, "Next")
     expect(admin.get_by_label("Its right answer")).to_have_attribute("aria-invalid", "true")
-    fill(admin, example_answer="skin")
+    fill(admin, example_completion="skin")
     press(admin, "Show what it learns")
     expect(admin.locator("mark")).to_have_text("skin")
     go_on(admin, "Training")
@@ -328,7 +328,10 @@ def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(whole: Consorti
         go_on(admin, step)
     press(admin, "Send it to the council")
     whole.council_signs(admin)
-    assert whole.world.views.task(2).terms.genesis_digest == whole.world.views.round(1, 1).aggregate_digest
+    assert (
+        whole.world.views.task(2).terms.initial_adapter_digest
+        == whole.world.views.round(1, 1).aggregate_digest
+    )
     follow(admin, "Overview", "Decide", "Say what was done")
     admin.get_by_label("The new task").select_option("2")
     press(admin, "Record it")

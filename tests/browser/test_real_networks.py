@@ -89,7 +89,7 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_taken_home(
     follow(admin, "Tasks", "New task")
     fill(admin, name="by-hand", purpose="The same, drafted in a form.")
     go_on(admin, "Records")
-    fill(admin, labels="a\nb\nc\nd", example_text="box", example_answer="b")
+    fill(admin, labels="a\nb\nc\nd", example_text="box", example_completion="b")
     go_on(admin, "Training")
     go_on(admin, "Rounds")
     fill(admin, rounds="1", proposers="2", voters="3", min_seats="4")

@@ -8,8 +8,8 @@ from typing import Any
 import httpx
 from fastapi.testclient import TestClient
 
-from contracts.api.council import OrderResponse
-from contracts.protocol.governance_actions import OrderFile
+from contracts.api.council import GovernanceActionResponse
+from contracts.protocol.governance_actions import GovernanceActionFile
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.anchoring import AuditAnchoring
@@ -60,14 +60,16 @@ class Hub:
             method, path, json=body, headers={"Authorization": f"Bearer {self.tokens[role]}"}
         )
 
-    def submit(self, file: OrderFile, role: str = "auditor") -> str:
+    def submit(self, file: GovernanceActionFile, role: str = "auditor") -> str:
         """Hand in an order; its status, or the code of the refusal."""
-        answer = self.ask("POST", "/v1/orders", file.model_dump(mode="json"), role)
+        answer = self.ask("POST", "/v1/governance-actions", file.model_dump(mode="json"), role)
         return str(answer.json()["status" if answer.is_success else "code"])
 
-    def order(self, file: OrderFile) -> OrderResponse:
+    def get_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
         """An order as the hub has it."""
-        return OrderResponse.model_validate(self.ask("GET", f"/v1/orders/{file.order.digest}").json())
+        return GovernanceActionResponse.model_validate(
+            self.ask("GET", f"/v1/governance-actions/{file.action.digest}").json()
+        )
 
     def turn(self) -> None:
         """Some seconds pass, a block is made, and the worker works."""
@@ -75,15 +77,15 @@ class Hub:
         self.world.anvil.mine()
         self.worker.run_once()
 
-    def until(self, file: OrderFile, status: str) -> OrderResponse:
+    def until(self, file: GovernanceActionFile, status: str) -> GovernanceActionResponse:
         """Work until an order has a status."""
 
         def has_it() -> bool:
             self.turn()
-            return self.order(file).status == status
+            return self.get_action(file).status == status
 
         wait_until(has_it, f"the order to be {status}")
-        return self.order(file)
+        return self.get_action(file)
 
 
 @contextmanager

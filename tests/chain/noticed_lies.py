@@ -13,9 +13,9 @@ _NOTICED = {
     r"CouncilChanged\..*": "the founding council",
     "CouncilChanged dropped": "the event that founds the council",
     "CouncilChanged doubled|HelperNamed dropped": "the event that names the first helper",
-    "OrderExecuted.(signers|signatures).*": "the valid signatures of the order Admit",
-    r"OrderExecuted\..*": "the digest of the order Admit",
-    "OrderExecuted dropped": "the order or step that causes the event NodeAdmitted",
+    "ActionExecuted.(signers|signatures).*": "the valid signatures of the order Admit",
+    r"ActionExecuted\..*": "the digest of the order Admit",
+    "ActionExecuted dropped": "the order or step that causes the event NodeAdmitted",
     f"({_MESSAGE}|Approved|Revoked|SignerRotated).node": "the admission",
     f"Approved{_HIDDEN}|Deposited.node": "whether a deposit is for a node that approves",
     f"Revoked{_HIDDEN}": "whether collateral that is withdrawn is free",
@@ -53,11 +53,11 @@ _NOTICED = {
     "Claimed.group": "the event Claimed.payee",
     "Refunded(.funder| doubled)": "the event Refunded.amount",
     "TestToken.balanceOf.*": "whether the treasury holds what it owes",
-    "(OrderExecuted|Drawn|Tallied|Settled|RoundBooked|TaskPauseChanged) doubled": "the next event",
+    "(ActionExecuted|Drawn|Tallied|Settled|RoundBooked|TaskPauseChanged) doubled": "the next event",
     ".* doubled": r"the order or step that causes the event \w+",
     f".*{_HIDDEN}": "the next event",
 }
-HARMLESS = {"HelperNamed.helper", "OrderExecuted.signers longer", "OrderExecuted.signatures longer"}
+HARMLESS = {"HelperNamed.helper", "ActionExecuted.signers longer", "ActionExecuted.signatures longer"}
 """The first helper follows from nothing, and has been replaced. Enough signatures stay enough."""
 
 

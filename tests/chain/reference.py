@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidMessage
 from contracts.protocol import events, messages, settlement, views
-from contracts.protocol.governance_actions import LONGEST_VALIDITY_S, Order
+from contracts.protocol.governance_actions import LONGEST_VALIDITY_S, GovernanceAction
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE, ZERO_ADDRESS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, ProposalTally, Result, Standing, ascending
@@ -201,23 +201,25 @@ class Reference:
 
     # Council
 
-    def execute(self, order: Order, signers: tuple[str, ...], signatures: tuple[str, ...]) -> None:
-        digest, action = order.digest, order.action
-        require(digest not in self.executed, "OrderUsed")
-        require(self.now <= order.expiry_unix_s, "Expired")
-        require(order.expiry_unix_s <= self.now + LONGEST_VALIDITY_S, "ExpiryTooFar")
+    def execute(
+        self, action: GovernanceAction, signers: tuple[str, ...], signatures: tuple[str, ...]
+    ) -> None:
+        digest, call = action.digest, action.call
+        require(digest not in self.executed, "ActionAlreadyExecuted")
+        require(self.now <= action.expiry_unix_s, "Expired")
+        require(action.expiry_unix_s <= self.now + LONGEST_VALIDITY_S, "ExpiryTooFar")
         require(len(signers) >= self.threshold, "NotEnoughSignatures")
         for before, signer, signature in zip((ZERO_ADDRESS, *signers), signers, signatures, strict=False):
             require(int(before, 16) < int(signer, 16), "SignersNotAscending")
             require(signer in self.members, "NotMember")
             require_signed(signer, bytes.fromhex(digest[2:]), signature)
-        call = "0x" + action.calldata.hex()
+        calldata = "0x" + call.calldata.hex()
         self.events.append(
-            events.OrderExecuted(
-                digest, order.target, call, order.salt, order.expiry_unix_s, signers, signatures
+            events.ActionExecuted(
+                digest, action.target, calldata, action.salt, action.expiry_unix_s, signers, signatures
             )
         )
-        getattr(self, action.kind)(*(value for name, value in action if name != "kind"))
+        getattr(self, call.kind)(*(value for name, value in call if name != "kind"))
         self.executed.add(digest)
 
     def set_member(self, member: str, is_member: bool, threshold: int) -> None:
@@ -313,7 +315,7 @@ class Reference:
         except InvalidTerms as error:
             raise Refused("InvalidTerms") from error
         number = len(self.tasks) + 1
-        self.tasks[number] = Task(number, terms, self.now, terms.genesis_digest)
+        self.tasks[number] = Task(number, terms, self.now, terms.initial_adapter_digest)
         self.events.append(events.TaskCreated(number, terms.spec_digest, terms, self.now))
 
     def pause(self, number: int) -> None:

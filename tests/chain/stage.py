@@ -23,7 +23,13 @@ from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol import abi
 from contracts.protocol.codec import abi_type
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import Action, Admit, CreateTask, Order, OrderFile
+from contracts.protocol.governance_actions import (
+    Admit,
+    CreateTask,
+    GovernanceAction,
+    GovernanceActionFile,
+    GovernanceCall,
+)
 from contracts.protocol.messages import (
     BROKEN_SCORE,
     ZERO_ADDRESS,
@@ -152,20 +158,22 @@ class Stage:
         """Send a call of the rounds contract."""
         self.send("Rounds", function, *arguments, sender=sender)
 
-    def send_past_the_council(self, action: Action) -> None:
+    def send_past_the_council(self, call: GovernanceCall) -> None:
         """Act in the council's name with no order, as only the owner of a false chain can."""
         self.rpc("anvil_setBalance", self.deployment.council, hex(10**21))
-        self.transact(self.deployment.council, self.deployment.addresses[action.CONTRACT], action.calldata)
+        self.transact(self.deployment.council, self.deployment.addresses[call.CONTRACT], call.calldata)
 
-    def order(self, action: Action) -> None:
+    def execute_action(self, call: GovernanceCall) -> None:
         """The council signs an order, and it is executed."""
         now_unix_s = int(self.rpc("eth_getBlockByNumber", "latest", False)["timestamp"], 16)
-        order = Order.draft(action, self.deployment, expiry_unix_s=now_unix_s + DAY_S)
+        action = GovernanceAction.draft(call, self.deployment, expiry_unix_s=now_unix_s + DAY_S)
         signatures = {
-            member: sign(bytes.fromhex(order.digest[2:]), key) for member, key in self.council.items()
+            member: sign(bytes.fromhex(action.digest[2:]), key) for member, key in self.council.items()
         }
         self.transact(
-            RELAYER, self.deployment.council, OrderFile(order=order, signatures=signatures).calldata
+            RELAYER,
+            self.deployment.council,
+            GovernanceActionFile(action=action, signatures=signatures).calldata,
         )
 
     # --- nodes and tasks
@@ -179,7 +187,7 @@ class Stage:
         signer = address_of(self.key_of[node])
         if self.views.read(str, "Registry", "ownerOf", group) in self.nodes:
             self.send_as_owner("consent", GroupConsent, group, member=node, signer=signer)
-        self.order(Admit(node=node, signer=signer, group=group))
+        self.execute_action(Admit(node=node, signer=signer, group=group))
         return node
 
     def send_as_owner(self, function: str, kind: Any, group: int, **fields: str) -> None:
@@ -204,12 +212,12 @@ class Stage:
     def create_task(self, *, rounds: int, spec: Mapping[str, object] | None = None, **changes: object) -> int:
         """Create a task that all nodes approve; ``spec`` and ``changes`` are parts of its spec and terms."""
         number = self.views.read(int, "Tasks", "taskCount") + 1
-        genesis_digest = self.store(adapter_file(0))
-        parts = {"name": f"story-{number}", "genesis_digest": genesis_digest, **(spec or {})}
+        initial_adapter_digest = self.store(adapter_file(0))
+        parts = {"name": f"story-{number}", "initial_adapter_digest": initial_adapter_digest, **(spec or {})}
         self.specs[number] = task_spec(MANIFEST, **parts)
         terms = {
             "spec_digest": self.store(self.specs[number].canonical_bytes()),
-            "genesis_digest": genesis_digest,
+            "initial_adapter_digest": initial_adapter_digest,
             "rounds": rounds,
             "proposers": 5,
             "voters": 5,
@@ -224,7 +232,7 @@ class Stage:
             "not_before_unix_s": 0,
             "gate": ZERO_ADDRESS,
         }
-        self.order(CreateTask(terms=Terms.parse(terms | changes)))
+        self.execute_action(CreateTask(terms=Terms.parse(terms | changes)))
         for node in self.nodes:
             self.approve(number, node)
         return number

@@ -65,40 +65,40 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
     # The broken adapter's group is in debt at this request, and no longer at the draw.
     stage.send("Treasury", "deposit", task, late)
     refused = stage.request_round(task)
-    stage.order(VoidRound(task=task, round=faulty))
+    stage.execute_action(VoidRound(task=task, round=faulty))
     stage.rounds("advance", task)
     stage.play(task, refused, Acts(harmful=everybody))
     _book(stage, task)
     fined = next(each.node for each in stage.view(task, faulty).results if each.fault is Fault.BROKEN)
-    stage.order(Waive(task=task, round=faulty, node=fined))
+    stage.execute_action(Waive(task=task, round=faulty, node=fined))
 
     # Nodes and members come and go.
     revoking, dismissed, rotating = stage.nodes[:3]
     stage.revoke(task, revoking)
     stage.send("Treasury", "withdraw", task, revoking)
-    stage.order(Dismiss(node=dismissed))
+    stage.execute_action(Dismiss(node=dismissed))
     stage.rotate(rotating)
     _replace_member(stage)
     aborted = stage.play(task, stage.open_round(task), Acts(silent_voters=everybody))
-    stage.order(Admit(node=dismissed, signer=address_of(stage.key_of[dismissed]), group=2))
+    stage.execute_action(Admit(node=dismissed, signer=address_of(stage.key_of[dismissed]), group=2))
 
     paused = stage.play(task, stage.open_round(task), Acts(), until=Phase.REVEALING)
     assert dismissed not in stage.view(task, paused).seats, "it has to wait out the notice"
     stage.answer(task, paused, Acts(hiding_voters=frozenset({rotating})))
-    stage.order(Pause(task=task))
-    stage.order(Unpause(task=task))
+    stage.execute_action(Pause(task=task))
+    stage.execute_action(Unpause(task=task))
     _lose_a_seed(stage, other_task)
-    stage.order(Unpause(task=other_task))
+    stage.execute_action(Unpause(task=other_task))
     _abort_four_times(stage, other_task)
 
     last = stage.play(task, stage.open_round(task), Acts(), until=Phase.COMMITTING)
     assert dismissed in stage.view(task, last).seats
-    stage.order(Cancel(task=task))
+    stage.execute_action(Cancel(task=task))
     stage.play(task, last, Acts())
     _book(stage, task)
-    stage.order(Unpause(task=other_task))
+    stage.execute_action(Unpause(task=other_task))
     stage.answer(other_task, stage.open_round(other_task), Acts())
-    stage.order(NameHelper(helper=GIVER))
+    stage.execute_action(NameHelper(helper=GIVER))
     stage.rpc("evm_increaseTime", IDLE_S + APPEAL_S)
     stage.send("Tasks", "expire", other_task)
     stage.send_as_owner("changeOwner", OwnerChange, 5, owner=stage.nodes[5])
@@ -132,10 +132,10 @@ def _book(stage: Stage, task: int) -> None:
 
 def _replace_member(stage: Stage) -> None:
     key = keccak(text="a later member")
-    stage.order(SetMember(member=address_of(key), is_member=True, threshold=3))
+    stage.execute_action(SetMember(member=address_of(key), is_member=True, threshold=3))
     leaving = next(iter(stage.council))
     stage.council[address_of(key)] = key
-    stage.order(SetMember(member=leaving, is_member=False, threshold=2))
+    stage.execute_action(SetMember(member=leaving, is_member=False, threshold=2))
     del stage.council[leaving]
 
 

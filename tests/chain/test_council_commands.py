@@ -11,7 +11,7 @@ from eth_account import Account
 from typer.testing import CliRunner, Result
 
 from collegium.client.api import Client
-from contracts.api.council import OrderResponse
+from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
 from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S, Terms
@@ -22,7 +22,7 @@ from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import (
     COUNCIL_KEYS,
     DEFAULT_TERMS,
-    GENESIS,
+    INITIAL_ADAPTER,
     MEMBERS,
     PAYER_KEY,
     Script,
@@ -87,24 +87,24 @@ def test_a_key_is_private_and_never_overwritten() -> None:
 
 
 def test_the_council_needs_no_hub(world: World) -> None:
-    done(f"council draft admit node={NODE} signer={NODE} group=9 --out order")
-    done("council sign order --key-file a", "yes\n")
-    fails("council send order --key-file payer", 2, "signatures of 2")
-    shown = CliRunner().invoke(app, ["council", "show", "order", "--typed-data"])
+    done(f"council draft admit node={NODE} signer={NODE} group=9 --out action")
+    done("council sign action --key-file a", "yes\n")
+    fails("council send action --key-file payer", 2, "signatures of 2")
+    shown = CliRunner().invoke(app, ["council", "show", "action", "--typed-data"])
     by_wallet = Account.sign_typed_data(COUNCIL_KEYS[1], full_message=json.loads(shown.stdout)).signature
-    done(f"council sign order --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
-    done("council send order --key-file payer")
+    done(f"council sign action --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
+    done("council send action --key-file payer")
     assert world.views.node(NODE).group == 9
-    fails("council send order --key-file payer", 3, "OrderUsed")
+    fails("council send action --key-file payer", 3, "ActionAlreadyExecuted")
 
 
 def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> None:
     file = world.signed(SetMember(member=NODE, is_member=True, threshold=1), COUNCIL_KEYS[:1])
     forged = file.with_signature(MEMBERS[2], file.signatures[MEMBERS[0]]).to_json()
-    Path("order").write_bytes(forged)
+    Path("action").write_bytes(forged)
     for answer in ("", "\n", "no\n"):
-        result = typed("council sign order --key-file b", answer)
-        assert (result.exit_code, Path("order").read_bytes()) == (3, forged)
+        result = typed("council sign action --key-file b", answer)
+        assert (result.exit_code, Path("action").read_bytes()) == (3, forged)
     assert f"Make {NODE} a member of the council; from then on 1 of" in result.stderr
     assert f"Signed by the key of {MEMBERS[0]}.\nNOT proven: that {MEMBERS[2]} signed." in result.stderr
     other_gate = CreateTask(terms=DEFAULT_TERMS.model_copy(update={"gate": NODE}))
@@ -112,17 +112,17 @@ def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> N
         ({"chain_id": 1}, "chain"),
         ({"council": NODE}, "council"),
         ({"target": NODE}, "target"),
-        ({"action": other_gate.model_dump(), "target": world.deployment.tasks}, "gate"),
-        ({"expiry_unix_s": file.order.expiry_unix_s + 365 * DAY_S}, "more than 30 days"),
+        ({"call": other_gate.model_dump(), "target": world.deployment.tasks}, "gate"),
+        ({"expiry_unix_s": file.action.expiry_unix_s + 365 * DAY_S}, "more than 30 days"),
         ({"words": "Pause task 1."}, "no order file"),
     ):
-        Path("order").write_text(json.dumps({"order": file.order.model_dump() | change}))
-        fails("council sign order --key-file b --yes", 2, words)
+        Path("action").write_text(json.dumps({"action": file.action.model_dump() | change}))
+        fails("council sign action --key-file b --yes", 2, words)
 
 
 def test_a_wrong_draft_says_what_there_is(world: World) -> None:
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json())
-    done("council draft create_task terms=terms --out order")
+    done("council draft create_task terms=terms --out action")
     Path("deployment.json").write_bytes(world.deployment.model_copy(update={"min_phase_s": 2_000}).to_json())
     for given, words in (
         ("create_task terms=terms", "at least 2000 seconds"),
@@ -130,13 +130,13 @@ def test_a_wrong_draft_says_what_there_is(world: World) -> None:
         ("void_round task=1", "takes task, round"),
         (f"dismiss node=0x{MEMBERS[0][2:].swapcase()}", "mistyped"),
     ):
-        fails(f"council draft {given} --out order", 2, words)
+        fails(f"council draft {given} --out action", 2, words)
 
 
 def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    Path("task.json").write_bytes(make_spec(DEFAULT_TERMS.genesis_digest).canonical_bytes())
-    Path("adapter.safetensors").write_bytes(GENESIS)
-    Path("terms").write_text(DEFAULT_TERMS.model_dump_json(exclude={"spec_digest", "genesis_digest"}))
+    Path("task.json").write_bytes(make_spec(DEFAULT_TERMS.initial_adapter_digest).canonical_bytes())
+    Path("adapter.safetensors").write_bytes(INITIAL_ADAPTER)
+    Path("terms").write_text(DEFAULT_TERMS.model_dump_json(exclude={"spec_digest", "initial_adapter_digest"}))
     for role, token in hub.tokens.items():
         Path(role).write_text(token)
     create = "task create --folder . --terms terms --term rounds=7 --token-file admin"
@@ -145,10 +145,10 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")
         monkeypatch.setattr("orchestrator.cli.waiting.sleep", lambda _: hub.turn())
         assert set(done("council members")["members"]) == set(MEMBERS)
-        digest = done(create)["order"]
+        digest = done(create)["action"]
         with hub.records.read() as unit:
-            assert is_named(unit, DEFAULT_TERMS.genesis_digest), "it is kept while the order waits"
-        assert [each["order"] for each in done("council list --status waiting")["items"]] == [digest]
+            assert is_named(unit, DEFAULT_TERMS.initial_adapter_digest), "it is kept while the order waits"
+        assert [each["action"] for each in done("council list --status waiting")["items"]] == [digest]
         fails(f"{create} --term round=7", 2, "terms.round")
         done(f"council fetch {digest} --out a.json")
         done("council sign a.json --key-file a --yes")
@@ -159,11 +159,11 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         assert ": active, 0 of 7 rounds" in typed("task list").stderr
         assert done("models list")["items"] == []
         fails("task unpause --task 1 --token-file admin", 3, "not paused")
-        cancel = OrderResponse.model_validate(done("task cancel --task 1 --token-file admin"))
-        assert cancel.file.order.action == Cancel(task=1)
-        done(f"council discard {cancel.order} --token-file admin")
+        cancel = GovernanceActionResponse.model_validate(done("task cancel --task 1 --token-file admin"))
+        assert cancel.file.action.call == Cancel(task=1)
+        done(f"council discard {cancel.action} --token-file admin")
         assert len(done("council list")["items"]) == 1
-        monkeypatch.setattr(Client, "order", lambda *_: cancel.model_copy(update={"order": digest}))
+        monkeypatch.setattr(Client, "action", lambda *_: cancel.model_copy(update={"action": digest}))
         fails(f"council fetch {digest} --out swapped", 1, "another order")
         fails(f"council approve {digest} --key-file a --yes", 1, "another order")
         assert not Path("swapped").exists()
@@ -186,7 +186,7 @@ def test_money_goes_in_and_out_without_a_hub(world: World) -> None:
     for missing in (COLLATERAL // 100, 0):
         paid = done(f"treasury deposit --task 1 --node {silent} --key-file payer")["deposited"]
         assert paid == {silent: str(missing)}
-    world.order(Cancel(task=task))
+    world.execute_action(Cancel(task=task))
     world.anvil.pass_time(DEFAULT_TERMS.appeal_s)
     assert set(settled()) == {"claim", "refund", "withdraw"}
     assert (read("totalOwed"), settled()) == (0, [])
@@ -199,16 +199,16 @@ def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> Non
     world.play_round(task, Script(silent_voters=frozenset({silent})))
     done("treasury settle --task 1 --key-file payer")
     hub.turn()
-    for action in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
-        file = world.signed(action)
+    for call in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
+        file = world.signed(call)
         assert hub.submit(file) == "sending"
         hub.until(file, "executed")
-        assert hub.submit(world.signed(action)) == "conflict"
+        assert hub.submit(world.signed(call)) == "conflict"
 
 
 def test_the_document_can_be_pasted(world: World) -> None:
     page = (REPOSITORY / "docs" / "council.md").read_text()
-    digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "genesis_digest"})
+    digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "initial_adapter_digest"})
     terms = Terms.parse(json.loads(page.split("```json")[1].split("```")[0]) | digests)
     terms.require_creatable(min_phase_s=600, now_unix_s=0)
     task = world.create_task()

@@ -126,7 +126,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
     hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
     world, node = World(anvil, tmp_path, hub.settings.deployment(), ()), NETWORKS[0].address
     anvil.give_gas(world.lane.sender)
-    world.order(Admit(node=node, signer=node, group=1))
+    world.execute_action(Admit(node=node, signer=node, group=1))
     hub.done("dashboard-link", "--person", "Ada", "--new-admin")
     with worker_of(hub) as worker:
         worker.indexer.run_once()
@@ -135,7 +135,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
             unit.add(PasskeyRecord(1, "laptop", b"id", b"key", 0, 0))
             unit.add(Subscription("https://receiver.test/secret-path", [], b"salt", 0, 0))
     hub.done("hub", "backup", "--out", backup)
-    world.order(Dismiss(node=node))
+    world.execute_action(Dismiss(node=node))
 
     report = str(hub.done("hub", "restore", backup, "--replace"))
     assert all(each in report for each in ("Ada", "dashboard-link", "receiver.test"))

@@ -15,7 +15,7 @@ from orchestrator.chain.ports import (
     BookRound,
     ChainError,
     ContractRevertError,
-    ExecuteOrder,
+    ExecuteAction,
     Fees,
     NonceUsedError,
     RelayCommit,
@@ -50,8 +50,8 @@ def test_a_refused_call_names_the_custom_error(world: World) -> None:
     for call, reason in (
         (Advance(task), "NotDue"),
         (RequestRound(task), "RoundOpen"),
-        (ExecuteOrder(world.signed(admit, COUNCIL_KEYS[:1])), "NotEnoughSignatures"),
-        (ExecuteOrder(world.signed(admit)), "NodeKnown"),
+        (ExecuteAction(world.signed(admit, COUNCIL_KEYS[:1])), "NotEnoughSignatures"),
+        (ExecuteAction(world.signed(admit)), "NodeKnown"),
         (BookRound(task), "this deployment has no Treasury"),
         (RelayCommit(commit, "0x" + "11" * 65), "WrongPhase"),
     ):
@@ -79,7 +79,7 @@ def test_the_gas_margin_stays_within_what_chains_accept(
 def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[], None]) -> None:
     lane = world.lane
     before = world.tasks.functions.taskCount().call()
-    call = ExecuteOrder(world.signed(CreateTask(terms=DEFAULT_TERMS)))
+    call = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS)))
     nonce = lane.next_nonce()
     transaction = lane.sign(call, nonce)
     lane.broadcast(transaction)
@@ -99,8 +99,8 @@ def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[]
 def test_a_nonce_that_another_transaction_took_is_said(world: World) -> None:
     lane = world.lane
     nonce = lane.next_nonce()
-    late = lane.sign(ExecuteOrder(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
-    first = lane.sign(ExecuteOrder(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    late = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    first = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
     assert late.hash != first.hash
     lane.broadcast(first)
     assert world.receipt(first).succeeded
@@ -111,7 +111,7 @@ def test_a_nonce_that_another_transaction_took_is_said(world: World) -> None:
 def test_a_reverted_transaction_has_a_receipt_that_says_so(
     world: World, paused_mining: Callable[[], None]
 ) -> None:
-    call, nonce = ExecuteOrder(world.signed(CreateTask(terms=DEFAULT_TERMS))), world.lane.next_nonce()
+    call, nonce = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), world.lane.next_nonce()
     # Both pass the estimate; the second finds the order used.
     both = [world.lane.sign(call, nonce + n) for n in range(2)]
     for transaction in both:

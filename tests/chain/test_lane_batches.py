@@ -16,7 +16,7 @@ from orchestrator.chain.outbox.rules import replacement_fees
 from orchestrator.chain.ports import (
     Advance,
     ChainError,
-    ExecuteOrder,
+    ExecuteAction,
     NonceUsedError,
     OutboxRules,
     RelayCommit,
@@ -108,7 +108,7 @@ def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining
     lane, anvil = world.lane, world.anvil
     before = world.tasks.functions.taskCount().call()
     nonce = lane.next_nonce()
-    first = lane.sign(ExecuteOrder(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    first = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
     lane.broadcast(first)
     anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.max_wei))
     paused_mining()

@@ -89,7 +89,7 @@ def test_faults_points_and_money(make_world: Callable[..., World]) -> None:
         1, Script(scores=broken, hiding_voters=frozenset([hider]), unopened=frozenset([unopened]))
     )
     pay(world)
-    world.order(governance_actions.Waive(task=1, round=1, node=hider))
+    world.execute_action(governance_actions.Waive(task=1, round=1, node=hider))
     ledger = require_equal(world)
     results = [ledger.get(ResultState, 1, 1, node) for node in (bad, hider, unopened)]
     assert [(each.fault, each.fine.amount, each.fine.is_waived) for each in results if each.fine] == [
@@ -99,7 +99,7 @@ def test_faults_points_and_money(make_world: Callable[..., World]) -> None:
     ]
 
     world.play_round(1)
-    world.order(governance_actions.VoidRound(task=1, round=2))
+    world.execute_action(governance_actions.VoidRound(task=1, round=2))
     world.anvil.pass_time(1_000)
     pay(world)
     money = require_equal(world).get(TaskState, 1).treasury
@@ -112,7 +112,7 @@ def test_pauses_members_and_keys(make_world: Callable[..., World]) -> None:
     world = make_world(groups=(1, 1, 2, 3))
     world.create_task()
     world.open_round(1)
-    world.order(governance_actions.Pause(task=1))
+    world.execute_action(governance_actions.Pause(task=1))
     node, other, *_ = world.nodes.values()
     header = {"node": node.address, "expiry_unix_s": NO_EXPIRY_UNIX_S}
     revocation = Revocation(**header, task=1, nonce=1)
@@ -120,16 +120,16 @@ def test_pauses_members_and_keys(make_world: Callable[..., World]) -> None:
     rotation = Rotation(**header, signer=other.address, nonce=1)
     world.send(chain.RelayRotation(rotation, rotation.sign(world.deployment.registry_domain, node.key)))
     world.send_as_owner(node, "changePayee", PayeeChange, payee=world.payer.sender)
-    world.order(governance_actions.Dismiss(node=node.address))
+    world.execute_action(governance_actions.Dismiss(node=node.address))
     assert require_equal(world).get(RoundState, 1, 1).phase is Phase.ABORTED
 
-    world.order(governance_actions.Admit(node=node.address, signer=other.address, group=1))
+    world.execute_action(governance_actions.Admit(node=node.address, signer=other.address, group=1))
     world.send_as_owner(node, "changeOwner", OwnerChange, owner=other.address)
-    world.order(governance_actions.Unpause(task=1))
+    world.execute_action(governance_actions.Unpause(task=1))
     world.open_round(1)
-    world.order(governance_actions.Cancel(task=1))
-    world.order(governance_actions.NameHelper(helper=other.address))
-    world.order(governance_actions.SetMember(member=other.address, is_member=True, threshold=3))
+    world.execute_action(governance_actions.Cancel(task=1))
+    world.execute_action(governance_actions.NameHelper(helper=other.address))
+    world.execute_action(governance_actions.SetMember(member=other.address, is_member=True, threshold=3))
     assert not require_equal(world).get(TaskState, 1).is_over
     world.close_phase(1)
     assert require_equal(world).get(TaskState, 1).is_over

@@ -62,7 +62,7 @@ class Players:
         """Openings and reveals, by seal and commitment."""
         for group, node in enumerate(self.nodes[1:], 1):
             is_sister = networks is None and group > 3 and self.chance(0.3)
-            self.order(
+            self.execute_action(
                 governance_actions.Admit(node=node, signer=self.any_key(), group=1 if is_sister else group)
             )
 
@@ -97,26 +97,26 @@ class Players:
 
     # The council
 
-    def order(self, action: governance_actions.Action) -> bool:
+    def execute_action(self, call: governance_actions.GovernanceCall) -> bool:
         if (
-            isinstance(action, governance_actions.Admit)
-            and action.group in self.reference.owners
+            isinstance(call, governance_actions.Admit)
+            and call.group in self.reference.owners
             and self.mostly(True, False)
         ):
             self.say_as_owner(
-                "consent", messages.GroupConsent, action.group, member=action.node, signer=action.signer
+                "consent", messages.GroupConsent, call.group, member=call.node, signer=call.signer
             )
         lasts_s = self.mostly(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
-        order = governance_actions.Order.draft(
-            action, self.at, expiry_unix_s=self.chain.now_unix_s + lasts_s, salt=self.any_digest()
+        action = governance_actions.GovernanceAction.draft(
+            call, self.at, expiry_unix_s=self.chain.now_unix_s + lasts_s, salt=self.any_digest()
         )
         enough = ascending(self.random.sample(self.reference.members, self.reference.threshold))
         signers = self.mostly(enough, enough[1:], enough[:1] * 2, enough[::-1], ascending(self.people))
-        signatures = tuple(self.signature(signer, bytes.fromhex(order.digest[2:])) for signer in signers)
-        is_taken = self.twins.execute(order, signers, signatures)
+        signatures = tuple(self.signature(signer, bytes.fromhex(action.digest[2:])) for signer in signers)
+        is_taken = self.twins.execute(action, signers, signatures)
         if self.chance(0.1):
-            self.twins.execute(order, signers, signatures)
-            self.twins.refused(action.CONTRACT, action.calldata, "OnlyCouncil")
+            self.twins.execute(action, signers, signatures)
+            self.twins.refused(call.CONTRACT, call.calldata, "OnlyCouncil")
         return is_taken
 
     def govern(self, task: Task) -> None:
@@ -126,7 +126,7 @@ class Players:
             governance_actions.Admit(node=each.node, signer=each.signer, group=each.group)
             for each in dismissed
         ]
-        self.order(
+        self.execute_action(
             self.pick(
                 *back * 4,
                 governance_actions.Admit(
@@ -150,9 +150,9 @@ class Players:
     def appeal(self, task: Task) -> None:
         if task.terms.has_money and self.chance(0.5):
             round_number, node = self.pick(*task.fines, (1, self.nodes[1]))
-            self.order(governance_actions.Waive(task=task.number, round=round_number, node=node))
+            self.execute_action(governance_actions.Waive(task=task.number, round=round_number, node=node))
         else:
-            self.order(governance_actions.VoidRound(task=task.number, round=max(1, task.closed)))
+            self.execute_action(governance_actions.VoidRound(task=task.number, round=max(1, task.closed)))
 
     def any_terms(self) -> Terms:
         appeal_s = self.pick(MIN_PHASE_S, 900)
@@ -173,7 +173,7 @@ class Players:
         )
 
     def begin_task(self, terms: Terms) -> Task:
-        while not self.order(governance_actions.CreateTask(terms=terms)):
+        while not self.execute_action(governance_actions.CreateTask(terms=terms)):
             continue
         task = self.reference.tasks[len(self.reference.tasks)]
         for funder in FUNDERS:
@@ -232,7 +232,7 @@ class Players:
         """The next thing that a task needs: mostly, a phase from its beginning to its end."""
         state = task.latest
         if task.is_paused:
-            self.order(governance_actions.Unpause(task=task.number))
+            self.execute_action(governance_actions.Unpause(task=task.number))
         elif not state.is_open:
             if not self.twins.send("Rounds", "requestRound", task.number, sender=self.reference.helper):
                 self.join(task)
@@ -391,7 +391,7 @@ def play(seed: int) -> Counter[str]:
         ("Rounds", ("abort", 1), "OnlyTasks"),
         ("Tasks", ("countRound", 1, True, False), "OnlyRounds"),
         ("Rounds", ("relay", [views.calldata("Rounds", "advance", 1)]), "NotRelayable"),
-        ("Council", ("execute", HELPER, bytes(36), ZERO_DIGEST, 0, [], []), "UnknownOrder"),
+        ("Council", ("execute", HELPER, bytes(36), ZERO_DIGEST, 0, [], []), "UnknownAction"),
     ):
         players.twins.refused(contract, views.calldata(contract, *call), error)
     for state in (state for task in players.reference.tasks.values() for state in task.rounds):
@@ -477,5 +477,5 @@ def test_they_agree_on_the_bounds_of_the_terms() -> None:
     terms = terms_with(gate=players.at.treasury, appeal_s=DAY_S, notice_s=30 * DAY_S)
     for name, (least, most) in bounds.items():
         for value in (max(0, least - 1), least, most, most + 1):
-            action = governance_actions.CreateTask(terms=terms.model_copy(update={name: value}))
-            assert players.order(action) == (least <= value <= most), (name, value)
+            call = governance_actions.CreateTask(terms=terms.model_copy(update={name: value}))
+            assert players.execute_action(call) == (least <= value <= most), (name, value)

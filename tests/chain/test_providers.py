@@ -18,7 +18,7 @@ from collegium.verify.chain_source import ChainSource
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.views import calldata
 from orchestrator.chain.factory import open_lane, open_reader
-from orchestrator.chain.ports import ExecuteOrder, Fees
+from orchestrator.chain.ports import ExecuteAction, Fees
 from orchestrator.chain.rpc_health.endpoint import open_witnesses
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import AWKWARD, KEY, AnswerWithError, Habits, running_provider
@@ -88,7 +88,7 @@ def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp
     key.write_text(RICH_KEYS[1])
     with played.anvil.undone(), running_provider(played.anvil.rpc_url, habits) as provider:
         lane = open_lane(provider.url, played.deployment, key)
-        first = lane.sign(ExecuteOrder(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
+        first = lane.sign(ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
         assert lane.replacement(first, first.fees) == first
         played.anvil.ask("evm_setAutomine", False)
         lane.broadcast(first)

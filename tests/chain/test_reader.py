@@ -32,7 +32,7 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
     expected = {
         events.CouncilChanged: 1,
         events.HelperNamed: 1,
-        events.OrderExecuted: 5,
+        events.ActionExecuted: 5,
         events.NodeAdmitted: 4,
     }
     assert {kind: len(of_type(found, kind)) for kind in expected} == expected

@@ -18,12 +18,12 @@ from collegium.verify.signers import PinnedSigners, parse_signers
 from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
 from contracts.protocol.events import (
+    ActionExecuted,
     Attested,
     Claimed,
     Drawn,
     Event,
     Funded,
-    OrderExecuted,
     RelaySkipped,
     RoundVoided,
     TaskEnded,
@@ -99,7 +99,7 @@ def test_a_story_with_everything_in_it_is_ok(story: Story, honest: TaskFacts) ->
         "final",
     ]
     assert {each.fault for each in honest.rounds[story.faulty].results} == set(Fault)
-    assert verdict.orders == sum(isinstance(logged.event, OrderExecuted) for logged in honest.events)
+    assert verdict.actions == sum(isinstance(logged.event, ActionExecuted) for logged in honest.events)
     assert verdict.signatures == sum(
         isinstance(e.event, SignedEvent) and concerns(e.event, story.task) for e in honest.events
     )
@@ -172,7 +172,7 @@ def test_one_changed_byte_of_any_artifact_is_named(story: Story, honest: TaskFac
     for digest, fact, number, node in (
         *accepted,
         (terms.spec_digest, "the digest of the task spec", None, None),
-        (terms.genesis_digest, "the digest of the genesis adapter", None, None),
+        (terms.initial_adapter_digest, "the digest of the initial adapter", None, None),
         (report, "the digest of the report", story.final, reporter),
         (final.aggregate_digest, "the digest of the aggregate's artifact", story.final, None),
     ):
@@ -295,7 +295,7 @@ def test_every_lie_is_noticed_and_named(story: Story, honest: TaskFacts) -> None
 @pytest.mark.parametrize(
     ("kind", "later_s", "fact"),
     [
-        (OrderExecuted, DAY_S + 1, "whether the order Admit is current"),
+        (ActionExecuted, DAY_S + 1, "whether the order Admit is current"),
         (Drawn, PHASE_S + 1, "the event PhaseChanged.deadline_unix_s"),
         (Attested, PHASE_S, "whether the round waits for the attestation"),
         (RoundVoided, APPEAL_S, "whether the round may be voided"),

@@ -12,7 +12,7 @@ from collegium.verify.output import print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Suspect
 from contracts.protocol import governance_actions
-from contracts.protocol.events import OrderExecuted, SignerRotated
+from contracts.protocol.events import ActionExecuted, SignerRotated
 from contracts.protocol.messages import Rotation
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ascending
@@ -52,7 +52,7 @@ def stage(played_once: Stage) -> Iterator[Stage]:
 
 def test_no_act_of_the_council_counts_without_an_order(stage: Stage) -> None:
     node = stage.nodes[0]
-    acts: list[tuple[governance_actions.Action, str]] = [
+    acts: list[tuple[governance_actions.GovernanceCall, str]] = [
         (governance_actions.Admit(node=GIVER, signer=GIVER, group=9), "NodeAdmitted"),
         (governance_actions.Dismiss(node=node), "NodeDismissed"),
         (governance_actions.NameHelper(helper=GIVER), "HelperNamed"),
@@ -64,15 +64,15 @@ def test_no_act_of_the_council_counts_without_an_order(stage: Stage) -> None:
         (governance_actions.Waive(task=1, round=1, node=node), "Waived"),
         (governance_actions.SetMember(member=GIVER, is_member=True, threshold=1), "CouncilChanged"),
     ]
-    assert tuple(type(action) for action, _ in acts) == governance_actions.ACTIONS
-    for action, event in acts:
+    assert tuple(type(call) for call, _ in acts) == governance_actions.CALL_TYPES
+    for call, event in acts:
         snapshot = stage.rpc("evm_snapshot")
-        stage.send_past_the_council(action)
+        stage.send_past_the_council(call)
         wrong = verify(stage, 1, signers=None).wrong
         assert wrong is not None
         assert (wrong.fact, wrong.suspect) == (f"the order or step that causes the event {event}", "endpoint")
         stage.rpc("evm_revert", snapshot)
-        stage.order(action)
+        stage.execute_action(call)
     assert verify(stage, 1).wrong is None
 
 
@@ -144,14 +144,14 @@ def test_a_members_long_signature_spoils_no_order_that_others_signed(stage: Stag
     member, facts = address_of(FOUNDERS[2]), facts_of(stage, 1)
     stage.rpc("anvil_setCode", member, SAYS_YES)
     expiry_unix_s = facts.blocks[facts.block].time_unix_s + 999
-    order = governance_actions.Order.draft(
+    action = governance_actions.GovernanceAction.draft(
         governance_actions.Pause(task=1), stage.deployment, expiry_unix_s=expiry_unix_s
     )
-    honest = {each: sign(bytes.fromhex(order.digest[2:]), key) for each, key in stage.council.items()}
+    honest = {each: sign(bytes.fromhex(action.digest[2:]), key) for each, key in stage.council.items()}
 
     def execute(size_bytes: int) -> None:
-        file = governance_actions.OrderFile.model_construct(
-            order=order, signatures=honest | {member: "0x" + "00" * size_bytes}
+        file = governance_actions.GovernanceActionFile.model_construct(
+            action=action, signatures=honest | {member: "0x" + "00" * size_bytes}
         )
         stage.transact(GIVER, stage.deployment.council, file.calldata)
 
@@ -177,21 +177,21 @@ def again(facts: TaskFacts, place: int) -> TaskFacts:
 
 
 def test_an_old_admission_does_not_bring_a_dismissed_node_back(stage: Stage) -> None:
-    stage.order(governance_actions.Dismiss(node=stage.nodes[0]))
+    stage.execute_action(governance_actions.Dismiss(node=stage.nodes[0]))
     facts = facts_of(stage, 1)
-    wrong = wrong_in(stage, again(facts, lies.place_of(facts, OrderExecuted)))
+    wrong = wrong_in(stage, again(facts, lies.place_of(facts, ActionExecuted)))
     assert wrong.fact == "whether the order Admit is executed only once"
 
 
 def test_an_order_needs_enough_different_members_of_its_time(story: Story) -> None:
     facts = facts_of(story.stage, story.task)
-    *_, (place, order) = (
-        (i, e.event) for i, e in enumerate(facts.events) if isinstance(e.event, OrderExecuted)
+    *_, (place, action) = (
+        (i, e.event) for i, e in enumerate(facts.events) if isinstance(e.event, ActionExecuted)
     )
     removed, member, _ = FOUNDERS
     for keys in ((member,), (member, member), (member, removed)):
-        signatures = tuple(sign(bytes.fromhex(order.digest[2:]), key) for key in keys)
-        forged = replace(order, signers=tuple(map(address_of, keys)), signatures=signatures)
+        signatures = tuple(sign(bytes.fromhex(action.digest[2:]), key) for key in keys)
+        forged = replace(action, signers=tuple(map(address_of, keys)), signatures=signatures)
         wrong = wrong_in(story.stage, lies.with_events(facts, place, forged))
         assert (wrong.fact, wrong.found) == ("the valid signatures of the order NameHelper", "1")
 
@@ -199,9 +199,9 @@ def test_an_order_needs_enough_different_members_of_its_time(story: Story) -> No
 def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(stage: Stage) -> None:
     node = stage.nodes[0]
     stage.rpc("anvil_setCode", GIVER, SAYS_YES)
-    stage.order(governance_actions.SetMember(member=GIVER, is_member=True, threshold=3))
+    stage.execute_action(governance_actions.SetMember(member=GIVER, is_member=True, threshold=3))
     stage.council[GIVER] = stage.key_of[node]
-    stage.order(governance_actions.Pause(task=1))
+    stage.execute_action(governance_actions.Pause(task=1))
     stage.rotate(node, GIVER)
     stage.revoke(1, node)
     verdict = verify(stage, 1, signers=None)
@@ -245,10 +245,10 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
 
     # It hands over to the real members, which takes no signature of theirs.
     for member in ours:
-        forged.order(governance_actions.SetMember(member=member, is_member=True, threshold=1))
+        forged.execute_action(governance_actions.SetMember(member=member, is_member=True, threshold=1))
     forged.council = {address_of(FORGERS[-1]): FORGERS[-1]}
     for key, threshold in zip(FORGERS, (1, 1, 2), strict=True):
-        forged.order(
+        forged.execute_action(
             governance_actions.SetMember(member=address_of(key), is_member=False, threshold=threshold)
         )
     facts = facts_of(forged, task)

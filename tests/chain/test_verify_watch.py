@@ -169,7 +169,7 @@ def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wro
     assert result.exit_code == 1
     assert "WRONG: round 2: the aggregate that the quorum attested" in result.stdout
     stage.request_round(TASK)
-    stage.order(Pause(task=TASK))
+    stage.execute_action(Pause(task=TASK))
     result = count("--round 3")
     assert result.exit_code == 1
     assert "signed that round 2 is wrong" in result.stdout
@@ -257,7 +257,7 @@ def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytes
 
 def test_a_broken_spec_that_nobody_signed_accuses_no_node(stage: Stage) -> None:
     terms = stage.views.task(TASK).terms.model_copy(update={"spec_digest": stage.store(b"no spec")})
-    stage.order(CreateTask(terms=terms))
+    stage.execute_action(CreateTask(terms=terms))
     for suspect in ("endpoint", "node"):
         wrong = wrong_in(stage, facts := facts_of(stage, 2))
         assert (wrong.fact, wrong.suspect) == ("the task spec", suspect)

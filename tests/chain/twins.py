@@ -11,7 +11,7 @@ from contracts.digests import digest_text
 from contracts.protocol import views
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import Event, RelaySkipped
-from contracts.protocol.governance_actions import Order, OrderFile
+from contracts.protocol.governance_actions import GovernanceAction, GovernanceActionFile
 from contracts.protocol.settlement import ascending
 from tests.chain.evm import FUNDERS, EvmChain, Refused, error_selectors
 from tests.chain.reference import Reference, Task
@@ -39,17 +39,19 @@ class Twins:
         )
         return self._compare(contract, data, lambda: method(*arguments), sender)
 
-    def execute(self, order: Order, signers: tuple[str, ...], signatures: tuple[str, ...]) -> bool:
-        signed = (order.target, order.action.calldata, order.salt, order.expiry_unix_s)
+    def execute(
+        self, action: GovernanceAction, signers: tuple[str, ...], signatures: tuple[str, ...]
+    ) -> bool:
+        signed = (action.target, action.call.calldata, action.salt, action.expiry_unix_s)
         data = views.calldata("Council", "execute", *signed, signers, signatures)
         if signers == ascending(set(signers)):
             assert (
-                OrderFile.model_construct(
-                    order=order, signatures=dict(zip(signers, signatures, strict=True))
+                GovernanceActionFile.model_construct(
+                    action=action, signatures=dict(zip(signers, signatures, strict=True))
                 ).calldata
                 == data
             )
-        return self._compare("Council", data, lambda: self.reference.execute(order, signers, signatures))
+        return self._compare("Council", data, lambda: self.reference.execute(action, signers, signatures))
 
     def relay(self, calls: Sequence[tuple[object, ...]]) -> None:
         """Each call is a function's name and its arguments."""

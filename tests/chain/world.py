@@ -19,7 +19,13 @@ from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import Action, Admit, CreateTask, Order, OrderFile
+from contracts.protocol.governance_actions import (
+    Admit,
+    CreateTask,
+    GovernanceAction,
+    GovernanceActionFile,
+    GovernanceCall,
+)
 from contracts.protocol.messages import ZERO_ADDRESS, Approval, Attestation, GroupConsent, Opening, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing, aggregation_weights
@@ -33,7 +39,7 @@ from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import (
     Advance,
     Call,
-    ExecuteOrder,
+    ExecuteAction,
     Receipt,
     RelayApproval,
     RelayAttestation,
@@ -57,7 +63,7 @@ MANIFEST = Manifest(
         TensorSpec(name="layer.b", dtype="F16", shape=(4,)),
     )
 )
-GENESIS = MANIFEST.encode(
+INITIAL_ADAPTER = MANIFEST.encode(
     {"layer.a": np.zeros((2, 3), dtype=np.float32), "layer.b": np.zeros(4, dtype=np.float16)}
 )
 COUNCIL_KEYS = tuple("0x" + keccak(text=f"scripted member {index}").hex() for index in range(3))
@@ -66,7 +72,7 @@ THRESHOLD = 2
 PAYER_KEY, RELAYER_KEY = RICH_KEYS
 DEFAULT_TERMS = Terms(
     spec_digest=sha256_digest(b"no spec"),
-    genesis_digest=sha256_digest(GENESIS),
+    initial_adapter_digest=sha256_digest(INITIAL_ADAPTER),
     rounds=3,
     proposers=3,
     voters=4,
@@ -136,9 +142,9 @@ def usual_score(voter: str, proposer: str) -> int:
     return 10_000 + int.from_bytes(keccak(text=voter + proposer)[:2], "big")
 
 
-def make_spec(genesis_digest: str, name: str = "scripted", **changes: object) -> TaskSpec:
+def make_spec(initial_adapter_digest: str, name: str = "scripted", **changes: object) -> TaskSpec:
     """A valid task spec over the scripted manifest, with some of its fields changed."""
-    return task_spec(MANIFEST, name=name, genesis_digest=genesis_digest, **changes)
+    return task_spec(MANIFEST, name=name, initial_adapter_digest=initial_adapter_digest, **changes)
 
 
 def write_key(file: Path, key: str) -> Path:
@@ -207,7 +213,7 @@ class World:
         """Admit a node that signs with its account's key; a scripted owner of the group consents first."""
         if owner := self.nodes.get(self.views.read(str, "Registry", "ownerOf", group)):
             self.send_as_owner(owner, "consent", GroupConsent, member=node, signer=node)
-        self.order(Admit(node=node, signer=node, group=group))
+        self.execute_action(Admit(node=node, signer=node, group=group))
 
     def send_as_owner(self, owner: ScriptedNode, function: str, kind: Any, /, **fields: str) -> None:
         """Send the registry a message of a group's owner, directly: the hub does not relay these."""
@@ -220,17 +226,21 @@ class World:
 
     # --- sending and storing
 
-    def signed(self, action: Action, keys: Sequence[str] = COUNCIL_KEYS[:THRESHOLD]) -> OrderFile:
+    def signed(
+        self, call: GovernanceCall, keys: Sequence[str] = COUNCIL_KEYS[:THRESHOLD]
+    ) -> GovernanceActionFile:
         """A new order that lasts a day, signed by these keys."""
         expiry_unix_s = self.reader.head().timestamp_unix_s + 24 * 3600
-        file = OrderFile(order=Order.draft(action, self.deployment, expiry_unix_s=expiry_unix_s))
+        file = GovernanceActionFile(
+            action=GovernanceAction.draft(call, self.deployment, expiry_unix_s=expiry_unix_s)
+        )
         for key in keys:
             file = file.signed(key)
         return file
 
-    def order(self, action: Action) -> Receipt:
+    def execute_action(self, call: GovernanceCall) -> Receipt:
         """Have the council order something; it must succeed."""
-        return self.send(ExecuteOrder(self.signed(action)))
+        return self.send(ExecuteAction(self.signed(call)))
 
     def send(self, call: Call) -> Receipt:
         """Send a call; it must succeed."""
@@ -274,13 +284,13 @@ class World:
 
         ``spec`` has fields of its spec, ``changes`` are fields of its terms.
         """
-        genesis_digest = self.store(GENESIS)
+        initial_adapter_digest = self.store(INITIAL_ADAPTER)
         number = self.tasks.functions.taskCount().call() + 1
-        self.specs[number] = make_spec(genesis_digest, name=f"scripted-{number}", **(spec or {}))
+        self.specs[number] = make_spec(initial_adapter_digest, name=f"scripted-{number}", **(spec or {}))
         spec_digest = self.store(self.specs[number].canonical_bytes())
         given = {"spec_digest": spec_digest, "gate": self.deployment.treasury or ZERO_ADDRESS}
         terms = Terms.parse(DEFAULT_TERMS.model_dump() | given | changes)
-        self.order(CreateTask(terms=terms))
+        self.execute_action(CreateTask(terms=terms))
         if pool:
             self.payer.fund(number, pool)
         for node in self.nodes.values():

@@ -20,7 +20,7 @@ import httpx
 import psutil
 import pytest
 
-from contracts.api.council import OrderResponse
+from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.invite import Invite
 from deploy.demo import random_llama
 from orchestrator.identity.node_sign_in import NodeSignInService
@@ -59,8 +59,10 @@ class Consortium:
         file.write_text(letter.text_with(secret), encoding="utf-16", newline="\r\n")
         return file
 
-    def carry_out(self, digest: str) -> OrderResponse:
-        file = OrderResponse.model_validate(self.hub.ask("GET", f"/v1/orders/{digest}").json()).file
+    def carry_out(self, digest: str) -> GovernanceActionResponse:
+        file = GovernanceActionResponse.model_validate(
+            self.hub.ask("GET", f"/v1/governance-actions/{digest}").json()
+        ).file
         self.hub.submit(file.signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1]))
         done = self.hub.until(file, "executed")
         self.hub.turn()
@@ -70,7 +72,7 @@ class Consortium:
     def admit(self, enrolment: int) -> dict[str, str]:
         """The statement of the node that is admitted now."""
         approval = self.hub.ask("POST", f"/v1/enrolments/{enrolment}/approval").json()
-        self.carry_out(approval["order"])
+        self.carry_out(approval["action"])
         statement: dict[str, str] = approval["enrolment"]["statement"]
         return statement
 
@@ -252,12 +254,12 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     resolve_source(str(tmp_path / "random-llama"), tmp_path / "models")
     (tmp_path / "draft.json").write_text(json.dumps(draft(), indent=2), "utf-8-sig", newline="\r\n")
     (tmp_path / "token").write_text(consortium.hub.tokens["admin"] + "\n", "utf-16", newline="\r\n")
-    order = terminal.data(
+    action = terminal.data(
         *("task", "create", "--draft", tmp_path / "draft.json", "--model-cache", tmp_path / "models"),
         *("--folder", tmp_path / "task", "--token-file", tmp_path / "token"),
         *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
     )
-    approve = ("node", "approve", "--task", consortium.carry_out(order["order"]).task, "--yes")
+    approve = ("node", "approve", "--task", consortium.carry_out(action["action"]).task, "--yes")
     assert "FAILED nord: training and voting: policy rule tasks" in at_node.says(*approve, exit_code=3)
     at_site.says("hospital", "fetch-model", "--at", tmp_path / "random-llama", exit_code=3)
     (offered,) = at_site.data("hospital", "tasks")["tasks"]

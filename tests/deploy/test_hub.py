@@ -102,7 +102,7 @@ def test_the_flower_key_of_an_admitted_network_is_registered_by_itself(whole: Co
     ]
     body = statement(secret, domain=domain, flower_key=key.decode())
     assert whole.ask("POST", "/v1/enrolments", json=body).is_success
-    digest = whole.answer("enrolment approve 1")["order"]
+    digest = whole.answer("enrolment approve 1")["action"]
     assert registered(whole) == 0
     whole.sign(digest)
     until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
@@ -114,7 +114,7 @@ def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
     assert whole.ask("PUT", path, content=ARTIFACT).is_success
     hub.run(BACKUP_PAGE["backup"])
     authority = hub.file("/etc/collegium/tls/authority.pem").read_bytes()
-    whole.sign(whole.answer(f"node admit --name later --address 0x{'12' * 20} --group 2")["order"])
+    whole.sign(whole.answer(f"node admit --name later --address 0x{'12' * 20} --group 2")["action"])
     rows = whole.answer("audit verify")["rows"]
     until(
         lambda: whole.answer("audit verify")["anchored_rows"] >= rows, WAIT_S, "an anchor behind the backup"

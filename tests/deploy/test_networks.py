@@ -133,7 +133,7 @@ def whole(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         yield made
 
 
-def order_task(whole: Consortium) -> None:
+def execute_create_task(whole: Consortium) -> None:
     """Its author works at the first hospital, with a sample of the records there."""
     author = site(whole, *SITES[0])
     records = [json.loads(line) for line in author.machine.file("/srv/records/train.jsonl").open()]
@@ -170,7 +170,7 @@ def approve(whole: Consortium, network: str) -> None:
 
 
 def test_a_task_goes_from_its_draft_to_the_adapter_at_home(whole: Consortium) -> None:
-    order_task(whole)
+    execute_create_task(whole)
     for network in NETWORKS:
         approve(whole, network)
 

@@ -12,7 +12,13 @@ from eth_account import Account
 from sqlalchemy import make_url
 
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import Action, Admit, CreateTask, Order, OrderFile
+from contracts.protocol.governance_actions import (
+    Admit,
+    CreateTask,
+    GovernanceAction,
+    GovernanceActionFile,
+    GovernanceCall,
+)
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S, Terms
@@ -32,7 +38,7 @@ from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, a
 from tests.support.databases import all_rows, new_database
 from tests.support.orchestrator_rig import (
     COUNCIL_KEYS,
-    GENESIS,
+    INITIAL_ADAPTER,
     NETWORKS,
     REPORT,
     Network,
@@ -302,7 +308,7 @@ def opened_scene(
 def _make_ready(hub: Hub, pool: int) -> None:
     chain, spec = hub.chain, task_spec()
     chain.rpc("evm_setAutomine", False)
-    for data in (spec.canonical_bytes(), GENESIS, REPORT):
+    for data in (spec.canonical_bytes(), INITIAL_ADAPTER, REPORT):
         hub.put(data)
     for group, network in enumerate(hub.networks, start=1):
         execute(hub, Admit(node=network.address, signer=network.address, group=group))
@@ -330,10 +336,10 @@ def task_of_one_round(hub: Hub, spec: TaskSpec) -> CreateTask:
     return CreateTask(terms=Terms.parse(terms_of(spec, **lengths, **own)))
 
 
-def execute(hub: Hub, action: Action) -> None:
+def execute(hub: Hub, call: GovernanceCall) -> None:
     """The council signs an order, and it is sent past the hub."""
-    file = OrderFile(
-        order=Order.draft(action, hub.deployment, expiry_unix_s=SystemClock().now_unix_s() + DAY_S)
+    file = GovernanceActionFile(
+        action=GovernanceAction.draft(call, hub.deployment, expiry_unix_s=SystemClock().now_unix_s() + DAY_S)
     )
     for key in COUNCIL_KEYS[:THRESHOLD]:
         file = file.signed(key)

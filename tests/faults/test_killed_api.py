@@ -15,7 +15,7 @@ import pytest
 from eth_utils.crypto import keccak
 
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.signatures import address_of
 from orchestrator.artifacts.uploads import CHUNK_BYTES
 from tests.faults.conftest import ON_SQLITE
@@ -107,20 +107,23 @@ def test_an_api_whose_every_life_ends_early(opened: Scene) -> None:
 def admit(hub: Hub, group: int) -> str:
     """An admission is drafted, and signed by one member after the other; the order's digest."""
     node = address_of(keccak(group))
-    order = hub.post("/v1/nodes", {"node": node, "signer": node, "group": group, "name": f"new-{group}"})
+    action = hub.post("/v1/nodes", {"node": node, "signer": node, "group": group, "name": f"new-{group}"})
     for key in COUNCIL_KEYS[:THRESHOLD]:
-        signature = OrderFile.model_validate(order["file"]).signed(key).signatures[address_of(key)]
-        hub.post(
-            f"/v1/orders/{order['order']}/signatures", {"member": address_of(key), "signature": signature}
+        signature = (
+            GovernanceActionFile.model_validate(action["file"]).signed(key).signatures[address_of(key)]
         )
-    return str(order["order"])
+        hub.post(
+            f"/v1/governance-actions/{action['action']}/signatures",
+            {"member": address_of(key), "signature": signature},
+        )
+    return str(action["action"])
 
 
 @ON_BOTH_SIDES
 def test_an_order_whose_answer_was_lost_is_carried_out_once(opened: Scene, side: Side) -> None:
     with opened.case("undisturbed") as hub:
         hub.start_api()
-        orders = [admit(hub, len(NETWORKS) + 1)]
+        actions = [admit(hub, len(NETWORKS) + 1)]
         commits = len(hub.journal("api-commits"))
         assert commits >= 9
         for number in range(1, commits + 1):
@@ -128,13 +131,13 @@ def test_an_order_whose_answer_was_lost_is_carried_out_once(opened: Scene, side:
             hub.kill_api()
             hub.start_api(Death(number, side))
             ask = partial(admit, hub, len(NETWORKS) + 1 + number)
-            orders.append(insist(hub, ask))
+            actions.append(insist(hub, ask))
             assert hub.api_deaths == number
-            assert ask() == orders[-1]
+            assert ask() == actions[-1]
         play_on(opened, hub)
-        known = {each["order"]: each["status"] for each in hub.get("/v1/orders")["items"]}
-        assert known == dict.fromkeys(orders, "executed")
-        assert len(hub.get("/v1/nodes")["items"]) == len(NETWORKS) + len(orders)
+        known = {each["action"]: each["status"] for each in hub.get("/v1/governance-actions")["items"]}
+        assert known == dict.fromkeys(actions, "executed")
+        assert len(hub.get("/v1/nodes")["items"]) == len(NETWORKS) + len(actions)
 
 
 # --- uploads

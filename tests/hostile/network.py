@@ -4,7 +4,7 @@ import time
 from collections.abc import Iterator
 
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import Dismiss, Order, OrderFile
+from contracts.protocol.governance_actions import Dismiss, GovernanceAction, GovernanceActionFile
 from contracts.protocol.messages import Approval, Domain, Revocation, Rotation
 from contracts.protocol.terms import Terms
 from orchestrator.web.access import permissions
@@ -73,10 +73,12 @@ def _forged(copy: RunningCopy, victim: str) -> Iterator[tuple[str, dict[str, obj
         "/v1/tasks/1/revocations",
         _signed(Revocation(node=victim, task=1, **late), deployment.tasks_domain, key),
     )
-    order = Order.draft(Dismiss(node=victim), deployment, expiry_unix_s=late["expiry_unix_s"])
-    (signature,) = OrderFile(order=order).signed(key.reveal()).signatures.values()
+    action = GovernanceAction.draft(Dismiss(node=victim), deployment, expiry_unix_s=late["expiry_unix_s"])
+    (signature,) = GovernanceActionFile(action=action).signed(key.reveal()).signatures.values()
     for signers in ([other], members):
         yield (
-            "/v1/orders",
-            OrderFile(order=order, signatures=dict.fromkeys(signers, signature)).model_dump(mode="json"),
+            "/v1/governance-actions",
+            GovernanceActionFile(action=action, signatures=dict.fromkeys(signers, signature)).model_dump(
+                mode="json"
+            ),
         )

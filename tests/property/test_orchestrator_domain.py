@@ -50,7 +50,7 @@ from orchestrator.chain.projection.state import (
 from orchestrator.rounds.flower.coordinators import wants_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.worker.reconciler.rules import may_request, payments
-from tests.support.orchestrator_rig import signed_order, task_terms
+from tests.support.orchestrator_rig import signed_action, task_terms
 
 NODES = tuple("0x" + f"{number:040d}" for number in range(1, 6))
 FUNDER = "0x" + "f" * 40
@@ -308,7 +308,7 @@ def test_events_of_unknown_things_are_impossible() -> None:
 
 
 def task(**changes: Any) -> TaskState:
-    return replace(TaskState(1, TERMS, TERMS.genesis_digest, approved=NODES), **changes)
+    return replace(TaskState(1, TERMS, TERMS.initial_adapter_digest, approved=NODES), **changes)
 
 
 def open_round() -> RoundState:
@@ -416,7 +416,7 @@ messages = st.one_of(
     st.builds(chain.RelayRotation, st.builds(Rotation, **of_nonce, signer=nodes), signatures),
 )
 calls = messages | st.one_of(
-    st.just(chain.ExecuteOrder(signed_order(Pause(task=1)))),
+    st.just(chain.ExecuteAction(signed_action(Pause(task=1)))),
     st.builds(chain.RequestRound, task_numbers),
     st.builds(chain.Advance, task_numbers),
     st.builds(chain.BookRound, task_numbers),

@@ -16,7 +16,7 @@ from contracts.protocol.terms import DAY_S
 from contracts.task import TaskSpec
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.drafts.rules import offer_of
 from orchestrator.governance.enrolment.service import EnrolmentService, invite_digest
 from orchestrator.governance.members.status import StatusService
@@ -82,8 +82,8 @@ PAGES = (
     Shown("withdrawal", "/withdrawals/1"),
     Shown("remedy", "/withdrawals/1/remedy"),
     Shown("council", "/council"),
-    Shown("resolution", "/council/{order}"),
-    Shown("hand-in", "/council/{order}/signatures"),
+    Shown("resolution", "/council/{action}"),
+    Shown("hand-in", "/council/{action}/signatures"),
     Shown("ledger", "/ledger"),
     Shown("audit", "/audit", "auditor"),
     Shown("people", "/settings/people"),
@@ -168,8 +168,8 @@ def tell(story: Story, app: FastAPI) -> str:
         services[WithdrawalService].declare(operator_of(AARE), AARE, TASK, 3, 2)
     apply(services)
     with attempting(by(ADMIN, "pause_task", 2)):
-        order = services[OrderService].change_task(Pause(task=2), None)
-    services[OrderService].submit(order.file.signed(MEMBER_KEYS[0]), is_admin=False)
+        action = services[GovernanceActionService].change_task(Pause(task=2), None)
+    services[GovernanceActionService].submit(action.file.signed(MEMBER_KEYS[0]), is_admin=False)
     for name, role, node in (
         ("office", "admin", None),
         ("privacy", "auditor", None),
@@ -186,7 +186,7 @@ def tell(story: Story, app: FastAPI) -> str:
     declare(services, DOUBS, "not_connected")
     services[StatusService].declare_egress(operator_of(BIRS), BIRS, "Birs General", _summary(story))
     services[AuditSelfCheck].run_once()
-    return order.order
+    return action.action
 
 
 def _second_task(story: Story, services: Services) -> None:
@@ -223,5 +223,5 @@ _SECOND = changed(
         "labels": ["yes", "no"],
         "max_tokens": 128,
     },
-    example={"text": "Small nodule in the right upper lobe, 6 mm.", "answer": "yes"},
+    example={"text": "Small nodule in the right upper lobe, 6 mm.", "completion": "yes"},
 )

@@ -94,9 +94,9 @@ SPEC = task_spec(
     name="discharge-codes",
     purpose="Finds the chapter that a diagnosis in a discharge letter belongs to.",
     base_model={"source": {"kind": "folder", "name": "SmolLM2-135M-Instruct"}, "digest": digest("base")},
-    genesis_digest=digest("genesis"),
+    initial_adapter_digest=digest("genesis"),
     data={"kind": "choices", "prompt": "{text}\nWhich chapter is this?", "labels": STRATA, "max_tokens": 128},
-    example={"text": "Acute bronchitis after a cold.", "answer": "breathing"},
+    example={"text": "Acute bronchitis after a cold.", "completion": "breathing"},
     training={"steps": 400, "batch_size": 16, "learning_rate": 0.001, "seed": 1},
 )
 REPORT = json.dumps(
@@ -105,7 +105,7 @@ REPORT = json.dumps(
 ).encode()
 TERMS = Terms(
     spec_digest=SPEC.digest,
-    genesis_digest=digest("genesis"),
+    initial_adapter_digest=digest("genesis"),
     rounds=3,
     proposers=3,
     voters=4,
@@ -185,7 +185,7 @@ class Story:
             self.artifacts.put(sha256_digest(data), [data])
         self.chain = ScriptedChain()
         self._indexer = Indexer(self.records, self.chain, self, first_block=0, confirmations=12)
-        self.parent = TERMS.genesis_digest
+        self.parent = TERMS.initial_adapter_digest
         self._indexes = True
 
     def now_unix_s(self) -> int:
@@ -375,7 +375,7 @@ class Story:
         counts = (*shares, min(60, rest), rest - min(60, rest)) if shares else ()
         fields: dict[str, Any] = {
             "name": "federated",
-            "digest": TERMS.genesis_digest if number == 0 else digest(f"aggregate {number}"),
+            "digest": TERMS.initial_adapter_digest if number == 0 else digest(f"aggregate {number}"),
             "records": 300,
             "loss_nats": 2.0 - (correct or number) / 200,
             "strata": [

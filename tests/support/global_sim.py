@@ -94,12 +94,12 @@ def make_adapter(seed: int, level: float = 0.0) -> bytes:
     return MANIFEST.encode(tensors)
 
 
-GENESIS = make_adapter(0)
+INITIAL_ADAPTER = make_adapter(0)
 
 
 def make_spec() -> TaskSpec:
     """A valid task over the small manifest."""
-    return task_spec(MANIFEST, name="simulated", genesis_digest=adapter_digest(GENESIS))
+    return task_spec(MANIFEST, name="simulated", initial_adapter_digest=adapter_digest(INITIAL_ADAPTER))
 
 
 SPEC = make_spec()
@@ -146,8 +146,10 @@ class SimRound:
     rounds_played: int = 0
     tolerance_micronats: int = 100_000
     results: tuple[settlement.Result, ...] = ()
-    parent_digest: str = adapter_digest(GENESIS)
-    artifacts: dict[str, bytes] = field(default_factory=lambda: {adapter_digest(GENESIS): GENESIS})
+    parent_digest: str = adapter_digest(INITIAL_ADAPTER)
+    artifacts: dict[str, bytes] = field(
+        default_factory=lambda: {adapter_digest(INITIAL_ADAPTER): INITIAL_ADAPTER}
+    )
     tallies: dict[str, ProposalTally] = field(default_factory=dict)
     grants: dict[str, str] = field(default_factory=dict)
     """By node, the one that the hub gave last."""
@@ -247,7 +249,7 @@ class SimRound:
     def task(self, task: int) -> TaskView:
         terms = Terms(
             spec_digest=self.spec.digest,
-            genesis_digest=self.spec.genesis_digest,
+            initial_adapter_digest=self.spec.initial_adapter_digest,
             rounds=10,
             proposers=16,
             voters=64,

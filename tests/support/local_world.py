@@ -14,7 +14,7 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
-from tier_local.runners.commands import genesis
+from tier_local.runners.commands import init_adapter
 from tier_local.training.model_cache import add
 
 COMMAND = (sys.executable, "-m", "tier_local")
@@ -33,7 +33,7 @@ class LocalWorld:
         return self.folder / "task" / "task.json"
 
     @property
-    def genesis_file(self) -> Path:
+    def initial_adapter_file(self) -> Path:
         return self.folder / "task" / "adapter.safetensors"
 
     @property
@@ -56,9 +56,9 @@ class LocalWorld:
         return self.folder / "data" / f"hospital-{number}"
 
     def job(self, command: str, out: Path, *more: str) -> list[str]:
-        """The arguments of a job on this network that starts from the genesis adapter."""
+        """The arguments of a job on this network that starts from the initial adapter."""
         files = ["--spec", str(self.spec_file), "--network", str(self.network_file)]
-        return [command, *files, "--parent", str(self.genesis_file), "--out", str(out), *more]
+        return [command, *files, "--parent", str(self.initial_adapter_file), "--out", str(out), *more]
 
     def with_steps(self, steps: int) -> "LocalWorld":
         """Change the task's training steps; everything else stays as it is."""
@@ -107,7 +107,7 @@ def make_world(folder: Path) -> LocalWorld:
     random_llama.write(folder / "random-llama")
     add(FolderSource(kind="folder", name="random-llama"), world.model_cache, folder / "random-llama")
     (folder / "draft.json").write_text(json.dumps(draft()))
-    genesis(folder / "draft.json", world.model_cache, world.spec_file.parent)
+    init_adapter(folder / "draft.json", world.model_cache, world.spec_file.parent)
     return world
 
 

@@ -40,7 +40,7 @@ def make_task(folder: Path, trainer: str) -> TaskSpec:
     add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "random-llama")
     training = {"steps": 2, "batch_size": 4, "learning_rate": 0.01, "seed": 7, "trainer": trainer}
     (folder / "draft.json").write_text(json.dumps(draft(data=CHAT, training=training)))
-    return commands.genesis(folder / "draft.json", folder / "models", folder / "task")
+    return commands.init_adapter(folder / "draft.json", folder / "models", folder / "task")
 
 
 def make_site(folder: Path, trainer: str) -> SiteFile:
@@ -82,10 +82,10 @@ def ask(
 def main(folder: Path, trainer: str) -> None:
     """Do both, and fail where the hospital does."""
     spec, site = make_task(folder, trainer), make_site(folder, trainer)
-    genesis = (folder / "task" / "adapter.safetensors").read_bytes()
+    initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     kinds: tuple[JobKind, ...] = ("train", "evaluate")
     for kind in kinds:
-        said = ask(site, spec, kind, genesis)
+        said = ask(site, spec, kind, initial_adapter)
         if (failure := decode_failure(said)) is not None:
             sys.exit(failure[1])
         sys.stdout.write(decode_reply(said).model_dump_json() + "\n")

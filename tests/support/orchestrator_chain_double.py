@@ -12,7 +12,7 @@ from typing import Any
 
 from contracts.digests import sha256_digest
 from contracts.protocol.events import CouncilChanged, Event
-from contracts.protocol.governance_actions import Action, CreateTask
+from contracts.protocol.governance_actions import CreateTask, GovernanceCall
 from contracts.protocol.messages import Rotation
 from contracts.protocol.settlement import ascending
 from contracts.protocol.signatures import address_of
@@ -40,7 +40,7 @@ from tests.support.orchestrator_rig import (
     FIRST_BLOCK_UNIX_S,
     NETWORKS,
     THRESHOLD,
-    signed_order,
+    signed_action,
 )
 
 BLOCK_S = 1
@@ -79,9 +79,9 @@ class _Contracts(Reference):
     def call(self, call: Call) -> None:
         """Raises Refused, and then nothing is changed but the events."""
         match call:
-            case chain.ExecuteOrder(file):
+            case chain.ExecuteAction(file):
                 signers = ascending(file.signatures)
-                self.execute(file.order, signers, tuple(file.signatures[each] for each in signers))
+                self.execute(file.action, signers, tuple(file.signatures[each] for each in signers))
             case chain.AnchorEpoch(_, first, last):
                 behind = self.anchored[-1].last + 1 if self.anchored else first
                 require(first == behind and 0 < first <= last, "RowsOutOfOrder")
@@ -190,9 +190,9 @@ class ChainDouble:
         """Make a block that has somebody else's call before those of the pool. Raises Refused."""
         self._append(self._next(BLOCK_S, lambda state: state.call(call), sender))
 
-    def order(self, action: Action) -> None:
+    def execute_action(self, call: GovernanceCall) -> None:
         """The same with an order of the council."""
-        self.send(chain.ExecuteOrder(signed_order(action, salt=(1 << 32) + len(self._blocks))))
+        self.send(chain.ExecuteAction(signed_action(call, salt=(1 << 32) + len(self._blocks))))
 
     def rotate(self, node: str) -> None:
         """The same with a node's new signing key: one event that changes one value."""
@@ -275,7 +275,7 @@ class ChainDouble:
         state.sender, refused = sender, {}
         for place, call in enumerate(calls):
             events_before = len(state.events)
-            creates = isinstance(call, chain.ExecuteOrder) and isinstance(call.file.order.action, CreateTask)
+            creates = isinstance(call, chain.ExecuteAction) and isinstance(call.file.action.call, CreateTask)
             try:
                 require(not (creates and self.refuses_tasks), "InvalidTerms")
                 state.call(call)

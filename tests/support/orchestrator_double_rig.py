@@ -12,7 +12,7 @@ from fastapi.testclient import TestClient
 
 from collegium.client.api import Client
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import Action, Admit, OrderFile
+from contracts.protocol.governance_actions import Admit, GovernanceActionFile, GovernanceCall
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.anchoring import AuditAnchoring
@@ -40,7 +40,7 @@ from tests.support.orchestrator_rig import (
     COUNCIL_KEYS,
     DEPLOYMENT,
     FIRST_BLOCK_UNIX_S,
-    GENESIS,
+    INITIAL_ADAPTER,
     NETWORKS,
     POOL,
     REPORT,
@@ -280,15 +280,19 @@ class Rig:
             self.chain.mine()
         self.worker.indexer.run_once()
 
-    def sign_order(self, drafted: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
+    def sign_action(self, drafted: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
         """Two members sign an order that the hub drafted; the order afterwards."""
-        file = OrderFile.model_validate(drafted["file"]).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
+        file = (
+            GovernanceActionFile.model_validate(drafted["file"])
+            .signed(COUNCIL_KEYS[0])
+            .signed(COUNCIL_KEYS[1])
+        )
         self.index_council()
-        return self.post("/v1/orders", file.model_dump(mode="json"), headers)
+        return self.post("/v1/governance-actions", file.model_dump(mode="json"), headers)
 
-    def order(self, action: Action) -> None:
+    def execute_action(self, call: GovernanceCall) -> None:
         """The council has something done past the hub, and the worker takes a turn."""
-        self.chain.order(action)
+        self.chain.execute_action(call)
         self.worker.run_once()
 
     def draft_admission(self, index: int) -> Any:
@@ -297,33 +301,33 @@ class Rig:
         body = {"node": network.address, "signer": network.address, "group": index + 1, "name": network.name}
         return self.post("/v1/nodes", body)
 
-    def order_admission(self, index: int) -> None:
+    def execute_admission(self, index: int) -> None:
         """Have it drafted and signed."""
         self.index_council()
-        self.sign_order(self.draft_admission(index))
+        self.sign_action(self.draft_admission(index))
 
     def admit_networks(self) -> None:
         """Admit every network past the hub, each in a block and a group of its own, and name them."""
         with self.records.write() as unit:
             for group, network in enumerate(NETWORKS, start=1):
-                self.chain.order(Admit(node=network.address, signer=network.address, group=group))
+                self.chain.execute_action(Admit(node=network.address, signer=network.address, group=group))
                 unit[NameRepository].set_name(network.address, network.name)
         self.worker.indexer.run_once()
 
-    def order_task(self, **changes: Any) -> Any:
+    def execute_create_task(self, **changes: Any) -> Any:
         """Upload a task's artifacts, and have it drafted and signed; the order."""
         spec = task_spec()
         self.put(spec.canonical_bytes())
-        self.put(GENESIS)
+        self.put(INITIAL_ADAPTER)
         self.index_council()
-        return self.sign_order(
+        return self.sign_action(
             self.post("/v1/tasks", {"name": spec.name, "terms": terms_of(spec, **changes)})
         )
 
     def start_task(self, **changes: Any) -> int:
         """A task on chain that every network approves."""
         self.admit_networks()
-        self.order_task(**changes)
+        self.execute_create_task(**changes)
         self.turn_until(lambda: self.chain.state.tasks)
         for network in NETWORKS:
             body = network.approval(DEPLOYMENT, 1, task_terms(**changes).digest, self.clock.unix_s + 10_000)

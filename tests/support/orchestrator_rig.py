@@ -11,7 +11,7 @@ from collegium.chain.accounts import Account
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import Action, Order, OrderFile
+from contracts.protocol.governance_actions import GovernanceAction, GovernanceActionFile, GovernanceCall
 from contracts.protocol.messages import (
     ZERO_ADDRESS,
     Approval,
@@ -68,11 +68,11 @@ COUNCIL_KEYS = tuple(bytes(keccak(text=f"member {number}")) for number in range(
 THRESHOLD = 2
 
 
-def signed_order(action: Action, salt: int = 0) -> OrderFile:
+def signed_action(call: GovernanceCall, salt: int = 0) -> GovernanceActionFile:
     """An order that the chain in memory executes."""
     expiry_unix_s = FIRST_BLOCK_UNIX_S + 7 * 24 * 3600
-    order = Order.draft(action, DEPLOYMENT, expiry_unix_s=expiry_unix_s, salt=f"0x{salt:064x}")
-    return OrderFile(order=order).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
+    action = GovernanceAction.draft(call, DEPLOYMENT, expiry_unix_s=expiry_unix_s, salt=f"0x{salt:064x}")
+    return GovernanceActionFile(action=action).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
 
 
 def tensors(value: float) -> dict[str, FloatArray]:
@@ -84,7 +84,7 @@ def tensors(value: float) -> dict[str, FloatArray]:
 
 
 MANIFEST = Manifest.of(tensors(0.0))
-GENESIS = MANIFEST.encode(tensors(0.0))
+INITIAL_ADAPTER = MANIFEST.encode(tensors(0.0))
 REPORT = b'{"kind": "train"}'
 
 
@@ -96,12 +96,17 @@ def adapter(value: float) -> bytes:
 @cache
 def task_spec(name: str = "small-task") -> TaskSpec:
     """A valid spec over the small manifest."""
-    return task_specs.task_spec(MANIFEST, name=name, genesis_digest=sha256_digest(GENESIS))
+    return task_specs.task_spec(MANIFEST, name=name, initial_adapter_digest=sha256_digest(INITIAL_ADAPTER))
 
 
 def terms_of(spec: TaskSpec, **changes: Any) -> dict[str, Any]:
     """The terms on chain as the API takes them."""
-    return {**TERMS, **changes, "spec_digest": spec.digest, "genesis_digest": spec.genesis_digest}
+    return {
+        **TERMS,
+        **changes,
+        "spec_digest": spec.digest,
+        "initial_adapter_digest": spec.initial_adapter_digest,
+    }
 
 
 def task_terms(**changes: Any) -> Terms:

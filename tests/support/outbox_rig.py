@@ -10,7 +10,7 @@ from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.outbox.service import OutboxProcessor, enqueue
 from orchestrator.chain.ports import (
     Call,
-    ExecuteOrder,
+    ExecuteAction,
     FeeEstimate,
     Fees,
     OutboxRules,
@@ -22,7 +22,7 @@ from orchestrator.chain.ports import (
 from orchestrator.database import Database, DatabaseRecords, UnitOfWork
 from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_double_rig import ClockDouble
-from tests.support.orchestrator_rig import signed_order, task_terms
+from tests.support.orchestrator_rig import signed_action, task_terms
 
 MAX_STEPS = 100
 CONFIRMATIONS = 3
@@ -174,8 +174,8 @@ def effects(setting: Setting, kind: type) -> int:
     return sum(isinstance(event, kind) for event in setting.chain.all_events)
 
 
-def create_task(salt: int = 0) -> ExecuteOrder:
-    return ExecuteOrder(signed_order(CreateTask(terms=task_terms()), salt))
+def create_task(salt: int = 0) -> ExecuteAction:
+    return ExecuteAction(signed_action(CreateTask(terms=task_terms()), salt))
 
 
 def queue_two(setting: Setting) -> None:

@@ -28,7 +28,7 @@ DEPLOYMENT = Deployment(
 )
 TERMS = Terms(
     spec_digest=digest(1),
-    genesis_digest=digest(2),
+    initial_adapter_digest=digest(2),
     rounds=12,
     proposers=4,
     voters=7,

@@ -14,7 +14,7 @@ DOCUMENT: dict[str, Any] = {
     "base_model": {"source": {"kind": "package", "name": "none"}, "digest": ZERO_DIGEST},
     "adapter": {"method": "lora", "rank": 1, "alpha": 1, "modules": ["q_proj"], "blocks": [0]},
     "manifest": {"tensors": [{"name": "a", "dtype": "F32", "shape": [2, 3]}]},
-    "genesis_digest": ZERO_DIGEST,
+    "initial_adapter_digest": ZERO_DIGEST,
     "data": {"kind": "choices", "labels": ["a", "b"], "max_tokens": 8, "min_stratum_records": 1},
     "training": {"steps": 1, "batch_size": 1, "learning_rate": 0.1, "seed": 1},
     "aggregation": {"rule": "mean"},

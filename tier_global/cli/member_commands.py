@@ -173,7 +173,7 @@ def fetch(
             # Both load certificates that the settings name, and keep them: root must not read those files.
             hub = hub_of(settings, token)
             load_ssl_context()
-        if facts.parent_digest == facts.terms.genesis_digest:
+        if facts.parent_digest == facts.terms.initial_adapter_digest:
             words = f"no round of task {task} is final yet ({facts.rounds_played} were played); ask later"
             fail(ExitCode.REFUSED, words, as_json)
         spec, adapter = out / "task.json", out / "adapter.safetensors"

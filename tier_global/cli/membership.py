@@ -126,7 +126,7 @@ class Member:
                 payee=self.chain.read(str, "Registry", "payeeOf", node.group),
             )
         spec = TaskSpec.parse(self._spec_bytes(terms.spec_digest, spec_file))
-        if spec.genesis_digest != terms.genesis_digest:
+        if spec.initial_adapter_digest != terms.initial_adapter_digest:
             raise NodeRefusal("wrong_parent", f"task {task} starts from another adapter than its spec names")
         owner = self.chain.read(str, "Registry", "ownerOf", node.group)
         return Offer(task, printable(spec.name), terms, money, spec, None if owner == self.address else owner)

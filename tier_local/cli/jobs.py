@@ -111,10 +111,12 @@ def _parser() -> argparse.ArgumentParser:
     )
     commands_ = parser.add_subparsers(required=True, metavar="COMMAND")
 
-    genesis = commands_.add_parser("genesis", help="complete a draft: task.json and the first adapter")
-    genesis.add_argument("--draft", type=Path, required=True)
-    genesis.add_argument("--model-cache", type=Path, required=True)
-    genesis.set_defaults(run=_genesis)
+    initial_adapter = commands_.add_parser(
+        "init-adapter", help="complete a draft: task.json and the first adapter"
+    )
+    initial_adapter.add_argument("--draft", type=Path, required=True)
+    initial_adapter.add_argument("--model-cache", type=Path, required=True)
+    initial_adapter.set_defaults(run=_init_adapter)
 
     template = commands_.add_parser("template", help="the same for a base model alone, to offer it")
     template.add_argument("--model", required=True)
@@ -150,7 +152,7 @@ def _parser() -> argparse.ArgumentParser:
     server.add_argument("--kit", type=Path, required=True)
     server.set_defaults(run=_serve, out=None)
 
-    for command in (genesis, template, train, evaluate, policy, check, status):
+    for command in (initial_adapter, template, train, evaluate, policy, check, status):
         command.add_argument("--out", type=Path, required=True)
     for command in (train, evaluate, check, status, server):
         command.add_argument(
@@ -218,8 +220,8 @@ def named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict
     return files
 
 
-def _genesis(options: argparse.Namespace) -> None:
-    commands.genesis(options.draft, options.model_cache, options.out)
+def _init_adapter(options: argparse.Namespace) -> None:
+    commands.init_adapter(options.draft, options.model_cache, options.out)
 
 
 def _template(options: argparse.Namespace) -> None:
@@ -230,7 +232,7 @@ def _template(options: argparse.Namespace) -> None:
     atomic_write(
         draft, build_template_draft(options.model, options.model_cache, options.rank, options.max_tokens)
     )
-    commands.genesis(draft, options.model_cache, options.out)
+    commands.init_adapter(draft, options.model_cache, options.out)
 
 
 def _train(options: argparse.Namespace) -> None:

@@ -1,4 +1,4 @@
-"""``collegium task draft`` and ``collegium task genesis``: a task from a base model and data."""
+"""``collegium task draft`` and ``collegium task init-adapter``: a task from a base model and data."""
 
 from pathlib import Path
 from typing import Annotated
@@ -50,14 +50,14 @@ def draft(
         atomic_write(out, text.encode())
     finish(
         {"draft": str(out)},
-        f"{out} is written; read it, and then: collegium task genesis --draft {out} "
+        f"{out} is written; read it, and then: collegium task init-adapter --draft {out} "
         f"--model-cache {model_cache} --out FOLDER; `collegium task create` can do that too",
         as_json,
     )
 
 
 @app.command()
-def genesis(
+def init_adapter(
     draft: Annotated[Path, typer.Option(help="The draft, in TOML or JSON.")],
     model_cache: CacheOption,
     out: Annotated[Path, typer.Option(help="The folder for task.json and the first adapter.")],
@@ -70,7 +70,7 @@ def genesis(
     from tier_local.training.model_cache import model_path
 
     with telling(as_json):
-        spec = commands.genesis(draft, model_cache, out)
+        spec = commands.init_adapter(draft, model_cache, out)
     task, adapter = out / SPEC_FILE, out / ADAPTER_FILE
     memory_bytes, core_s = estimate_step_cost(spec, model_path(spec.base_model.digest, model_cache))
     finish(

@@ -222,7 +222,7 @@ schema = "collegium.task/2"
 name = "my-task"
 # One sentence, which each network sees before it approves; and a made-up record, never a patient's.
 # purpose = "Suggests the ward for a new patient."
-# example = {{ text = "A made-up text.", answer = {_toml(answer)} }}
+# example = {{ text = "A made-up text.", completion = {_toml(answer)} }}
 
 [base_model]
 source = {{ {fields} }}
@@ -253,10 +253,10 @@ learning_rate = {habit.learning_rate}
 # Of each hospital in a round.
 steps = 10
 batch_size = 16
-# So many records of a batch are computed at once; fewer take less memory, and so does checkpointing.
+# So many records of a batch are computed at once; fewer take less memory, and so does gradient_checkpointing.
 # The command genesis says what a step takes.
 micro_batch_size = {suggest_micro_batch_size(most)}
-checkpointing = {_toml(habit.checkpointing)}
+gradient_checkpointing = {_toml(habit.gradient_checkpointing)}
 seed = 1
 
 [training.schedule]
@@ -294,7 +294,7 @@ def _data_lines(data: ChatData | ChoicesData) -> str:
         lines.append(f"labels = {_toml(data.labels)}")
         lines += [
             "# If a label is no word that the model knows, say one for it:",
-            f'# shown = {{ {_toml(data.labels[0])} = "another word" }}',
+            f'# label_words = {{ {_toml(data.labels[0])} = "another word" }}',
         ]
     elif data.strata is not None:
         lines += [

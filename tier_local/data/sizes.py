@@ -19,21 +19,21 @@ class SizePreset:
     parameters: float
     learning_rate: float
     precision: Precision
-    checkpointing: bool
+    gradient_checkpointing: bool
 
 
 _PRESETS = (
     # The demo's model of 135 million learns with this rate; 1e-4 to 2e-4 is usual from 7 billion on.
-    SizePreset(5e8, 2e-3, "float32", checkpointing=False),
-    SizePreset(4e9, 5e-4, "bfloat16", checkpointing=True),
-    SizePreset(3e10, 2e-4, "bfloat16", checkpointing=True),
-    SizePreset(float("inf"), 1e-4, "bfloat16", checkpointing=True),
+    SizePreset(5e8, 2e-3, "float32", gradient_checkpointing=False),
+    SizePreset(4e9, 5e-4, "bfloat16", gradient_checkpointing=True),
+    SizePreset(3e10, 2e-4, "bfloat16", gradient_checkpointing=True),
+    SizePreset(float("inf"), 1e-4, "bfloat16", gradient_checkpointing=True),
 )
 _MICRO_BATCH_TOKENS = 1024
 """More are not faster, and take more memory."""
 _BLOCK_WIDTHS = 40
 """So many numbers a block takes for each token, by the hidden size; measured with SmolLM2-135M. Half of them
-are memory that was given back and is not used again, and so checkpointing saves no more than half."""
+are memory that was given back and is not used again, and so gradient_checkpointing saves no more than half."""
 _CORE_OPERATIONS_PER_S = 1e11
 """SmolLM2-135M takes 7 to 8 s for 1,024 tokens."""
 
@@ -55,7 +55,7 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
     config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     text = config.get_text_config()
     blocks, training, parameters = text.num_hidden_layers, spec.training, count_parameters(folder)
-    widths = blocks * (_BLOCK_WIDTHS // 2 if training.checkpointing else _BLOCK_WIDTHS)
+    widths = blocks * (_BLOCK_WIDTHS // 2 if training.gradient_checkpointing else _BLOCK_WIDTHS)
     number_bytes = 4 if spec.base_model.precision == "float32" else 2
     records = min(training.micro_batch_size or training.batch_size, training.batch_size)
     memory_bytes = records * spec.data.max_tokens * text.hidden_size * widths * number_bytes
@@ -96,7 +96,7 @@ def require_fits_context(spec: TaskSpec, folder: Path) -> None:
         InvalidInputError: the task's records may be longer than the model in ``folder`` reads.
     """
     positions = get_context_length(folder)
-    longest = spec.data.max_tokens + getattr(spec.adapter, "virtual_tokens", 0)
+    longest = spec.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
     if positions is not None and longest > positions:
         raise InvalidInputError(
             f"data/max_tokens: records may have {longest} tokens, and the base model reads {positions}"

@@ -1,6 +1,6 @@
 """Task specs as people write them: whole ones in JSON, and drafts in TOML or JSON.
 
-A draft lacks what ``genesis`` finds out: the base model's digest, the manifest, the first adapter's digest.
+A draft lacks what ``init-adapter`` finds out: the base model's digest, the manifest, the first adapter's digest.
 """
 
 import json
@@ -26,15 +26,19 @@ def read_draft(path: Path) -> TaskSpec:
     draft = _parse_file(path)
     if not isinstance(draft, dict) or not isinstance(draft.get("base_model"), dict):
         raise InvalidInputError(f"draft {path}: base_model: an object with a source is needed")
-    for where, key in ((draft, "manifest"), (draft, "genesis_digest"), (draft["base_model"], "digest")):
+    for where, key in (
+        (draft, "manifest"),
+        (draft, "initial_adapter_digest"),
+        (draft["base_model"], "digest"),
+    ):
         if key in where:
-            raise InvalidInputError(f"draft {path}: {key}: genesis finds this out; leave it away")
+            raise InvalidInputError(f"draft {path}: {key}: init-adapter finds this out; leave it away")
     # Two, because a rule may need both factors of each update.
     names = ("stand-in.lora_A.weight", "stand-in.lora_B.weight")
     stand_in = Manifest(tensors=tuple(TensorSpec(name=name, dtype="F32", shape=(1, 1)) for name in names))
     complete = draft | {
         "manifest": stand_in.model_dump(mode="json"),
-        "genesis_digest": ZERO_DIGEST,
+        "initial_adapter_digest": ZERO_DIGEST,
         "base_model": draft["base_model"] | {"digest": ZERO_DIGEST},
     }
     try:

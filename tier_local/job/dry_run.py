@@ -34,7 +34,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         assignment = Assignment(
             kind=kind,
             spec=spec.canonical_bytes().decode(),
-            parent_digest=spec.genesis_digest,
+            parent_digest=spec.initial_adapter_digest,
             round_number=1,
             adapters={},
         )

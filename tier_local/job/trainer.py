@@ -245,7 +245,9 @@ def _expected_parent_digest(assignment: Assignment, spec: TaskSpec) -> str | Non
 
     None where the digest covers an outer optimiser's momentum too, which the hospital does not get.
     """
-    is_alone = assignment.parent_digest == spec.genesis_digest or spec.parent_manifest == spec.manifest
+    is_alone = (
+        assignment.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
+    )
     return assignment.parent_digest if is_alone else None
 
 

@@ -50,7 +50,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
     if isinstance(data, ChoicesData):
         rows.append(("Learns", f"to choose one of {len(data.labels)} labels: {_quote_all(data.labels)}"))
         rows.append(("Prompt", _quote(data.prompt)))
-        if data.shown:
+        if data.label_words:
             rows.append(("Label words", _quote_all(data.answers)))
     else:
         rows.append(("Learns", "to write the responses in your records"))
@@ -65,7 +65,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
             "Optimizer",
             f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
             f"steps), weight decay {training.weight_decay:g}, gradients clipped to "
-            f"{training.gradient_clip_norm:g}",
+            f"{training.max_grad_norm:g}",
         ),
         (
             "Sends",
@@ -95,10 +95,10 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
             f"A step mixes only {batch_size} record(s), and an update at most {steps * batch_size}. "
             "Each of them stands out.",
         )
-    if not CLIP_NORM_RANGE[0] <= training.gradient_clip_norm <= CLIP_NORM_RANGE[1]:
+    if not CLIP_NORM_RANGE[0] <= training.max_grad_norm <= CLIP_NORM_RANGE[1]:
         yield Risk(
             "extreme_clipping",
-            f"Gradients are clipped to {training.gradient_clip_norm:g}; 1 is usual. A tiny value lets the "
+            f"Gradients are clipped to {training.max_grad_norm:g}; 1 is usual. A tiny value lets the "
             "server turn an update back into gradients, and a huge one lets one record dominate.",
         )
     # The server picks the round number, so it can stay in the first round, where warm-up keeps the rate low.
@@ -152,10 +152,10 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
                 "your records.",
             )
     elif not isinstance(adapter, Ia3):
-        if adapter.virtual_tokens > MAX_VIRTUAL_TOKENS:
+        if adapter.num_virtual_tokens > MAX_VIRTUAL_TOKENS:
             yield Risk(
                 "many_virtual_tokens",
-                f"{adapter.virtual_tokens} virtual tokens give an update room for single records.",
+                f"{adapter.num_virtual_tokens} virtual tokens give an update room for single records.",
             )
         return
     if adapter.blocks != "all" and set(adapter.blocks) <= {0, 1}:
@@ -201,7 +201,7 @@ def _describe_adapter(spec: TaskSpec) -> str:
     if isinstance(adapter, FullFineTuning):
         return "all weights of the model"
     if not isinstance(adapter, Lora | Ia3):
-        return f"{adapter.method} with {adapter.virtual_tokens} virtual tokens"
+        return f"{adapter.method} with {adapter.num_virtual_tokens} virtual tokens"
     blocks = "all blocks" if adapter.blocks == "all" else f"blocks {_join(list(map(str, adapter.blocks)))}"
     if isinstance(adapter, Ia3):
         return f"an ia3 adapter in {blocks}"

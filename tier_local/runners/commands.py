@@ -64,7 +64,7 @@ class JobResult:
     seconds: float
 
 
-def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
+def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
     """Complete a draft: base model's digest, manifest, first adapter; writes both into ``out_folder``.
 
     Raises:
@@ -86,14 +86,14 @@ def genesis(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
     require_fits_context(draft, folder)
     Encoder(load_tokenizer(folder), draft.data)
     base = load_model(folder, draft.base_model.precision, torch.device("cpu"))
-    tensors = adapters.genesis(draft.adapter, base, draft.training.seed)
+    tensors = adapters.create_initial_adapter(draft.adapter, base, draft.training.seed)
     manifest = Manifest.of(tensors)
     adapter = mmap_chunks(manifest.pieces(tensors), out_folder)
     completed = draft.model_copy(
         update={
             "base_model": draft.base_model.model_copy(update={"digest": digest}),
             "manifest": manifest,
-            "genesis_digest": sha256_digest(adapter),
+            "initial_adapter_digest": sha256_digest(adapter),
         }
     )
     try:
@@ -133,7 +133,7 @@ def train(options: JobOptions) -> TrainReport:
         steps_per_site=training.steps,
         batch_size=training.batch_size,
         micro_batch_size=min(training.micro_batch_size or training.batch_size, training.batch_size),
-        checkpointing=training.checkpointing,
+        gradient_checkpointing=training.gradient_checkpointing,
         learning_rate=training.learning_rate,
         schedule=training.schedule,
         trained_tokens=result.outcome.trained_tokens,

@@ -66,7 +66,7 @@ def _check_dry_run(
         JobRequest(
             kind="train",
             spec=spec.canonical_bytes(),
-            parent_digest=spec.genesis_digest,
+            parent_digest=spec.initial_adapter_digest,
             round_number=1,
             adapters={},
             network=network.model_copy(

@@ -84,7 +84,7 @@ class Learner:
         self._spec = spec
         self._objective = build_objective(encoder)
         model = load_model(model_folder, spec.base_model.precision, self._device)
-        if spec.training.checkpointing:
+        if spec.training.gradient_checkpointing:
             model.activation_checkpointing_enable({"use_reentrant": False})
         self._adapter = attach(model, spec.adapter)
         self._model = LanguageModel(model, self._adapter.module)
@@ -119,7 +119,7 @@ class Learner:
         trained_tokens = dropped = 0
         # Blocks are computed a second time only in the model's training mode; nothing else differs, since
         # there is no dropout.
-        self._adapter.module.train(training.checkpointing)
+        self._adapter.module.train(training.gradient_checkpointing)
         for step in range(training.steps):
             for group in optimizer.param_groups:
                 group["lr"] = learning_rate(training, (round_number - 1) * training.steps + step)
@@ -130,7 +130,7 @@ class Learner:
             if _has_diverged(parameters):
                 losses_B = self._recompute_without_diverging(batch, tokens, keep_going)
                 dropped += int(np.isnan(losses_B).sum())
-            torch.nn.utils.clip_grad_norm_(parameters, training.gradient_clip_norm)
+            torch.nn.utils.clip_grad_norm_(parameters, training.max_grad_norm)
             optimizer.step()
             losses.append(float(clip_losses(losses_B).mean()))
             trained_tokens += tokens

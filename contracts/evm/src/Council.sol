@@ -7,7 +7,7 @@ import {EnumerableSet} from "@openzeppelin/contracts/utils/structs/EnumerableSet
 
 import "./Errors.sol";
 import {ICouncil} from "./interfaces/ICouncil.sol";
-import {OrderHash} from "./libraries/OrderHash.sol";
+import {ActionHash} from "./libraries/ActionHash.sol";
 import {Signatures} from "./libraries/Signatures.sol";
 import {Sorting} from "./libraries/Sorting.sol";
 
@@ -17,7 +17,7 @@ contract Council is ICouncil, EIP712("Collegium", "2") {
     using EnumerableSet for EnumerableSet.AddressSet;
 
     uint256 private constant MAX_MEMBERS = 16;
-    uint256 private constant MAX_ORDER_SECONDS = 30 days;
+    uint256 private constant MAX_ACTION_SECONDS = 30 days;
 
     /// @inheritdoc ICouncil
     uint8 public threshold;
@@ -45,15 +45,15 @@ contract Council is ICouncil, EIP712("Collegium", "2") {
         address[] memory signers,
         bytes[] calldata signatures
     ) external {
-        bytes32 digest = _hashTypedDataV4(OrderHash.hash(target, call, salt, expiry));
-        if (isExecuted[digest]) revert OrderUsed(digest);
+        bytes32 digest = _hashTypedDataV4(ActionHash.hash(target, call, salt, expiry));
+        if (isExecuted[digest]) revert ActionAlreadyExecuted(digest);
         if (block.timestamp > expiry) revert Expired(expiry);
-        if (expiry > block.timestamp + MAX_ORDER_SECONDS) revert ExpiryTooFar(expiry);
+        if (expiry > block.timestamp + MAX_ACTION_SECONDS) revert ExpiryTooFar(expiry);
         _requireSigned(digest, signers, signatures);
 
         isExecuted[digest] = true;
 
-        emit OrderExecuted(digest, target, call, salt, expiry, signers, signatures);
+        emit ActionExecuted(digest, target, call, salt, expiry, signers, signatures);
 
         Address.functionCall(target, call);
     }

@@ -28,10 +28,10 @@ error WrongSignature(address signer);
 // Council
 /// @notice The council cannot make this call, or its calldata has the wrong length.
 /// @param selector The call's selector.
-error UnknownOrder(bytes4 selector);
+error UnknownAction(bytes4 selector);
 /// @notice The order has already been executed.
 /// @param digest Its EIP-712 digest.
-error OrderUsed(bytes32 digest);
+error ActionAlreadyExecuted(bytes32 digest);
 /// @notice The order expires more than 30 days from now.
 /// @param expiry Its expiry.
 error ExpiryTooFar(uint64 expiry);

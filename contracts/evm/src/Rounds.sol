@@ -63,7 +63,7 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
         if (number == 1) series.terms = _roundTerms(terms);
         Round storage round = series.rounds[number];
         Header storage header = round.header;
-        header.parentDigest = number == 1 ? terms.genesisDigest : parentOf(task);
+        header.parentDigest = number == 1 ? terms.initialAdapterDigest : parentOf(task);
         header.phase = Phase.Requested;
         header.deadline = uint64(block.timestamp) + _durationSeconds(Phase.Requested, series.terms);
         // The requester cannot know the hash of the next block.
@@ -257,7 +257,7 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
     /// @inheritdoc IRounds
     function parentOf(uint64 task) public view returns (bytes32) {
         Series storage series = _series[task];
-        if (series.requested == 0) return tasks.termsOf(task).genesisDigest;
+        if (series.requested == 0) return tasks.termsOf(task).initialAdapterDigest;
         Header storage latest = series.rounds[series.requested].header;
         return latest.phase == Phase.Final ? latest.aggregateDigest : latest.parentDigest;
     }

@@ -216,7 +216,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
     /// @dev Reverts with the name of the first field that is out of bounds.
     function _requireValid(Terms calldata terms) private view {
         if (terms.specDigest == 0) revert Errors.InvalidTerms("specDigest");
-        if (terms.genesisDigest == 0) revert Errors.InvalidTerms("genesisDigest");
+        if (terms.initialAdapterDigest == 0) revert Errors.InvalidTerms("initialAdapterDigest");
         _requireWithin(terms.rounds, 1, MAX_ROUNDS, "rounds");
         _requireWithin(terms.proposers, 2, MAX_PROPOSERS, "proposers");
         _requireWithin(terms.voters, 3, MAX_VOTERS, "voters");

@@ -64,7 +64,7 @@ enum Fault {
 
 /// @notice Everything that the council fixes for a task. An approval signs `keccak256(abi.encode(terms))`.
 /// @param specDigest The SHA-256 of the specification of what is trained.
-/// @param genesisDigest The SHA-256 of the initial adapter, which is the first round's parent.
+/// @param initialAdapterDigest The SHA-256 of the initial adapter, which is the first round's parent.
 /// @param rounds The number of rounds to play. An aborted round does not count.
 /// @param proposers The number of proposers to draw. With fewer seats, all are drawn.
 /// @param voters The number of voters to draw. With fewer seats, all are drawn.
@@ -80,7 +80,7 @@ enum Fault {
 /// @param gate An `IGate`, or zero for a task without money.
 struct Terms {
     bytes32 specDigest;
-    bytes32 genesisDigest;
+    bytes32 initialAdapterDigest;
     uint32 rounds;
     uint8 proposers;
     uint8 voters;

@@ -25,7 +25,7 @@ contract AdvanceTest is Base {
         c.request();
         vm.roll(block.number + 258 + blocks);
         vm.expectEmit();
-        emit IRounds.RoundClosed(task, 1, Phase.Aborted, GENESIS, uint64(block.timestamp));
+        emit IRounds.RoundClosed(task, 1, Phase.Aborted, INITIAL_ADAPTER, uint64(block.timestamp));
         vm.expectEmit();
         emit ITasks.TaskPauseChanged(task, true);
         rounds.advance(task);
@@ -128,7 +128,7 @@ contract AdvanceTest is Base {
         vm.expectEmit();
         emit IRounds.Settled(task, 1, new address[](0), new int32[](0), new Fault[](0));
         vm.expectEmit();
-        emit IRounds.RoundClosed(task, 1, Phase.Aborted, GENESIS, uint64(block.timestamp));
+        emit IRounds.RoundClosed(task, 1, Phase.Aborted, INITIAL_ADAPTER, uint64(block.timestamp));
         rounds.advance(task);
         vm.assertEq(c.deadline(), uint256(0));
     }

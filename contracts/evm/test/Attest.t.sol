@@ -38,12 +38,12 @@ contract AttestTest is Base {
             if (choice != 0) c.attest(i, bytes32(choice), 0);
         }
         c.step(0);
-        bytes32 parent = GENESIS;
+        bytes32 parent = INITIAL_ADAPTER;
         for (uint256 choice = 1; choice < 4; ++choice) {
             if (counts[choice] > 2) parent = bytes32(choice);
         }
         vm.assertEq(rounds.parentOf(task), parent);
-        assertPhase(parent == GENESIS ? Phase.Aborted : Phase.Final);
+        assertPhase(parent == INITIAL_ADAPTER ? Phase.Aborted : Phase.Final);
         assertFaults(0, 0, 0);
     }
 
@@ -63,7 +63,7 @@ contract AttestTest is Base {
         c.attest(1, AGGREGATE, -1);
         c.attest(2, "another", 8e6);
         vm.assertTrue(c.step(ALL) == Phase.Aborted);
-        vm.assertEq(rounds.parentOf(task), GENESIS);
+        vm.assertEq(rounds.parentOf(task), INITIAL_ADAPTER);
     }
 
     function test_HalfOfTheDrawnMakeItFinalAndMoreThanHalfRejectIt() public {

@@ -27,7 +27,7 @@ contract CreateTaskTest is Base {
 
     function test_EveryBoundHoldsAtBothEnds() public {
         _refused(0, 0, "specDigest");
-        _refused(1, 0, "genesisDigest");
+        _refused(1, 0, "initialAdapterDigest");
         _bounded(2, 1, 1000, "rounds");
         _bounded(3, 2, 16, "proposers");
         _bounded(4, 3, 64, "voters");

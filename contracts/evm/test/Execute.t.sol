@@ -1,20 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import "./helpers/Ordered.sol";
+import "./helpers/ActionSigning.sol";
 import "./helpers/OwnedWallet.sol";
 
-contract ExecuteTest is Ordered {
-    function testFuzz_AnyoneRelaysAnOrderOnce(address sender, bool byAll) public {
-        Order memory o = draftPause(byAll ? 3 : 2);
+contract ExecuteTest is ActionSigning {
+    function testFuzz_AnyoneRelaysAnActionOnce(address sender, bool byAll) public {
+        Action memory o = draftPause(byAll ? 3 : 2);
         vm.expectEmit();
-        emit ICouncil.OrderExecuted(o.digest, o.target, o.call, o.salt, o.expiry, o.signers, o.signatures);
+        emit ICouncil.ActionExecuted(o.digest, o.target, o.call, o.salt, o.expiry, o.signers, o.signatures);
         vm.expectEmit();
         emit ITasks.TaskPauseChanged(task, true);
         vm.prank(sender);
         execute(o);
         vm.assertTrue(council.isExecuted(o.digest));
-        vm.expectRevert(abi.encodeWithSelector(Errors.OrderUsed.selector, o.digest));
+        vm.expectRevert(abi.encodeWithSelector(Errors.ActionAlreadyExecuted.selector, o.digest));
         execute(o);
     }
 
@@ -35,7 +35,7 @@ contract ExecuteTest is Ordered {
         execute(draftPause(2));
         execute(draft(address(tasks), "Unpause(uint64 task", abi.encodeCall(ITasks.unpause, (task)), 2));
         execute(draft(address(tasks), "Cancel(uint64 task", abi.encodeCall(ITasks.cancel, (task)), 2));
-        string memory head = "CreateTask(bytes32 specDigest,bytes32 genesisDigest,uint32 rounds,uint8 proposers,"
+        string memory head = "CreateTask(bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,"
             "uint8 voters,uint16 minSeats,uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,"
             "uint32 revealingSeconds,uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,"
             "uint64 notBefore,address gate";
@@ -44,78 +44,78 @@ contract ExecuteTest is Ordered {
     }
 
     function test_NoOtherCallAndNoOtherLength() public {
-        Order memory order = draftPause(2);
-        order.call = bytes.concat(order.call, hex"00");
-        vm.expectRevert(abi.encodeWithSelector(Errors.UnknownOrder.selector, ITasks.pause.selector));
-        execute(order);
-        order.call = bytes.concat(IERC20.transfer.selector, new bytes(15 * 32));
-        vm.expectRevert(abi.encodeWithSelector(Errors.UnknownOrder.selector, IERC20.transfer.selector));
-        execute(order);
+        Action memory action = draftPause(2);
+        action.call = bytes.concat(action.call, hex"00");
+        vm.expectRevert(abi.encodeWithSelector(Errors.UnknownAction.selector, ITasks.pause.selector));
+        execute(action);
+        action.call = bytes.concat(IERC20.transfer.selector, new bytes(15 * 32));
+        vm.expectRevert(abi.encodeWithSelector(Errors.UnknownAction.selector, IERC20.transfer.selector));
+        execute(action);
     }
 
     function test_OneMemberIsTooFewAndDoesNotCountTwice() public {
-        Order memory order = draftPause(1);
+        Action memory action = draftPause(1);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotEnoughSignatures.selector, 2));
-        execute(order);
-        order.signers = council.members();
+        execute(action);
+        action.signers = council.members();
         vm.expectRevert(abi.encodeWithSelector(Errors.NotEnoughSignatures.selector, 2));
-        execute(order);
-        order = draftPause(2);
-        (order.signers[1], order.signatures[1]) = (order.signers[0], order.signatures[0]);
+        execute(action);
+        action = draftPause(2);
+        (action.signers[1], action.signatures[1]) = (action.signers[0], action.signatures[0]);
         vm.expectRevert(Errors.SignersNotAscending.selector);
-        execute(order);
+        execute(action);
     }
 
     function test_SendingIsNotSigning() public {
-        Order memory order = draftPause(2);
-        order.signatures[1] = "";
-        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, order.signers[1]));
-        vm.prank(order.signers[1]);
-        execute(order);
+        Action memory action = draftPause(2);
+        action.signatures[1] = "";
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, action.signers[1]));
+        vm.prank(action.signers[1]);
+        execute(action);
     }
 
     function testFuzz_AStrangersSignatureDoesNotCount(uint128 key) public {
-        Order memory order = draftPause(2);
+        Action memory action = draftPause(2);
         uint256 other = uint256(key) + 104;
-        (order.signers[0], order.signatures[0]) = (vm.addr(other), sign(other, order.digest));
-        vm.expectRevert(abi.encodeWithSelector(Errors.NotMember.selector, order.signers[0]));
-        execute(order);
+        (action.signers[0], action.signatures[0]) = (vm.addr(other), sign(other, action.digest));
+        vm.expectRevert(abi.encodeWithSelector(Errors.NotMember.selector, action.signers[0]));
+        execute(action);
     }
 
     function test_NothingOfItCanBeAltered() public {
         for (uint256 i; i < 6; ++i) {
-            Order memory order = draftPause(2);
-            if (i == 0) order.target = address(rounds);
-            if (i == 1) order.call = abi.encodeCall(ITasks.cancel, (task));
-            if (i == 2) order.call = abi.encodeCall(ITasks.pause, (task + 1));
-            if (i == 3) order.salt = 0;
-            if (i == 4) --order.expiry;
+            Action memory action = draftPause(2);
+            if (i == 0) action.target = address(rounds);
+            if (i == 1) action.call = abi.encodeCall(ITasks.cancel, (task));
+            if (i == 2) action.call = abi.encodeCall(ITasks.pause, (task + 1));
+            if (i == 3) action.salt = 0;
+            if (i == 4) --action.expiry;
             if (i == 5) vm.chainId(5);
-            vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, order.signers[0]));
-            execute(order);
+            vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, action.signers[0]));
+            execute(action);
         }
     }
 
     function test_ItLivesThirtyDaysAtMost() public {
-        Order memory order = draftPause(2);
+        Action memory action = draftPause(2);
         vm.warp(block.timestamp - 1);
-        vm.expectRevert(abi.encodeWithSelector(Errors.ExpiryTooFar.selector, order.expiry));
-        execute(order);
-        vm.warp(order.expiry + 1);
-        vm.expectRevert(abi.encodeWithSelector(Errors.Expired.selector, order.expiry));
-        execute(order);
-        vm.warp(order.expiry);
-        execute(order);
+        vm.expectRevert(abi.encodeWithSelector(Errors.ExpiryTooFar.selector, action.expiry));
+        execute(action);
+        vm.warp(action.expiry + 1);
+        vm.expectRevert(abi.encodeWithSelector(Errors.Expired.selector, action.expiry));
+        execute(action);
+        vm.warp(action.expiry);
+        execute(action);
     }
 
     function test_ARefusalIsPassedOn() public {
         execute(draftPause(2));
-        Order memory order = draftPause(2);
+        Action memory action = draftPause(2);
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskPaused.selector, task));
-        execute(order);
-        order = draft(STRANGER, "Pause(uint64 task", order.call, 2);
+        execute(action);
+        action = draft(STRANGER, "Pause(uint64 task", action.call, 2);
         vm.expectRevert(abi.encodeWithSelector(Address.AddressEmptyCode.selector, STRANGER));
-        execute(order);
+        execute(action);
     }
 
     function test_AWalletSignsAndCannotBurnTheRelayersGas() public {
@@ -124,10 +124,10 @@ contract ExecuteTest is Ordered {
         execute(draftMember(wallet, true, 4, 2));
         execute(draftPause(4));
         vm.etch(wallet, hex"fe");
-        Order memory order = draftPause(4);
+        Action memory action = draftPause(4);
         uint256 gas = gasleft();
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, wallet));
-        execute(order);
+        execute(action);
         vm.assertLe(gas - gasleft(), 200_000);
     }
 }

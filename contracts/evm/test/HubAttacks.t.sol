@@ -24,7 +24,7 @@ contract HubAttacksTest is Base {
         vm.assertTrue(c.step(ALL) == Phase.Aborted);
 
         assertStanding(poisoner, Standing.Undecided, 0);
-        vm.assertEq(rounds.parentOf(task), GENESIS);
+        vm.assertEq(rounds.parentOf(task), INITIAL_ADAPTER);
     }
 
     function test_OneAdapterCannotBeTheWholeAggregate() public {

@@ -173,7 +173,7 @@ contract InvariantsTest is Funded {
         (uint32 requested, uint32 closed) = rounds.progressOf(each);
         vm.assertLe(requested - closed, tasks.statusOf(each).endedAt == 0 ? 1 : 0);
         int256[GROUPS] memory balances;
-        bytes32 parent = GENESIS;
+        bytes32 parent = INITIAL_ADAPTER;
         uint256 played;
         for (uint32 round = 1; round <= closed; ++round) {
             Header memory header = rounds.headerOf(each, round);

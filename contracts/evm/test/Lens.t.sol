@@ -12,7 +12,7 @@ contract LensTest is Base {
     }
 
     function test_ATask() public {
-        vm.assertEq(c.lens().taskOf(task).parentDigest, GENESIS);
+        vm.assertEq(c.lens().taskOf(task).parentDigest, INITIAL_ADAPTER);
         c.play();
         c.playWith(Phase.Training, 0);
         c.request();
@@ -45,7 +45,7 @@ contract LensTest is Base {
         for (uint256 i; i < 7; ++i) {
             vm.assertEq(i < 3 ? round.proposers[i] : round.voters[i - 3], node(shuffled[i]));
         }
-        bytes memory facts = abi.encode(block.chainid, rounds, task, 1, GENESIS, seed, round.proposers, round.voters);
+        bytes memory facts = abi.encode(block.chainid, rounds, task, 1, INITIAL_ADAPTER, seed, round.proposers, round.voters);
         vm.assertEq(round.context, bytes16(keccak256(facts)));
         vm.assertEq(abi.encode(round.phase, round.seedBlock, round.seed), abi.encode(Phase.Training, 1001, seed));
         vm.assertEq(round.deadline, block.timestamp + 400);
@@ -95,7 +95,7 @@ contract LensTest is Base {
         _checkVoter(round, 2, VoteView(node(2), true, 0, true, c.reveal(2).scores), AGGREGATE, 1000);
         vm.assertEq(abi.encode(round.results[0]), abi.encode(node(0), pointsOfTheSilent, Fault.Silent));
         vm.assertEq(abi.encode(round.results[15]), abi.encode(node(15), points, Fault.Broken));
-        vm.assertEq(abi.encode(round.parentDigest, round.aggregateDigest), abi.encode(GENESIS, AGGREGATE));
+        vm.assertEq(abi.encode(round.parentDigest, round.aggregateDigest), abi.encode(INITIAL_ADAPTER, AGGREGATE));
         vm.assertTrue(round.isVoided && round.closedAt == block.timestamp);
     }
 

@@ -10,7 +10,7 @@ contract OpenTest is Base {
     }
 
     function testFuzz_AnyoneOpensWhatWasSealed(bytes32 adapter, bytes32 report) public {
-        vm.assume(adapter != 0 && adapter != GENESIS);
+        vm.assume(adapter != 0 && adapter != INITIAL_ADAPTER);
         Opening memory message = _sealed(adapter, report);
         vm.expectEmit();
         emit IRounds.Opened(task, 1, node(0), adapter, report);
@@ -35,7 +35,7 @@ contract OpenTest is Base {
     }
 
     function test_NotTheParent() public {
-        Opening memory message = _sealed(GENESIS, "report");
+        Opening memory message = _sealed(INITIAL_ADAPTER, "report");
         vm.expectRevert(Errors.RepeatsParent.selector);
         rounds.open(message);
     }

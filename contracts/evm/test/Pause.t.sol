@@ -21,7 +21,7 @@ contract PauseTest is Base {
             tasks.unpause(task);
         }
         vm.assertEq(tasks.statusOf(task).roundsPlayed, uint256(0));
-        vm.assertEq(rounds.parentOf(task), GENESIS);
+        vm.assertEq(rounds.parentOf(task), INITIAL_ADAPTER);
     }
 
     function test_AClosedRoundStaysAndNoOtherOpens() public {

@@ -8,7 +8,7 @@ contract RequestRoundTest is Base {
     function test_ItFreezesTheSeats() public {
         address[] memory seats = tasks.approvedOf(task);
         vm.expectEmit();
-        emit IRounds.RoundRequested(task, 1, GENESIS, 1001, uint64(block.timestamp) + 400, seats);
+        emit IRounds.RoundRequested(task, 1, INITIAL_ADAPTER, 1001, uint64(block.timestamp) + 400, seats);
         c.request();
         c.revoke(1);
         vm.assertEq(rounds.seatsOf(task, 1), seats);

@@ -1,27 +1,27 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import "./helpers/Ordered.sol";
+import "./helpers/ActionSigning.sol";
 
-contract SetMemberTest is Ordered {
+contract SetMemberTest is ActionSigning {
     function test_AMemberComesAndGoesTogetherWithTheThreshold() public {
         address[] memory founders = council.members();
         execute(draftMember(member(104), true, 4, 2));
-        Order memory order = draftPause(3);
+        Action memory action = draftPause(3);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotEnoughSignatures.selector, 4));
-        execute(order);
-        order = draftMember(member(104), false, 3, 4);
+        execute(action);
+        action = draftMember(member(104), false, 3, 4);
         vm.expectEmit();
         emit ICouncil.CouncilChanged(founders, 3);
-        execute(order);
+        execute(action);
         vm.assertTrue(founders[0] < founders[1] && founders[1] < founders[2]);
     }
 
     function test_WhatAFormerMemberSignedIsVoid() public {
-        Order memory order = draftPause(2);
-        execute(draftMember(order.signers[0], false, 2, 2));
-        vm.expectRevert(abi.encodeWithSelector(Errors.NotMember.selector, order.signers[0]));
-        execute(order);
+        Action memory action = draftPause(2);
+        execute(draftMember(action.signers[0], false, 2, 2));
+        vm.expectRevert(abi.encodeWithSelector(Errors.NotMember.selector, action.signers[0]));
+        execute(action);
     }
 
     function test_TheThresholdAlone() public {
@@ -32,9 +32,9 @@ contract SetMemberTest is Ordered {
     }
 
     function testFuzz_TheThresholdCanAlwaysBeReached(uint8 threshold) public {
-        Order memory order = draftMember(member(101), false, threshold % 5, 2);
+        Action memory action = draftMember(member(101), false, threshold % 5, 2);
         if (threshold % 5 == 0 || threshold % 5 > 2) vm.expectRevert();
-        execute(order);
+        execute(action);
     }
 
     function test_AtMostSixteenAndNeverZero() public {

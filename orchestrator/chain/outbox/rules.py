@@ -88,7 +88,7 @@ class Intent:
 
         The hub looks at its own calls again, nodes at what they owe in a round.
         """
-        return isinstance(self.call, NodeMessageCall | chain.ExecuteOrder)
+        return isinstance(self.call, NodeMessageCall | chain.ExecuteAction)
 
 
 @dataclass(frozen=True)
@@ -191,7 +191,7 @@ def decode_call(kind: str, fields: dict[str, Any]) -> Call:
 
 def subject_of(call: Call, open_round: int | None = None) -> CallSubject:
     """What a call is about; ``open_round`` is the round that a request or an advance belongs to."""
-    about = call.file.order.action if isinstance(call, chain.ExecuteOrder) else getattr(call, "message", call)
+    about = call.file.action.call if isinstance(call, chain.ExecuteAction) else getattr(call, "message", call)
     fields = vars(about)
     return CallSubject(
         call_kind(call), fields.get("task"), fields.get("round", open_round), fields.get("node")

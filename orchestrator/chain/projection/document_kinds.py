@@ -11,7 +11,7 @@ from orchestrator.chain.projection import state
 
 KINDS: dict[type, str] = {
     state.CouncilState: "council",
-    state.ExecutedOrder: "order",
+    state.ExecutedAction: "action",
     state.NodeState: "node",
     state.GroupState: "group",
     state.ConsentState: "consent",
@@ -50,7 +50,7 @@ def labels_of(value: state.Projected) -> Iterator[tuple[Label, str]]:
         case state.TaskState():
             yield Label.SPEC, value.terms.spec_digest
             yield Label.ARTIFACT, value.terms.spec_digest
-            yield Label.ARTIFACT, value.terms.genesis_digest
+            yield Label.ARTIFACT, value.terms.initial_adapter_digest
         case state.ApprovalState():
             yield Label.TASK, str(value.task)
             yield Label.POLICY, value.policy_digest

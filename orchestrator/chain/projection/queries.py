@@ -19,7 +19,7 @@ from orchestrator.chain.projection.state import (
     ApprovalState,
     ConsentState,
     CouncilState,
-    ExecutedOrder,
+    ExecutedAction,
     GroupState,
     NodeState,
     Projected,
@@ -120,9 +120,9 @@ class ProjectionRepository(Repository):
         """The council; None before its creation was indexed."""
         return self._documents.get(CouncilState, key_of())
 
-    def executed_orders(self, digests: Iterable[str]) -> dict[str, ExecutedOrder]:
+    def executed_actions(self, digests: Iterable[str]) -> dict[str, ExecutedAction]:
         """Those of some orders that were executed, by digest."""
-        return {order.digest: order for order in self._documents.of_keys(ExecutedOrder, digests)}
+        return {action.digest: action for action in self._documents.of_keys(ExecutedAction, digests)}
 
     def node(self, node: str) -> NodeState | None:
         """A node by its address."""

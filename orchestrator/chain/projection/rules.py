@@ -16,7 +16,7 @@ from orchestrator.chain.projection.state import (
     AttestationState,
     ConsentState,
     CouncilState,
-    ExecutedOrder,
+    ExecutedAction,
     Fine,
     GroupState,
     NodeState,
@@ -105,8 +105,8 @@ class Ledger:
                 self._put(self.find(CouncilState) or CouncilState(), members=members, threshold=threshold)
             case events.HelperNamed(helper):
                 self._put(self.find(CouncilState) or CouncilState(), helper=helper)
-            case events.OrderExecuted():
-                self._put(ExecutedOrder(event.digest, event.signers))
+            case events.ActionExecuted():
+                self._put(ExecutedAction(event.digest, event.signers))
             case events.NodeAdmitted():
                 node = self.find(NodeState, event.node) or NodeState(event.node, event.signer, event.group)
                 self._put(node, admitted=True, admitted_unix_s=event.admitted_unix_s)
@@ -135,7 +135,9 @@ class Ledger:
 
     def _of_tasks(self, event: events.TasksEvent, transaction_hash: str, now_unix_s: int) -> None:
         if isinstance(event, events.TaskCreated):
-            self._put(TaskState(event.task, event.terms, event.terms.genesis_digest, event.created_unix_s))
+            self._put(
+                TaskState(event.task, event.terms, event.terms.initial_adapter_digest, event.created_unix_s)
+            )
             return
         task = self.get(TaskState, event.task)
         match event:

@@ -24,7 +24,7 @@ class CouncilState:
 
 
 @dataclass(frozen=True)
-class ExecutedOrder:
+class ExecutedAction:
     """An order that the council's contract carried out, whoever sent it."""
 
     digest: str
@@ -277,7 +277,7 @@ class RoundState:
 
 Projected = (
     CouncilState
-    | ExecutedOrder
+    | ExecutedAction
     | NodeState
     | GroupState
     | ConsentState
@@ -299,7 +299,7 @@ def key_of_state(state: Projected) -> str:
     match state:
         case CouncilState():
             return key_of()
-        case ExecutedOrder():
+        case ExecutedAction():
             return key_of(state.digest)
         case NodeState():
             return key_of(state.node)

@@ -11,7 +11,7 @@ from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
 from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.governance.drafts.rules import InvalidDraft, draft_in_form
 from orchestrator.governance.drafts.service import DraftService
@@ -21,7 +21,7 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 STEPS = {
     "model": ("name", "purpose", "offer"),
-    "records": ("kind", "system", "prompt", "labels", "example_text", "example_answer"),
+    "records": ("kind", "system", "prompt", "labels", "example_text", "example_completion"),
     "training": ("steps", "batch_size", "learning_rate", "rule"),
     "rounds": (
         *("rounds", "proposers", "voters", "min_seats", "with_money"),
@@ -32,7 +32,7 @@ STEPS = {
 }
 """The fields of ``TaskDraft`` that each step has."""
 _NAMES = list(STEPS)
-_OF_ONE_KIND = {"chat": ("strata",), "choices": ("prompt", "labels", "shown")}
+_OF_ONE_KIND = {"chat": ("strata",), "choices": ("prompt", "labels", "label_words")}
 _VALUES = TypeAdapter(dict[str, Any])
 _LISTS = ("labels", "strata", "asked")
 
@@ -78,7 +78,7 @@ def draft_task(
             "has_treasury": visit.services[Deployment].treasury is not None,
         }
     if go == "create" and draft is not None and fault is None:
-        return visit.take("tasks/new", lambda: order_page(drafts.create(draft).order), **shown)
+        return visit.take("tasks/new", lambda: action_page(drafts.create(draft).action), **shown)
     return visit.page("tasks/new", **shown)
 
 

@@ -37,13 +37,13 @@ def show_models(
 
 @router.get("/models/compare", name="get_model_comparison")
 def compare(visit: Visitor, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
-    """Two models, the older one first; or one, after its task's genesis adapter."""
+    """Two models, the older one first; or one, after its task's initial adapter."""
     with visit.reading() as whole:
         chosen = set(model)
         pair = models_of(whole.unit, chosen) if len(chosen) in (1, 2) else []
         if len(pair) == 1:
-            genesis = whole.task(pair[0].task).terms.genesis_digest
-            pair.insert(0, pair[0].model_copy(update={"round": 0, "digest": genesis}))
+            initial_adapter = whole.task(pair[0].task).terms.initial_adapter_digest
+            pair.insert(0, pair[0].model_copy(update={"round": 0, "digest": initial_adapter}))
         comparison = compare_models(whole.unit, pair[0].digest, pair[1].digest) if pair else None
         return visit.page("models/compare", whole=whole, pair=pair, comparison=comparison)
 

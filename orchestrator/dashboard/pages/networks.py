@@ -12,9 +12,9 @@ from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
@@ -98,8 +98,8 @@ def dismiss(node: NodeInPath, visit: Visitor) -> Response:
 
     def draft() -> str:
         if enrolment is None:
-            return order_page(visit.services[OrderService].draft_alone(Dismiss(node=node)).order)
-        return order_page(visit.services[EnrolmentService].end(enrolment).order)
+            return action_page(visit.services[GovernanceActionService].draft_alone(Dismiss(node=node)).action)
+        return action_page(visit.services[EnrolmentService].end(enrolment).action)
 
     return visit.ask("dismiss", f"/networks/{node}", draft, name=name)
 
@@ -118,7 +118,7 @@ def approve(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
     heard = "".join(group.strip().ljust(5, "?")[:5] for group in visit.form.getlist("group"))
     return visit.take(
         "networks/enrolment",
-        lambda: order_page(service.approve(enrolment, heard).order),
+        lambda: action_page(service.approve(enrolment, heard).action),
         enrolment=service.get(enrolment),
     )
 

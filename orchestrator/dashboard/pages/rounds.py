@@ -10,11 +10,11 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import round_of_unit
 from orchestrator.common.errors import NotFound
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.pages.tasks import about
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.events.queries import StreamRepository
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.models.service import compare_models
 from orchestrator.rounds.absences.responses import absences, notes_of_rounds
 from orchestrator.rounds.comments.service import RemarkService, RemarkText, remarks_of
@@ -52,10 +52,10 @@ def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> R
         )
 
 
-@form_at(router, "/void", "draft_order")
+@form_at(router, "/void", "draft_action")
 def void(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> Response:
     """Draft the order that takes a round's points back."""
-    return _order(visit, "void", VoidRound(task=task, round=round_number), round=round_number)
+    return _draft_action(visit, "void", VoidRound(task=task, round=round_number), round=round_number)
 
 
 @router.get("/faults/{node}", name="list_faults")
@@ -81,10 +81,12 @@ def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, vi
         )
 
 
-@form_at(router, "/faults/{node}/waiver", "draft_order")
+@form_at(router, "/faults/{node}/waiver", "draft_action")
 def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
     """Draft the order that gives a fine back."""
-    return _order(visit, "waive", Waive(task=task, round=round_number, node=node), name=_name(visit, node))
+    return _draft_action(
+        visit, "waive", Waive(task=task, round=round_number, node=node), name=_name(visit, node)
+    )
 
 
 @form_at(router, "/faults/{node}/ruling", "uphold_fault")
@@ -99,9 +101,9 @@ def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit
     return _remark(visit, "explained", (task, round_number, node))
 
 
-def _order(visit: Visit, question: str, action: VoidRound | Waive, **values: object) -> Response:
+def _draft_action(visit: Visit, question: str, call: VoidRound | Waive, **values: object) -> Response:
     def draft() -> str:
-        return order_page(visit.services[OrderService].draft_alone(action).order)
+        return action_page(visit.services[GovernanceActionService].draft_alone(call).action)
 
     return visit.ask(question, _page_above(visit), draft, **values)
 

@@ -18,9 +18,9 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pages import NEWEST
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import order_page
+from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.status import privacy_spent
 from orchestrator.governance.members.withdrawals import withdrawals_touching
 from orchestrator.models.queries import EvaluationRepository
@@ -81,19 +81,19 @@ def show_task(task: TaskInPath, visit: Visitor, before: Before = NEWEST) -> Resp
 @form_at(router, "/tasks/{task}/pause", "pause_task")
 def pause(task: TaskInPath, visit: Visitor) -> Response:
     """Draft the order."""
-    return _order(visit, Pause(task=task))
+    return _draft_action(visit, Pause(task=task))
 
 
 @form_at(router, "/tasks/{task}/unpause", "unpause_task")
 def unpause(task: TaskInPath, visit: Visitor) -> Response:
     """Draft the order."""
-    return _order(visit, Unpause(task=task))
+    return _draft_action(visit, Unpause(task=task))
 
 
 @form_at(router, "/tasks/{task}/cancel", "cancel_task")
 def cancel(task: TaskInPath, visit: Visitor) -> Response:
     """Draft the order."""
-    return _order(visit, Cancel(task=task))
+    return _draft_action(visit, Cancel(task=task))
 
 
 @form_at(router, "/tasks/{task}/approval", "decline_task")
@@ -155,11 +155,11 @@ def accuracies(whole: Consortium, tasks: Sequence[TaskResponse]) -> dict[int, li
     return {task: list(points.values()) for task, points in curves.items()}
 
 
-def _order(visit: Visit, action: Pause | Unpause | Cancel) -> Response:
+def _draft_action(visit: Visit, call: Pause | Unpause | Cancel) -> Response:
     with visit.reading() as whole:
-        name = whole.task(action.task).name or action.task
+        name = whole.task(call.task).name or call.task
 
     def draft() -> str:
-        return order_page(visit.services[OrderService].change_task(action, None).order)
+        return action_page(visit.services[GovernanceActionService].change_task(call, None).action)
 
-    return visit.ask(action.kind, f"/tasks/{action.task}", draft, name=name)
+    return visit.ask(call.kind, f"/tasks/{call.task}", draft, name=name)

@@ -55,15 +55,15 @@ refused-name_taken = Diesen Namen hat schon jemand.
 refused-wrong_check_number = Die Prüfzahl stimmt nicht. Lassen Sie sie noch einmal vorlesen. Weicht sie weiter ab, sind das nicht die Schlüssel dieses Verbunds.
 refused-bad_passkey = Der Passkey wurde nicht angenommen.
 refused-bad_signature = Eine Unterschrift in der Datei stammt von keinem Mitglied.
-refused-invalid_order = Das ist keine gültige Datei eines Beschlusses.
-refused-other_order = Diese Datei gehört zu einem anderen Beschluss.
+refused-invalid_governance_action = Das ist keine gültige Datei eines Beschlusses.
+refused-other_action = Diese Datei gehört zu einem anderen Beschluss.
 refused-unauthenticated = Damit sind Sie nicht angemeldet.
 refused-not_allowed = Das dürfen Sie nicht.
 refused-not_found = Was Sie genannt haben, gibt es nicht.
 refused-conflict = Das passt nicht zum jetzigen Stand.
 refused-unavailable = Das geht im Moment nicht.
 refused-webhook_refused = An diese Adresse können keine Nachrichten gehen.
-refused-genesis_is_affected = Diese Aufgabe beginnt mit einem Modell, das aus den widerrufenen Daten gelernt hat.
+refused-initial_adapter_is_affected = Diese Aufgabe beginnt mit einem Modell, das aus den widerrufenen Daten gelernt hat.
 
 ## ask.html
 
@@ -162,10 +162,10 @@ did-draft_task = Entwarf eine Aufgabe
 did-pause_task = Bereitete eine Pause vor
 did-unpause_task = Bereitete eine Fortsetzung vor
 did-cancel_task = Bereitete das Ende einer Aufgabe vor
-did-draft_order = Bereitete einen Beschluss vor
-did-submit_order = Reichte einen Beschluss ein
-did-sign_order = Unterschrieb einen Beschluss
-did-discard_order = Verwarf einen Beschluss
+did-draft_action = Bereitete einen Beschluss vor
+did-submit_action = Reichte einen Beschluss ein
+did-sign_action = Unterschrieb einen Beschluss
+did-discard_action = Verwarf einen Beschluss
 did-approve_task = Stimmte einer Aufgabe zu
 did-decline_task = Lehnte eine Aufgabe ab
 did-revoke_task = Stieg aus einer Aufgabe aus
@@ -213,13 +213,13 @@ did-restore = Spielte eine Sicherung ein
 
 look = Ansehen
 concern-chain-never = Sie hat noch nichts gelesen. Prüfen Sie, ob ihr Worker läuft.
-concern-order = Ein Beschluss wartet auf den Rat
-concern-order-is = { $detail }. { $n ->
+concern-action = Ein Beschluss wartet auf den Rat
+concern-action-is = { $detail }. { $n ->
         [one] Ein weiteres Mitglied muss
        *[other] { $n } weitere Mitglieder müssen
     } unterschreiben.
-concern-order-else = Sonst verfällt er am { $until }.
-concern-order-do = Unterschreiben lassen
+concern-action-else = Sonst verfällt er am { $until }.
+concern-action-do = Unterschreiben lassen
 concern-enrolment = { $subject } möchte beitreten
 concern-enrolment-is = Seit { $since }. Seine Schlüssel müssen am Telefon verglichen werden; das dauert zwei Minuten.
 concern-enrolment-else = Entscheidet niemand, bleibt der Verbund draußen.
@@ -307,7 +307,7 @@ intent-refused = Abgewiesen
 intent-mined = Eingetragen
 transaction = Transaktion
 block = Block
-intent-order = Ein Beschluss des Rats
+intent-action = Ein Beschluss des Rats
 intent-anchor = Ein Siegel des Prüfprotokolls
 intent-request_round = Eine Runde begann
 intent-advance = Eine Runde ging weiter
@@ -441,7 +441,7 @@ resolution = Beschluss
 signatures = Unterschriften
 prepared = Vorbereitet
 
-## council/order.html
+## council/action.html
 
 open-task = Aufgabe öffnen
 open-network = Verbund öffnen
@@ -450,51 +450,51 @@ how-members-sign = So unterschreibt ein Mitglied
 own-desk = am eigenen Platz, mit dem eigenen Schlüssel
 sign-online = Mit einem Zugang zur Zentrale. Der Befehl zeigt, was unterschrieben wird, und fragt vorher:
 sign-by-file = Oder mit einer Datei, die jeden Weg nehmen darf:
-save-order = Datei sichern
+save-action = Datei sichern
 hand-in = Unterschriebene Datei einreichen
 member = Mitglied
 signed = Unterschrieben
 not-signed = Nicht unterschrieben
 fingerprint = Fingerabdruck
 what-is-signed = Was unterschrieben wird
-lead-order-waiting = <strong>{ $n ->
+lead-action-waiting = <strong>{ $n ->
         [one] Ein weiteres Mitglied muss
        *[other] { $n } weitere Mitglieder müssen
     } unterschreiben.</strong> Bis dahin geschieht nichts; am { $until } verfällt er.
-lead-order-sending = <strong>Genug Mitglieder haben unterschrieben.</strong> Die Zentrale trägt ihn ins gemeinsame Register ein.
-lead-order-executed = <strong>Der Rat hat unterschrieben, und er ist in Kraft.</strong>
-lead-order-refused = <strong>Er wurde unterschrieben, aber das gemeinsame Register hat ihn abgewiesen</strong> ({ $error }). Nichts hat sich geändert.
-lead-order-expired = <strong>Er ist am { $until } verfallen.</strong> Nichts hat sich geändert.
+lead-action-sending = <strong>Genug Mitglieder haben unterschrieben.</strong> Die Zentrale trägt ihn ins gemeinsame Register ein.
+lead-action-executed = <strong>Der Rat hat unterschrieben, und er ist in Kraft.</strong>
+lead-action-refused = <strong>Er wurde unterschrieben, aber das gemeinsame Register hat ihn abgewiesen</strong> ({ $error }). Nichts hat sich geändert.
+lead-action-expired = <strong>Er ist am { $until } verfallen.</strong> Nichts hat sich geändert.
 
 ## council/parts.html
 
 member-in = Aufnehmen
 member-out = Entfernen
-order-admit = { $name } aufnehmen
-order-dismiss = { $name } ausschließen
-order-name_helper = Das Konto { $name } Runden beginnen lassen
-order-create_task = Die Aufgabe { $task } anlegen
-order-pause = { $task } anhalten
-order-unpause = { $task } fortsetzen
-order-cancel = { $task } vorzeitig beenden
-order-void_round = Die Punkte von { $task }, Runde { $round }, zurücknehmen
-order-waive = { $name } die Strafe für { $task }, Runde { $round }, erlassen
-order-set_member = { $change }: das Ratsmitglied { $name }; danach müssen { $n } unterschreiben
-order-kind-admit = Er nimmt einen Verbund auf
-order-kind-dismiss = Er schließt einen Verbund aus
-order-kind-name_helper = Er bestimmt, welches Konto Runden beginnt
-order-kind-create_task = Er legt eine Aufgabe an
-order-kind-pause = Er hält eine Aufgabe an
-order-kind-unpause = Er setzt eine Aufgabe fort
-order-kind-cancel = Er beendet eine Aufgabe vorzeitig
-order-kind-void_round = Er nimmt die Punkte einer Runde zurück
-order-kind-waive = Er erlässt eine Strafe
-order-kind-set_member = Er ändert den Rat
-order-status-waiting = Wartet auf Unterschriften
-order-status-sending = Unterwegs
-order-status-executed = In Kraft
-order-status-refused = Gescheitert
-order-status-expired = Verfallen
+action-admit = { $name } aufnehmen
+action-dismiss = { $name } ausschließen
+action-name_helper = Das Konto { $name } Runden beginnen lassen
+action-create_task = Die Aufgabe { $task } anlegen
+action-pause = { $task } anhalten
+action-unpause = { $task } fortsetzen
+action-cancel = { $task } vorzeitig beenden
+action-void_round = Die Punkte von { $task }, Runde { $round }, zurücknehmen
+action-waive = { $name } die Strafe für { $task }, Runde { $round }, erlassen
+action-set_member = { $change }: das Ratsmitglied { $name }; danach müssen { $n } unterschreiben
+action-kind-admit = Er nimmt einen Verbund auf
+action-kind-dismiss = Er schließt einen Verbund aus
+action-kind-name_helper = Er bestimmt, welches Konto Runden beginnt
+action-kind-create_task = Er legt eine Aufgabe an
+action-kind-pause = Er hält eine Aufgabe an
+action-kind-unpause = Er setzt eine Aufgabe fort
+action-kind-cancel = Er beendet eine Aufgabe vorzeitig
+action-kind-void_round = Er nimmt die Punkte einer Runde zurück
+action-kind-waive = Er erlässt eine Strafe
+action-kind-set_member = Er ändert den Rat
+action-status-waiting = Wartet auf Unterschriften
+action-status-sending = Unterwegs
+action-status-executed = In Kraft
+action-status-refused = Gescheitert
+action-status-expired = Verfallen
 
 ## models/card.html
 
@@ -995,7 +995,7 @@ draft-system = Was dem Modell vor jedem Datensatz gesagt wird
 draft-prompt = Die Frage an das Modell
 draft-labels = Mögliche Antworten
 draft-example_text = Ein erfundener Datensatz
-draft-example_answer = Seine richtige Antwort
+draft-example_completion = Seine richtige Antwort
 draft-steps = Schritte pro Runde
 draft-batch_size = Datensätze pro Schritt
 draft-learning_rate = Lernrate
@@ -1156,7 +1156,7 @@ recipient-token_holders = alle Verbünde und alle mit einem Zugang zur Zentrale
 recipient-chain_readers = alle, die das gemeinsame Register lesen können
 measure-records_stay_in_hospitals = Datensätze werden nur in der Klinik gelesen, die sie hält.
 measure-approval_by_each_network = Jeder Verbund stimmt der Aufgabe mit seinem eigenen Schlüssel zu.
-measure-council_signs_orders = Verbünde werden nur mit den Unterschriften des Rats aufgenommen und Aufgaben nur so angelegt.
+measure-council_signs_actions = Verbünde werden nur mit den Unterschriften des Rats aufgenommen und Aufgaben nur so angelegt.
 measure-signed_messages = Alles, was ein Verbund abgibt, ist unterschrieben.
 measure-artifacts_checked_by_digest = Jede Datei wird an ihrem Fingerabdruck geprüft.
 measure-proposals_scored_by_vote = Andere Verbünde bewerten jedes Update, bevor es angenommen wird.

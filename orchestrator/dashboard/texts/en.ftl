@@ -56,15 +56,15 @@ refused-name_taken = Somebody has that name already.
 refused-wrong_check_number = The check number is not the same. Have it read out again. If it still differs, these are not that network's keys.
 refused-bad_passkey = The passkey was not accepted.
 refused-bad_signature = A signature in the file is not a member's.
-refused-invalid_order = This is no valid file of a resolution.
-refused-other_order = This file belongs to another resolution.
+refused-invalid_governance_action = This is no valid file of a resolution.
+refused-other_action = This file belongs to another resolution.
 refused-unauthenticated = That did not sign you in.
 refused-not_allowed = You may not do that.
 refused-not_found = What you named is not there.
 refused-conflict = That does not fit how things stand now.
 refused-unavailable = That is not possible at the moment.
 refused-webhook_refused = Messages cannot be sent to this address.
-refused-genesis_is_affected = That task begins with a model that has learnt from the withdrawn records.
+refused-initial_adapter_is_affected = That task begins with a model that has learnt from the withdrawn records.
 
 ## ask.html
 
@@ -163,10 +163,10 @@ did-draft_task = Drafted a task
 did-pause_task = Prepared a pause
 did-unpause_task = Prepared a task's going on
 did-cancel_task = Prepared a task's end
-did-draft_order = Prepared a resolution
-did-submit_order = Handed in a resolution
-did-sign_order = Signed a resolution
-did-discard_order = Discarded a resolution
+did-draft_action = Prepared a resolution
+did-submit_action = Handed in a resolution
+did-sign_action = Signed a resolution
+did-discard_action = Discarded a resolution
 did-approve_task = Approved a task
 did-decline_task = Said no to a task
 did-revoke_task = Left a task
@@ -214,13 +214,13 @@ did-restore = Restored a backup
 
 look = Look at it
 concern-chain-never = It has read nothing yet. Check that its worker runs.
-concern-order = A resolution waits for the council
-concern-order-is = { $detail }. { $n ->
+concern-action = A resolution waits for the council
+concern-action-is = { $detail }. { $n ->
         [one] One more member has
        *[other] { $n } more members have
     } to sign.
-concern-order-else = If they do not, it expires on { $until }.
-concern-order-do = Have it signed
+concern-action-else = If they do not, it expires on { $until }.
+concern-action-do = Have it signed
 concern-enrolment = { $subject } asks to join
 concern-enrolment-is = Since { $since }. Its keys have to be compared by telephone; that takes two minutes.
 concern-enrolment-else = If nobody decides, it stays outside.
@@ -308,7 +308,7 @@ intent-refused = Refused
 intent-mined = Recorded
 transaction = Transaction
 block = Block
-intent-order = A resolution of the council
+intent-action = A resolution of the council
 intent-anchor = A seal of the audit log
 intent-request_round = A round began
 intent-advance = A round moved on
@@ -442,7 +442,7 @@ resolution = Resolution
 signatures = Signatures
 prepared = Prepared
 
-## council/order.html
+## council/action.html
 
 open-task = Open the task
 open-network = Open the network
@@ -451,51 +451,51 @@ how-members-sign = How a member signs
 own-desk = at their own desk, with their own key
 sign-online = With an access to the hub. The command shows what is signed, and asks first:
 sign-by-file = Or with a file, which may travel by any way:
-save-order = Save the file
+save-action = Save the file
 hand-in = Hand in a signed file
 member = Member
 signed = Signed
 not-signed = Not signed
 fingerprint = Fingerprint
 what-is-signed = What is signed
-lead-order-waiting = <strong>{ $n ->
+lead-action-waiting = <strong>{ $n ->
         [one] One more member has
        *[other] { $n } more members have
     } to sign.</strong> Until then nothing happens; on { $until } it expires.
-lead-order-sending = <strong>Enough members have signed.</strong> The hub is putting it on the shared record.
-lead-order-executed = <strong>The council has signed, and it is in force.</strong>
-lead-order-refused = <strong>It was signed, but the shared record refused it</strong> ({ $error }). Nothing has changed.
-lead-order-expired = <strong>It expired on { $until }.</strong> Nothing has changed.
+lead-action-sending = <strong>Enough members have signed.</strong> The hub is putting it on the shared record.
+lead-action-executed = <strong>The council has signed, and it is in force.</strong>
+lead-action-refused = <strong>It was signed, but the shared record refused it</strong> ({ $error }). Nothing has changed.
+lead-action-expired = <strong>It expired on { $until }.</strong> Nothing has changed.
 
 ## council/parts.html
 
 member-in = Add
 member-out = Remove
-order-admit = Admit { $name }
-order-dismiss = Dismiss { $name }
-order-name_helper = Let the account { $name } begin rounds
-order-create_task = Create the task { $task }
-order-pause = Pause { $task }
-order-unpause = Let { $task } go on
-order-cancel = End { $task } early
-order-void_round = Take back the points of { $task }, round { $round }
-order-waive = Waive the fine of { $name } for { $task }, round { $round }
-order-set_member = { $change }: the council's member { $name }; then { $n } must sign
-order-kind-admit = It admits a network
-order-kind-dismiss = It dismisses a network
-order-kind-name_helper = It says which account begins rounds
-order-kind-create_task = It creates a task
-order-kind-pause = It pauses a task
-order-kind-unpause = It lets a task go on
-order-kind-cancel = It ends a task early
-order-kind-void_round = It takes a round's points back
-order-kind-waive = It waives a fine
-order-kind-set_member = It changes the council
-order-status-waiting = Waits for signatures
-order-status-sending = On its way
-order-status-executed = In force
-order-status-refused = Failed
-order-status-expired = Expired
+action-admit = Admit { $name }
+action-dismiss = Dismiss { $name }
+action-name_helper = Let the account { $name } begin rounds
+action-create_task = Create the task { $task }
+action-pause = Pause { $task }
+action-unpause = Let { $task } go on
+action-cancel = End { $task } early
+action-void_round = Take back the points of { $task }, round { $round }
+action-waive = Waive the fine of { $name } for { $task }, round { $round }
+action-set_member = { $change }: the council's member { $name }; then { $n } must sign
+action-kind-admit = It admits a network
+action-kind-dismiss = It dismisses a network
+action-kind-name_helper = It says which account begins rounds
+action-kind-create_task = It creates a task
+action-kind-pause = It pauses a task
+action-kind-unpause = It lets a task go on
+action-kind-cancel = It ends a task early
+action-kind-void_round = It takes a round's points back
+action-kind-waive = It waives a fine
+action-kind-set_member = It changes the council
+action-status-waiting = Waits for signatures
+action-status-sending = On its way
+action-status-executed = In force
+action-status-refused = Failed
+action-status-expired = Expired
 
 ## models/card.html
 
@@ -993,7 +993,7 @@ draft-system = What the model is told before every record
 draft-prompt = The question to the model
 draft-labels = Possible answers
 draft-example_text = A made-up record
-draft-example_answer = Its right answer
+draft-example_completion = Its right answer
 draft-steps = Steps in a round
 draft-batch_size = Records in a step
 draft-learning_rate = Learning rate
@@ -1154,7 +1154,7 @@ recipient-token_holders = all networks and all with an access to the hub
 recipient-chain_readers = all who can read the shared record
 measure-records_stay_in_hospitals = Records are read only in the hospital that holds them.
 measure-approval_by_each_network = Each network approves the task with its own key.
-measure-council_signs_orders = Networks are admitted, and tasks created, only with the council's signatures.
+measure-council_signs_actions = Networks are admitted, and tasks created, only with the council's signatures.
 measure-signed_messages = Everything that a network hands in is signed.
 measure-artifacts_checked_by_digest = Every file is checked by its fingerprint.
 measure-proposals_scored_by_vote = Other networks score each update before it is taken in.

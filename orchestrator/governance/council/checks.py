@@ -1,11 +1,11 @@
 """Whether the chain would take an order now: nobody is asked to sign what is known to fail."""
 
 from contracts.protocol.governance_actions import (
-    Action,
     Admit,
     Cancel,
     CreateTask,
     Dismiss,
+    GovernanceCall,
     Pause,
     Unpause,
     VoidRound,
@@ -18,64 +18,64 @@ from orchestrator.common.errors import Conflict, NotFound
 from orchestrator.database import UnitOfWork
 
 
-def check_action(unit: UnitOfWork, action: Action, now_unix_s: int) -> None:
+def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
     """Raises NotFound or a Conflict, with a sentence that says what stands against the action."""
-    match action:
+    match call:
         case Admit():
-            _check_admission(unit[ProjectionRepository], action, now_unix_s)
-        case Dismiss() if not node_of_unit(unit, action.node).admitted:
-            raise Conflict(f"node {action.node} is dismissed already")
-        case CreateTask() if tasks := unit[ProjectionRepository].tasks_of_spec(action.terms.spec_digest):
+            _check_admission(unit[ProjectionRepository], call, now_unix_s)
+        case Dismiss() if not node_of_unit(unit, call.node).admitted:
+            raise Conflict(f"node {call.node} is dismissed already")
+        case CreateTask() if tasks := unit[ProjectionRepository].tasks_of_spec(call.terms.spec_digest):
             raise Conflict(f"task {tasks[0].task} has this spec already; give the new spec another name")
         case Pause() | Unpause() | Cancel():
-            task = task_of_unit(unit, action.task)
-            if task.is_over or (task.is_cancelled and isinstance(action, Cancel)):
+            task = task_of_unit(unit, call.task)
+            if task.is_over or (task.is_cancelled and isinstance(call, Cancel)):
                 raise Conflict(
                     f"task {task.task} is {'over' if task.is_over else 'cancelled already'}", code="task_over"
                 )
-            if task.is_paused and isinstance(action, Pause):
+            if task.is_paused and isinstance(call, Pause):
                 raise Conflict(f"task {task.task} is paused already", code="task_paused")
-            if not task.is_paused and isinstance(action, Unpause):
+            if not task.is_paused and isinstance(call, Unpause):
                 raise Conflict(f"task {task.task} is not paused", code="task_not_paused")
         case VoidRound():
-            state = round_of_unit(unit, action.task, action.round)
-            until_unix_s = (state.closed_unix_s or 0) + task_of_unit(unit, action.task).terms.appeal_s
+            state = round_of_unit(unit, call.task, call.round)
+            until_unix_s = (state.closed_unix_s or 0) + task_of_unit(unit, call.task).terms.appeal_s
             if state.phase is not Phase.FINAL or state.is_voided or now_unix_s >= until_unix_s:
                 raise Conflict("only a final round can be voided, once, within the time for appeals")
         case Waive():
-            result = unit[ProjectionRepository].result(action.task, action.round, action.node)
+            result = unit[ProjectionRepository].result(call.task, call.round, call.node)
             if result is None or result.fine is None:
-                raise NotFound(f"node {action.node} has no fine in that round")
+                raise NotFound(f"node {call.node} has no fine in that round")
             if result.fine.is_waived or now_unix_s >= result.fine.appeal_until_unix_s:
                 raise Conflict("a fine can be waived once, within the time for appeals")
 
 
-def _check_admission(projection: ProjectionRepository, action: Admit, now_unix_s: int) -> None:
-    if (node := projection.node(action.node)) is not None:
+def _check_admission(projection: ProjectionRepository, call: Admit, now_unix_s: int) -> None:
+    if (node := projection.node(call.node)) is not None:
         if node.admitted:
             raise Conflict(f"node {node.node} is admitted already")
-        if (node.signer, node.group) != (action.signer, action.group):
+        if (node.signer, node.group) != (call.signer, call.group):
             raise Conflict(f"the node can come back only to group {node.group}, with the key {node.signer}")
-    group = projection.group(action.group)
-    if group is None or group.owner == action.node:
+    group = projection.group(call.group)
+    if group is None or group.owner == call.node:
         return
-    consent = projection.consent(group.owner, action.node)
-    if consent is None or not consent.allows(action.signer, now_unix_s):
+    consent = projection.consent(group.owner, call.node)
+    if consent is None or not consent.allows(call.signer, now_unix_s):
         raise Conflict(
             f"group {group.group} belongs to {group.owner}, which has not consented to this admission; "
             f"use an unused group number, or ask that network to run `collegium node group consent "
-            f"--node {action.node} --signer {action.signer}`",
+            f"--node {call.node} --signer {call.signer}`",
             code="consent_missing",
         )
 
 
-def stands(unit: UnitOfWork, action: Action) -> bool:
+def stands(unit: UnitOfWork, call: GovernanceCall) -> bool:
     """Whether the action admits a node, or creates a task, that the chain has just so."""
-    if isinstance(action, Admit) and (node := unit[ProjectionRepository].node(action.node)) is not None:
-        return node.admitted and (node.signer, node.group) == (action.signer, action.group)
-    if isinstance(action, CreateTask):
+    if isinstance(call, Admit) and (node := unit[ProjectionRepository].node(call.node)) is not None:
+        return node.admitted and (node.signer, node.group) == (call.signer, call.group)
+    if isinstance(call, CreateTask):
         return any(
-            task.terms == action.terms
-            for task in unit[ProjectionRepository].tasks_of_spec(action.terms.spec_digest)
+            task.terms == call.terms
+            for task in unit[ProjectionRepository].tasks_of_spec(call.terms.spec_digest)
         )
     return False

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from collegium.chain.client import Rpc
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import InvalidOrder, OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile, InvalidGovernanceActionError
 from contracts.protocol.views import Views, calldata
 from orchestrator.chain import ports as chain
 from orchestrator.chain.account import SendingAccount
@@ -25,13 +25,15 @@ class Payer(SendingAccount):
         """Make a call; its transaction's hash."""
         return str(self.transact(call_data(self._deployment, call))["transactionHash"])
 
-    def execute(self, file: OrderFile) -> str:
-        """Send an order with signatures of those who are members now. Raises InvalidOrder: too few."""
+    def execute(self, file: GovernanceActionFile) -> str:
+        """Send an order with signatures of those who are members now. Raises InvalidGovernanceActionError: too few."""
         members = self.views.read(tuple[str, ...], "Council", "members")
         threshold = self.views.read(int, "Council", "threshold")
         if (enough := with_quorum(file, CouncilState(members, threshold))) is None:
-            raise InvalidOrder(f"the order needs the signatures of {threshold} of {', '.join(members)}")
-        return self.send(chain.ExecuteOrder(enough))
+            raise InvalidGovernanceActionError(
+                f"the order needs the signatures of {threshold} of {', '.join(members)}"
+            )
+        return self.send(chain.ExecuteAction(enough))
 
     def fund(self, task: int, amount: int) -> None:
         """Pay into a task's pool."""

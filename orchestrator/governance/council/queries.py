@@ -3,56 +3,65 @@
 from sqlalchemy import ColumnElement, String, cast, delete, select
 
 from contracts.api.ledger import IntentStatus
-from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile
 from orchestrator.chain.outbox.tables import IntentRow
 from orchestrator.chain.projection.document_kinds import KINDS
-from orchestrator.chain.projection.state import ExecutedOrder
+from orchestrator.chain.projection.state import ExecutedAction
 from orchestrator.chain.projection.tables import DOCUMENTS
 from orchestrator.database import Repository
-from orchestrator.governance.council.rules import INTENT_PREFIX, OrderRecord, topic_of
-from orchestrator.governance.council.tables import OrderRow
+from orchestrator.governance.council.rules import INTENT_PREFIX, GovernanceActionRecord, topic_of
+from orchestrator.governance.council.tables import GovernanceActionRow
 
 
-class OrderRepository(Repository):
+class GovernanceActionRepository(Repository):
     """Orders with their signatures; lists have the newest first."""
 
-    def get(self, digest: str) -> OrderRecord | None:
+    def get(self, digest: str) -> GovernanceActionRecord | None:
         """The order with that digest."""
-        return next(iter(self._newest(OrderRow.digest == digest)), None)
+        return next(iter(self._newest(GovernanceActionRow.digest == digest)), None)
 
-    def last_about(self, topic: str) -> OrderRecord | None:
+    def last_about(self, topic: str) -> GovernanceActionRecord | None:
         """The newest order with that ``topic_of`` its action."""
-        return next(iter(self._newest(OrderRow.topic == topic, limit=1)), None)
+        return next(iter(self._newest(GovernanceActionRow.topic == topic, limit=1)), None)
 
-    def before(self, number: int, limit: int, *, valid_unix_s: int = 0) -> list[OrderRecord]:
+    def before(self, number: int, limit: int, *, valid_unix_s: int = 0) -> list[GovernanceActionRecord]:
         """The orders before a number that had not expired at a time."""
-        return self._newest(OrderRow.id < number, OrderRow.expiry_unix_s >= valid_unix_s, limit=limit)
+        return self._newest(
+            GovernanceActionRow.id < number, GovernanceActionRow.expiry_unix_s >= valid_unix_s, limit=limit
+        )
 
-    def unsent(self, signatures: int, now_unix_s: int) -> list[OrderRecord]:
+    def unsent(self, signatures: int, now_unix_s: int) -> list[GovernanceActionRecord]:
         """Unexpired orders with at least so many signatures that have no intent, or a refused one."""
         sent = select(IntentRow.id).where(
-            IntentRow.key == INTENT_PREFIX + OrderRow.digest, IntentRow.status != IntentStatus.REFUSED.value
+            IntentRow.key == INTENT_PREFIX + GovernanceActionRow.digest,
+            IntentRow.status != IntentStatus.REFUSED.value,
         )
         return self._newest(
-            OrderRow.signatures >= signatures, OrderRow.expiry_unix_s >= now_unix_s, ~sent.exists()
+            GovernanceActionRow.signatures >= signatures,
+            GovernanceActionRow.expiry_unix_s >= now_unix_s,
+            ~sent.exists(),
         )
 
-    def unexecuted(self, now_unix_s: int, limit: int) -> list[OrderRecord]:
+    def unexecuted(self, now_unix_s: int, limit: int) -> list[GovernanceActionRecord]:
         """Those that have not expired, and that the chain has not carried out; newest first."""
-        done = select(DOCUMENTS.c.key).filter_by(kind=KINDS[ExecutedOrder], key=OrderRow.digest)
-        return self._newest(OrderRow.expiry_unix_s >= now_unix_s, ~done.exists(), limit=limit)
+        done = select(DOCUMENTS.c.key).filter_by(kind=KINDS[ExecutedAction], key=GovernanceActionRow.digest)
+        return self._newest(GovernanceActionRow.expiry_unix_s >= now_unix_s, ~done.exists(), limit=limit)
 
     def names_digest(self, digest: str) -> bool:
         """Whether any order names the digest."""
-        return bool(self._newest(cast(OrderRow.file, String).contains(digest, autoescape=True), limit=1))
+        return bool(
+            self._newest(cast(GovernanceActionRow.file, String).contains(digest, autoescape=True), limit=1)
+        )
 
-    def save(self, file: OrderFile, now_unix_s: int) -> OrderRecord:
+    def save(self, file: GovernanceActionFile, now_unix_s: int) -> GovernanceActionRecord:
         """Keep a new order, or the signatures of a known one."""
-        order, digest = file.order, file.order.digest
-        row = self._session.scalar(select(OrderRow).filter_by(digest=digest))
+        action, digest = file.action, file.action.digest
+        row = self._session.scalar(select(GovernanceActionRow).filter_by(digest=digest))
         if row is None:
-            row = OrderRow(digest=digest, expiry_unix_s=order.expiry_unix_s, created_unix_s=now_unix_s)
-            row.topic = topic_of(order.action)
+            row = GovernanceActionRow(
+                digest=digest, expiry_unix_s=action.expiry_unix_s, created_unix_s=now_unix_s
+            )
+            row.topic = topic_of(action.call)
             self._session.add(row)
         row.file, row.signatures = file.model_dump(mode="json"), len(file.signatures)
         self._session.flush()
@@ -60,12 +69,21 @@ class OrderRepository(Repository):
 
     def remove(self, digest: str) -> None:
         """Forget an order."""
-        self._session.execute(delete(OrderRow).filter_by(digest=digest))
+        self._session.execute(delete(GovernanceActionRow).filter_by(digest=digest))
 
-    def _newest(self, *conditions: ColumnElement[bool], limit: int | None = None) -> list[OrderRecord]:
-        query = select(OrderRow).where(*conditions).order_by(OrderRow.id.desc()).limit(limit)
+    def _newest(
+        self, *conditions: ColumnElement[bool], limit: int | None = None
+    ) -> list[GovernanceActionRecord]:
+        query = (
+            select(GovernanceActionRow)
+            .where(*conditions)
+            .order_by(GovernanceActionRow.id.desc())
+            .limit(limit)
+        )
         return [_record(row) for row in self._session.scalars(query)]
 
 
-def _record(row: OrderRow) -> OrderRecord:
-    return OrderRecord(row.id, row.digest, OrderFile.model_validate(row.file), row.created_unix_s)
+def _record(row: GovernanceActionRow) -> GovernanceActionRecord:
+    return GovernanceActionRecord(
+        row.id, row.digest, GovernanceActionFile.model_validate(row.file), row.created_unix_s
+    )

@@ -8,11 +8,11 @@ from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
 from contracts.api.base import ListPage
-from contracts.api.council import CouncilResponse, OrderResponse
+from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.digests import Digest
-from contracts.protocol.governance_actions import Action, MemberSignature, OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile, GovernanceCall, MemberSignature
 from contracts.protocol.messages import Address
-from orchestrator.governance.council.service import OrderService, orders_of_unit
+from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paging import Listing, PagingOfRequest
@@ -20,12 +20,12 @@ from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1", tags=["council"], route_class=AuthenticatedRoute)
 
-OrderInPath = Annotated[Digest, Path(description="the order's EIP-712 digest")]
+ActionInPath = Annotated[Digest, Path(description="the order's EIP-712 digest")]
 StatusInQuery = Annotated[Literal["waiting"] | None, Query(description="only those that lack signatures")]
-_ActionOfItsKind = Annotated[Action, Field(discriminator="kind")]
+_CallByKind = Annotated[GovernanceCall, Field(discriminator="kind")]
 
 
-class OrderSignatureRequest(Body):
+class ActionSignatureRequest(Body):
     """A member's signature of an order: by its key, or as its wallet takes it (ERC-1271)."""
 
     member: Address
@@ -35,60 +35,64 @@ class OrderSignatureRequest(Body):
 class DraftRequest(Body):
     """What the council is to order."""
 
-    action: _ActionOfItsKind
+    call: _CallByKind
 
-    @field_validator("action", mode="before")
+    @field_validator("call", mode="before")
     @classmethod
-    def _converts_nothing(cls, given: object) -> Action:
+    def _converts_nothing(cls, given: object) -> GovernanceCall:
         # An action takes texts for numbers and truth values, as the command line has no others. JSON has.
-        return TypeAdapter[Action](_ActionOfItsKind).validate_json(json.dumps(given), strict=True)
+        return TypeAdapter[GovernanceCall](_CallByKind).validate_json(json.dumps(given), strict=True)
 
 
 @router.get("/council", operation_id="get_council")
 def get_council(services: ServicesOfApp, _: Caller) -> CouncilResponse:
     """Who the council's members are, and how many must sign."""
-    return services[OrderService].council()
+    return services[GovernanceActionService].council()
 
 
-@router.get("/orders", operation_id="list_orders")
-def list_orders(
+@router.get("/governance-actions", operation_id="list_actions")
+def list_actions(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest, status: StatusInQuery = None
-) -> ListPage[OrderResponse]:
+) -> ListPage[GovernanceActionResponse]:
     """Orders, newest first."""
     listing = Listing(f"{status or 'all'} orders", (int,))
     with services.records.read() as unit:
-        return listing.answer(
-            orders_of_unit(unit, services.clock, paging.after(listing), paging.limit, status)
-        )
+        return listing.answer(load_actions(unit, services.clock, paging.after(listing), paging.limit, status))
 
 
-@router.post("/orders", operation_id="submit_order", status_code=HTTPStatus.ACCEPTED)
-def submit_order(file: OrderFile, services: ServicesOfApp, caller: Caller) -> OrderResponse:
+@router.post("/governance-actions", operation_id="submit_action", status_code=HTTPStatus.ACCEPTED)
+def submit_action(
+    file: GovernanceActionFile, services: ServicesOfApp, caller: Caller
+) -> GovernanceActionResponse:
     """Hand in an order file; its members' signatures join those known. Only an admin's may be unsigned."""
-    return services[OrderService].submit(file, is_admin=caller.role == "admin")
+    return services[GovernanceActionService].submit(file, is_admin=caller.role == "admin")
 
 
-@router.post("/order-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
-def draft_order(request: DraftRequest, services: ServicesOfApp, _: Caller) -> OrderResponse:
+@router.post("/governance-action-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
+def draft_action(request: DraftRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
     """Draft any order, such as one that waives a fine. The same request again changes nothing."""
-    return services[OrderService].draft_alone(request.action)
+    return services[GovernanceActionService].draft_alone(request.call)
 
 
-@router.get("/orders/{digest}", operation_id="get_order")
-def get_order(digest: OrderInPath, services: ServicesOfApp, _: Caller) -> OrderResponse:
+@router.get("/governance-actions/{digest}", operation_id="get_action")
+def get_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
     """One order, with its signatures."""
-    return services[OrderService].get(digest)
+    return services[GovernanceActionService].get(digest)
 
 
-@router.delete("/orders/{digest}", operation_id="discard_order", status_code=HTTPStatus.NO_CONTENT)
-def discard_order(digest: OrderInPath, services: ServicesOfApp, _: Caller) -> None:
+@router.delete(
+    "/governance-actions/{digest}", operation_id="discard_action", status_code=HTTPStatus.NO_CONTENT
+)
+def discard_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> None:
     """Have the hub forget an order. Copies of its signatures are good until it expires."""
-    services[OrderService].discard(digest)
+    services[GovernanceActionService].discard(digest)
 
 
-@router.post("/orders/{digest}/signatures", operation_id="sign_order", status_code=HTTPStatus.ACCEPTED)
-def sign_order(
-    digest: OrderInPath, request: OrderSignatureRequest, services: ServicesOfApp, _: Caller
-) -> OrderResponse:
+@router.post(
+    "/governance-actions/{digest}/signatures", operation_id="sign_action", status_code=HTTPStatus.ACCEPTED
+)
+def sign_action(
+    digest: ActionInPath, request: ActionSignatureRequest, services: ServicesOfApp, _: Caller
+) -> GovernanceActionResponse:
     """Add a member's signature; it is proof enough, whoever hands it in."""
-    return services[OrderService].sign(digest, request.member, request.signature)
+    return services[GovernanceActionService].sign(digest, request.member, request.signature)

@@ -6,38 +6,38 @@ after a reorganisation, after a change of the council, and when somebody sent th
 
 from dataclasses import dataclass
 
-from contracts.api.council import OrderStatus
-from contracts.protocol.governance_actions import Action, Admit, CreateTask, OrderFile
+from contracts.api.council import GovernanceActionStatus
+from contracts.protocol.governance_actions import Admit, CreateTask, GovernanceActionFile, GovernanceCall
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.projection.state import CouncilState
 
-INTENT_PREFIX = "order:"
+INTENT_PREFIX = "action:"
 """Before an order's digest, as its key in the outbox."""
 
 
 @dataclass(frozen=True)
-class OrderRecord:
+class GovernanceActionRecord:
     """A stored order; each signature was a member's when it came."""
 
     id: int
     digest: str
-    file: OrderFile
+    file: GovernanceActionFile
     created_unix_s: int
 
 
-def topic_of(action: Action) -> str:
+def topic_of(call: GovernanceCall) -> str:
     """What no two drafts are about at a time: a node to admit, the spec of a task, else the very call."""
-    if isinstance(action, CreateTask):
-        return action.terms.spec_digest
-    return action.node if isinstance(action, Admit) else action.calldata.hex()
+    if isinstance(call, CreateTask):
+        return call.terms.spec_digest
+    return call.node if isinstance(call, Admit) else call.calldata.hex()
 
 
-def counted(file: OrderFile, council: CouncilState) -> dict[str, str]:
+def counted(file: GovernanceActionFile, council: CouncilState) -> dict[str, str]:
     """The signatures of those who are members now."""
     return {member: signature for member, signature in file.signatures.items() if member in council.members}
 
 
-def with_quorum(file: OrderFile, council: CouncilState) -> OrderFile | None:
+def with_quorum(file: GovernanceActionFile, council: CouncilState) -> GovernanceActionFile | None:
     """The order with as many signatures as it needs; None while it has fewer.
 
     One bad signature fails the call, and a wallet may take its word back: keys first, then the newest.
@@ -46,12 +46,16 @@ def with_quorum(file: OrderFile, council: CouncilState) -> OrderFile | None:
     if not 0 < council.threshold <= len(signatures):
         return None
     best = sorted(signatures, key=file.is_signed_by_key)[-council.threshold :]
-    return OrderFile(order=file.order, signatures={member: signatures[member] for member in best})
+    return GovernanceActionFile(
+        action=file.action, signatures={member: signatures[member] for member in best}
+    )
 
 
-def status_of(file: OrderFile, council: CouncilState, intent: Intent | None, now_unix_s: int) -> OrderStatus:
+def status_of(
+    file: GovernanceActionFile, council: CouncilState, intent: Intent | None, now_unix_s: int
+) -> GovernanceActionStatus:
     """Where an order stands that is not executed."""
-    if file.order.expiry_unix_s < now_unix_s:
+    if file.action.expiry_unix_s < now_unix_s:
         return "expired"
     if not 0 < council.threshold <= len(counted(file, council)):
         return "waiting"

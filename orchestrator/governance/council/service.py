@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from contracts.api.council import CouncilResponse, OrderResponse
+from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (
-    Action,
     Admit,
     Cancel,
     CreateTask,
     Dismiss,
-    Order,
-    OrderFile,
+    GovernanceAction,
+    GovernanceActionFile,
+    GovernanceCall,
     Pause,
     Unpause,
 )
@@ -23,7 +23,7 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import MAX_REVERTS, may_ask_again
 from orchestrator.chain.outbox.service import enqueue
-from orchestrator.chain.ports import ExecuteOrder
+from orchestrator.chain.ports import ExecuteAction
 from orchestrator.chain.projection.lookups import chain_time_unix_s, task_of_unit
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -37,29 +37,29 @@ from orchestrator.common.versions import check_version, version_of_task
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.governance.council.checks import check_action, stands
-from orchestrator.governance.council.queries import OrderRepository
+from orchestrator.governance.council.checks import check_call, stands
+from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import (
     INTENT_PREFIX,
-    OrderRecord,
+    GovernanceActionRecord,
     counted,
     status_of,
     topic_of,
     with_quorum,
 )
-from orchestrator.governance.council.tables import OrderRow
+from orchestrator.governance.council.tables import GovernanceActionRow
 from orchestrator.tasks.responses import task_view
 
-MAX_ORDERS = 1_000
+MAX_ACTIONS = 1_000
 """That have not expired; beyond half of them only an admin adds any."""
 DRAFT_LASTS_S = 7 * DAY_S
-_PASSING_REFUSALS = ("OrderUsed", "NotMember", "NotEnoughSignatures")
+_PASSING_REFUSALS = ("ActionAlreadyExecuted", "NotMember", "NotEnoughSignatures")
 """What a reorganisation, or another council, may mend. A refused pause must not strike days later."""
 
 
 @dataclass(frozen=True)
-class OrderService:
-    """What adds an order raises as ``check_action`` does, InvalidOrder, and Conflict past the bound."""
+class GovernanceActionService:
+    """What adds an order raises as ``check_call`` does, InvalidGovernanceActionError, and Conflict past the bound."""
 
     records: Database
     artifacts: ArtifactStore
@@ -72,60 +72,62 @@ class OrderService:
         with self.records.read() as unit:
             return CouncilResponse.of(_council(unit))
 
-    def get(self, digest: str) -> OrderResponse:
+    def get(self, digest: str) -> GovernanceActionResponse:
         """One order. Raises NotFound."""
         with self.records.read() as unit:
             return self._answer(unit, digest)
 
-    def admit(self, action: Admit, name: str) -> OrderResponse:
+    def admit(self, call: Admit, name: str) -> GovernanceActionResponse:
         """Draft a node's admission, and name it. Errors as ``draft`` and ``name_node``."""
         with self.records.write() as unit:
-            self.name_node(unit, action.node, name)
-            return self.draft(unit, action)
+            self.name_node(unit, call.node, name)
+            return self.draft(unit, call)
 
-    def create_task(self, name: str, terms: Terms) -> OrderResponse:
+    def create_task(self, name: str, terms: Terms) -> GovernanceActionResponse:
         """Draft a task's creation, and name it. Errors as ``draft`` and ``check_stored_task``."""
         check_stored_task(self.artifacts, terms)
         with self.records.write() as unit:
             unit[NameRepository].set_name(terms.spec_digest, name)
             return self.draft(unit, CreateTask(terms=terms))
 
-    def change_task(self, action: Pause | Unpause | Cancel, expected: frozenset[str] | None) -> OrderResponse:
+    def change_task(
+        self, call: Pause | Unpause | Cancel, expected: frozenset[str] | None
+    ) -> GovernanceActionResponse:
         """Draft an order for a task. Raises PreconditionFailed: it has none of the expected versions."""
         with self.records.write() as unit:
-            check_version(version_of_task(task_view(unit, task_of_unit(unit, action.task))), expected)
-            return self.draft(unit, action)
+            check_version(version_of_task(task_view(unit, task_of_unit(unit, call.task))), expected)
+            return self.draft(unit, call)
 
-    def draft_alone(self, action: Action) -> OrderResponse:
+    def draft_alone(self, call: GovernanceCall) -> GovernanceActionResponse:
         """Draft an order that needs nothing else. Errors as ``draft`` and ``check_stored_task``."""
-        if isinstance(action, CreateTask):
-            check_stored_task(self.artifacts, action.terms)
+        if isinstance(call, CreateTask):
+            check_stored_task(self.artifacts, call.terms)
         with self.records.write() as unit:
-            return self.draft(unit, action)
+            return self.draft(unit, call)
 
-    def draft(self, unit: UnitOfWork, action: Action) -> OrderResponse:
+    def draft(self, unit: UnitOfWork, call: GovernanceCall) -> GovernanceActionResponse:
         """A new order; or the same one that is under way, or that brought the node or task on chain.
 
         Raises:
             Conflict: another order about the same node or spec is under way.
         """
-        last = self._last_about(unit, topic_of(action))
+        last = self._last_about(unit, topic_of(call))
         is_open = last is not None and last.status in ("waiting", "sending")
-        if last is not None and last.file.order.action == action:
-            if is_open or (last.status == "executed" and stands(unit, action)):
+        if last is not None and last.file.action.call == call:
+            if is_open or (last.status == "executed" and stands(unit, call)):
                 return last
         elif last is not None and is_open:
-            raise Conflict(f"order {last.order} says otherwise of the same; discard it first")
+            raise Conflict(f"order {last.action} says otherwise of the same; discard it first")
         expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_LASTS_S
-        order = Order.draft(action, self.deployment, expiry_unix_s=expiry_unix_s)
-        return self._answer(unit, self._add(unit, order, MAX_ORDERS).digest)
+        action = GovernanceAction.draft(call, self.deployment, expiry_unix_s=expiry_unix_s)
+        return self._answer(unit, self._add(unit, action, MAX_ACTIONS).digest)
 
     def dismiss(self, unit: UnitOfWork, node: str) -> str | None:
         """The order that dismisses a node; None if it is not in. Raises Conflict while it comes in."""
         known, last = unit[ProjectionRepository].node(node), self._last_about(unit, node)
         if last is not None and last.status in ("waiting", "sending"):
-            raise Conflict(f"order {last.order} would admit the node; discard it first")
-        return self.draft(unit, Dismiss(node=node)).order if known and known.admitted else None
+            raise Conflict(f"order {last.action} would admit the node; discard it first")
+        return self.draft(unit, Dismiss(node=node)).action if known and known.admitted else None
 
     def name_node(self, unit: UnitOfWork, node: str, name: str) -> None:
         """Give a node its display name. Raises Conflict: another one has it."""
@@ -143,14 +145,16 @@ class OrderService:
                 raise Conflict(f"another node is named {name!r}")
             unit[NameRepository].remove(holder)
 
-    def sign(self, digest: str, member: str, signature: str) -> OrderResponse:
+    def sign(self, digest: str, member: str, signature: str) -> GovernanceActionResponse:
         """Add a member's signature to an order. Raises NotFound, BadSignature, and as ``submit``."""
-        order = self.get(digest).file.order
+        action = self.get(digest).file.action
         if member not in self.council().members:
             raise BadSignature(f"{member} is no member of the council")
-        return self.submit(OrderFile(order=order, signatures={member: signature}), is_admin=False)
+        return self.submit(
+            GovernanceActionFile(action=action, signatures={member: signature}), is_admin=False
+        )
 
-    def submit(self, file: OrderFile, *, is_admin: bool) -> OrderResponse:
+    def submit(self, file: GovernanceActionFile, *, is_admin: bool) -> GovernanceActionResponse:
         """Keep an order and its members' signatures, beside those known; with enough it goes to the outbox.
 
         One that the chain refused is sent again with a new signature, or when an admin submits it.
@@ -160,16 +164,18 @@ class OrderService:
             NotAllowed: it is new, and neither from an admin nor signed by a member.
             TooManyRequests, Unavailable: a member's wallet cannot be asked now.
         """
-        digest, now_unix_s = file.order.digest, self.clock.now_unix_s()
+        digest, now_unix_s = file.action.digest, self.clock.now_unix_s()
         new = self._new_signatures(file, is_admin)
         with self.records.write() as unit:
-            file.order.require_current(chain_time_unix_s(unit, self.clock))
-            most = MAX_ORDERS if is_admin else MAX_ORDERS // 2
-            record = unit[OrderRepository].get(digest) or self._add(unit, file.order, most)
+            file.action.require_current(chain_time_unix_s(unit, self.clock))
+            most = MAX_ACTIONS if is_admin else MAX_ACTIONS // 2
+            record = unit[GovernanceActionRepository].get(digest) or self._add(unit, file.action, most)
             if new:
-                merged = OrderFile(order=file.order, signatures=counted(record.file, _council(unit)) | new)
-                record = unit[OrderRepository].save(merged, now_unix_s)
-                unit[StreamRepository].append(_announcement("order.signed", record), now_unix_s)
+                merged = GovernanceActionFile(
+                    action=file.action, signatures=counted(record.file, _council(unit)) | new
+                )
+                record = unit[GovernanceActionRepository].save(merged, now_unix_s)
+                unit[StreamRepository].append(_announcement("action.signed", record), now_unix_s)
             if call := _call_to_send(unit, record, now_unix_s, is_asked=is_admin or bool(new)):
                 enqueue(unit, INTENT_PREFIX + digest, call, now_unix_s)
             return self._answer(unit, digest)
@@ -179,14 +185,14 @@ class OrderService:
         with self.records.write() as unit:
             if self._answer(unit, digest).status in ("sending", "executed"):
                 raise Conflict("the order is on chain, or on its way there")
-            unit[OrderRepository].remove(digest)
+            unit[GovernanceActionRepository].remove(digest)
 
-    def _new_signatures(self, file: OrderFile, is_admin: bool) -> dict[str, str]:
+    def _new_signatures(self, file: GovernanceActionFile, is_admin: bool) -> dict[str, str]:
         """The checks that ask the chain or read files, hence outside of any unit."""
-        file.order.require_for(self.deployment)
-        digest = file.order.digest
+        file.action.require_for(self.deployment)
+        digest = file.action.digest
         with self.records.read() as unit:
-            known, given = unit[OrderRepository].get(digest), counted(file, _council(unit))
+            known, given = unit[GovernanceActionRepository].get(digest), counted(file, _council(unit))
         kept = {} if known is None else known.file.signatures
         new = {member: signature for member, signature in given.items() if kept.get(member) != signature}
         for member, signature in new.items():
@@ -195,69 +201,73 @@ class OrderService:
                 raise BadSignature(f"neither the key nor a wallet of {member} signed this order")
         if known is None and not (new or is_admin):
             raise NotAllowed("a new order needs a member's signature, or an admin's token")
-        if known is None and isinstance(file.order.action, CreateTask):
-            check_stored_task(self.artifacts, file.order.action.terms)
+        if known is None and isinstance(file.action.call, CreateTask):
+            check_stored_task(self.artifacts, file.action.call.terms)
         return new
 
-    def _add(self, unit: UnitOfWork, order: Order, most: int) -> OrderRecord:
+    def _add(self, unit: UnitOfWork, action: GovernanceAction, most: int) -> GovernanceActionRecord:
         chain_unix_s = chain_time_unix_s(unit, self.clock)
-        if unit.count(OrderRow, OrderRow.expiry_unix_s >= chain_unix_s) >= most:
+        if unit.count(GovernanceActionRow, GovernanceActionRow.expiry_unix_s >= chain_unix_s) >= most:
             raise Conflict(f"the hub keeps {most} orders; discard some, or use `collegium council send`")
-        if isinstance(order.action, CreateTask):
+        if isinstance(action.call, CreateTask):
             min_s = self.deployment.min_phase_s
-            order.action.terms.require_creatable(min_phase_s=min_s, now_unix_s=chain_unix_s)
-        if not unit[ProjectionRepository].executed_orders([order.digest]):
-            check_action(unit, order.action, chain_unix_s)
-        record = unit[OrderRepository].save(OrderFile(order=order), self.clock.now_unix_s())
-        unit[StreamRepository].append(_announcement("order.drafted", record), record.created_unix_s)
+            action.call.terms.require_creatable(min_phase_s=min_s, now_unix_s=chain_unix_s)
+        if not unit[ProjectionRepository].executed_actions([action.digest]):
+            check_call(unit, action.call, chain_unix_s)
+        record = unit[GovernanceActionRepository].save(
+            GovernanceActionFile(action=action), self.clock.now_unix_s()
+        )
+        unit[StreamRepository].append(_announcement("action.drafted", record), record.created_unix_s)
         return record
 
-    def _last_about(self, unit: UnitOfWork, topic: str) -> OrderResponse | None:
-        record = unit[OrderRepository].last_about(topic)
+    def _last_about(self, unit: UnitOfWork, topic: str) -> GovernanceActionResponse | None:
+        record = unit[GovernanceActionRepository].last_about(topic)
         return None if record is None else _answers(unit, [record], self.clock)[0]
 
-    def _answer(self, unit: UnitOfWork, digest: str) -> OrderResponse:
-        if (record := unit[OrderRepository].get(digest)) is None:
+    def _answer(self, unit: UnitOfWork, digest: str) -> GovernanceActionResponse:
+        if (record := unit[GovernanceActionRepository].get(digest)) is None:
             raise NotFound(f"the hub has no order {digest}")
         return _answers(unit, [record], self.clock)[0]
 
 
-def orders_of_unit(
+def load_actions(
     unit: UnitOfWork, clock: Clock, after: Key | None, limit: int, status: Literal["waiting"] | None
-) -> Page[OrderResponse]:
+) -> Page[GovernanceActionResponse]:
     """Orders, newest first: all, or those that wait for signatures."""
     before = NEWEST if after is None else int(after[0])
     if status is None:
-        found = unit[OrderRepository].before(before, limit + 1)
+        found = unit[GovernanceActionRepository].before(before, limit + 1)
     else:
-        found = unit[OrderRepository].before(before, MAX_ORDERS, valid_unix_s=chain_time_unix_s(unit, clock))
+        found = unit[GovernanceActionRepository].before(
+            before, MAX_ACTIONS, valid_unix_s=chain_time_unix_s(unit, clock)
+        )
     numbers = {record.digest: record.id for record in found}
     answers = [answer for answer in _answers(unit, found, clock) if status in (None, answer.status)]
-    return Page.of(answers, limit, lambda answer: (numbers[answer.order],))
+    return Page.of(answers, limit, lambda answer: (numbers[answer.action],))
 
 
-def release_orders(records: Database, clock: Clock) -> None:
+def release_actions(records: Database, clock: Clock) -> None:
     """For the worker: queue the orders that a change of the council, or a reorganisation, has made ready."""
     now_unix_s = clock.now_unix_s()
     with records.read() as unit:
         council = unit[ProjectionRepository].council() or CouncilState()
-        unsent = unit[OrderRepository].unsent(council.threshold, chain_time_unix_s(unit, clock))
+        unsent = unit[GovernanceActionRepository].unsent(council.threshold, chain_time_unix_s(unit, clock))
         ready = [record.digest for record in reversed(unsent) if _call_to_send(unit, record, now_unix_s)]
     for digest in ready:
         with records.write() as unit:
-            if (record := unit[OrderRepository].get(digest)) and (
+            if (record := unit[GovernanceActionRepository].get(digest)) and (
                 call := _call_to_send(unit, record, now_unix_s)
             ):
                 enqueue(unit, INTENT_PREFIX + digest, call, now_unix_s)
 
 
 def _call_to_send(
-    unit: UnitOfWork, record: OrderRecord, now_unix_s: int, *, is_asked: bool = False
-) -> ExecuteOrder | None:
+    unit: UnitOfWork, record: GovernanceActionRecord, now_unix_s: int, *, is_asked: bool = False
+) -> ExecuteAction | None:
     file = with_quorum(record.file, unit[ProjectionRepository].council() or CouncilState())
-    if file is None or unit[ProjectionRepository].executed_orders([record.digest]):
+    if file is None or unit[ProjectionRepository].executed_actions([record.digest]):
         return None
-    call, intent = ExecuteOrder(file), unit[OutboxRepository].by_key(INTENT_PREFIX + record.digest)
+    call, intent = ExecuteAction(file), unit[OutboxRepository].by_key(INTENT_PREFIX + record.digest)
     if intent is None:
         return call
     if not intent.may_be_asked_again or (intent.gas_used > 0 and intent.attempts >= MAX_REVERTS):
@@ -266,25 +276,27 @@ def _call_to_send(
     return call if is_asked or (may_pass and may_ask_again(intent, now_unix_s)) else None
 
 
-def _answers(unit: UnitOfWork, records: Sequence[OrderRecord], clock: Clock) -> list[OrderResponse]:
+def _answers(
+    unit: UnitOfWork, records: Sequence[GovernanceActionRecord], clock: Clock
+) -> list[GovernanceActionResponse]:
     council, now_unix_s = (
         unit[ProjectionRepository].council() or CouncilState(),
         chain_time_unix_s(unit, clock),
     )
-    executed = unit[ProjectionRepository].executed_orders([record.digest for record in records])
+    executed = unit[ProjectionRepository].executed_actions([record.digest for record in records])
     intents = unit[OutboxRepository].by_keys([INTENT_PREFIX + record.digest for record in records])
 
-    def answer(record: OrderRecord) -> OrderResponse:
-        action, done = record.file.order.action, executed.get(record.digest)
+    def answer(record: GovernanceActionRecord) -> GovernanceActionResponse:
+        call, done = record.file.action.call, executed.get(record.digest)
         intent = intents.get(INTENT_PREFIX + record.digest)
-        task = getattr(action, "task", None)
-        if done and isinstance(action, CreateTask):
-            of_spec = unit[ProjectionRepository].tasks_of_spec(action.terms.spec_digest)
-            task = next((each.task for each in of_spec if each.terms == action.terms), None)
-        return OrderResponse.of(
+        task = getattr(call, "task", None)
+        if done and isinstance(call, CreateTask):
+            of_spec = unit[ProjectionRepository].tasks_of_spec(call.terms.spec_digest)
+            task = next((each.task for each in of_spec if each.terms == call.terms), None)
+        return GovernanceActionResponse.of(
             record,
-            order=record.digest,
-            kind=action.kind,
+            action=record.digest,
+            kind=call.kind,
             status="executed" if done else status_of(record.file, council, intent, now_unix_s),
             signed=done.signers if done else tuple(counted(record.file, council)),
             threshold=council.threshold,
@@ -302,5 +314,5 @@ def _council(unit: UnitOfWork) -> CouncilState:
     return council
 
 
-def _announcement(kind: str, record: OrderRecord) -> Announcement:
-    return Announcement(kind, facts={"order": record.digest, "kind": record.file.order.action.kind})
+def _announcement(kind: str, record: GovernanceActionRecord) -> Announcement:
+    return Announcement(kind, facts={"action": record.digest, "kind": record.file.action.call.kind})

@@ -8,10 +8,10 @@ from sqlalchemy.orm import Mapped, mapped_column
 from orchestrator.database.base import Base, DigestText, RowNumber
 
 
-class OrderRow(Base):
+class GovernanceActionRow(Base):
     """An order of the council; all but ``file`` and the time of its coming are there to find it by."""
 
-    __tablename__ = "orders"
+    __tablename__ = "governance_actions"
 
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True)
     digest: Mapped[str] = mapped_column(DigestText, unique=True)

@@ -6,7 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 
 from contracts.api.base import ListPage
-from contracts.api.council import OrderResponse
+from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, OfferResponse, TaskDraft
 from contracts.digests import Digest
 from orchestrator.common.pages import Page
@@ -52,7 +52,7 @@ def preview_draft(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> Draft
 
 
 @router.post("/drafts", status_code=HTTPStatus.ACCEPTED, responses={507: {}})
-def draft_task(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> OrderResponse:
+def draft_task(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
     """Store a draft's spec, and draft the council's order that creates the task."""
     return services[DraftService].create(draft)
 

@@ -25,10 +25,10 @@ from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
 
 _FIELDS = tuple(TaskDraft.model_fields)
-_OF_DATA = {"kind", "system", "prompt", "labels", "shown", "strata", "max_tokens", "too_long"}
+_OF_DATA = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
 _OF_TRAINING = {"steps", "batch_size", "learning_rate"}
 _OF_TERMS = DEFAULT_TERMS.keys() - {"gate"}
-_FIELD_AT = {"text": "example_text", "answer": "example_answer", "gate": "notice_s"}
+_FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
 """The draft's field for a place in spec or terms that has another name."""
 _CODES: dict[str, FaultCode] = {"missing": "missing", "extra_forbidden": "unused"}
 _BOUNDS: dict[str, FaultCode] = {
@@ -74,7 +74,7 @@ def offer_of(template: TaskSpec) -> OfferResponse:
         method=template.adapter.method,
         rank=template.adapter.rank if isinstance(template.adapter, Lora) else None,
         adapter_bytes=template.manifest.file_bytes,
-        genesis_digest=template.genesis_digest,
+        initial_adapter_digest=template.initial_adapter_digest,
         max_tokens=template.data.max_tokens,
         rule=template.aggregation.rule,
     )
@@ -86,18 +86,18 @@ def have_one_layout(one: TaskSpec, other: TaskSpec) -> bool:
     return one.model_dump(include=parts) == other.model_dump(include=parts)
 
 
-def spec_of(draft: TaskDraft, template: TaskSpec, genesis_digest: str) -> TaskSpec:
+def spec_of(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str) -> TaskSpec:
     """The template with what the draft says. Raises InvalidDraft."""
     document = json.loads(template.canonical_bytes())
     document = {name: part for name, part in document.items() if name not in ("purpose", "example")}
-    document |= _given(draft, {"name", "purpose"}) | {"genesis_digest": genesis_digest}
+    document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
     of_model = template.data.model_dump(include={"template", "max_tokens", "min_stratum_records"})
     document["data"] = of_model | _given(draft, _OF_DATA)
     document["training"] |= _given(draft, _OF_TRAINING)
     if template.training.schedule.rounds is not None:
         # What is out of bounds is a fault of the terms, and is named there.
         document["training"]["schedule"]["rounds"] = min(max(draft.rounds, 1), MAX_ROUNDS)
-    if example := _given(draft, {"example_text", "example_answer"}):
+    if example := _given(draft, {"example_text", "example_completion"}):
         document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
     if draft.rule not in (None, template.aggregation.rule):
         document["aggregation"] = _aggregation(draft.rule, template)
@@ -118,7 +118,7 @@ def terms_of(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_
     """The draft's terms, if the chain would take them and the spec's rule can work. Raises InvalidDraft."""
     faults = list(_refused_by_chain(draft, spec, deployment, now_unix_s))
     gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
-    others = {"spec_digest": spec.digest, "genesis_digest": spec.genesis_digest, "gate": gate}
+    others = {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest, "gate": gate}
     try:
         terms = Terms.model_validate(_given(draft, _OF_TERMS) | others)
     except ValidationError as error:
@@ -183,7 +183,7 @@ def _has_updates(template: TaskSpec) -> bool:
 
 def _refused_by_hospitals(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraft]:
     """What a tokenizer would find, as far as it is known without one."""
-    answers = [(draft.shown or {}).get(label, label) for label in draft.labels or ()]
+    answers = [(draft.label_words or {}).get(label, label) for label in draft.labels or ()]
     plain = [" ".join(unicodedata.normalize("NFKC", answer).split()) for answer in answers]
     if "" in plain:
         yield InvalidDraft("labels", "invalid", "one is empty")
@@ -219,7 +219,7 @@ def _faults_in(error: ValidationError) -> Iterator[InvalidDraft]:
     """The faults of a spec or of terms, by the draft's fields; what is none of them is the template's."""
     for each in error.errors():
         places = (_FIELD_AT.get(str(place), place) for place in each["loc"])
-        otherwise = "example_answer" if each["loc"] == ("example",) else "offer"
+        otherwise = "example_completion" if each["loc"] == ("example",) else "offer"
         yield _invalid(next((str(place) for place in places if place in _FIELDS), otherwise), each)
 
 

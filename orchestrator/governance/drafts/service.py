@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from contracts.api.council import OrderResponse
+from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, ExamplePart, OfferResponse, TaskDraft
 from contracts.digests import digest_of_pieces
 from contracts.errors import ProtocolError
@@ -20,8 +20,8 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import Conflict, NotFound, TooLarge, Unavailable, UnprocessableError
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.governance.council.queries import OrderRepository
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.queries import GovernanceActionRepository
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.drafts.rules import (
     InvalidDraft,
     asked_of,
@@ -59,12 +59,12 @@ class DraftService:
 
     records: Database
     artifacts: ArtifactStore
-    orders: OrderService
+    actions: GovernanceActionService
 
     def offer(self, spec_digest: str) -> OfferResponse:
         """Offer a stored spec as a template. Raises Conflict past the bound, else as ``stored_spec``."""
         spec = stored_spec(self.artifacts, spec_digest)
-        check_stored_adapter(self.artifacts, spec.manifest, spec.genesis_digest)
+        check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
         with self.records.write() as unit:
             if sum(each.offer != spec_digest for each in unit[SpecRepository].offers()) >= MAX_OFFERS:
                 raise Conflict(f"the hub keeps {MAX_OFFERS} offers; withdraw one")
@@ -91,17 +91,17 @@ class DraftService:
             terms=made.terms,
         )
 
-    def create(self, draft: TaskDraft) -> OrderResponse:
-        """Store the spec and draft the order. Raises InvalidDraft, and as ``OrderService.create_task``."""
+    def create(self, draft: TaskDraft) -> GovernanceActionResponse:
+        """Store the spec and draft the order. Raises InvalidDraft, and as ``GovernanceActionService.create_task``."""
         made = self._make(draft)
         spec, terms = made.spec, made.terms
         if made.error is not None:
             raise made.error
         assert spec is not None
         assert terms is not None
-        if made.source and draft.start_from not in (None, spec.genesis_digest):
+        if made.source and draft.start_from not in (None, spec.initial_adapter_digest):
             pieces = self._without_momentum(made.source, str(draft.start_from))
-            self.artifacts.put(spec.genesis_digest, pieces, spec.manifest.file_bytes)
+            self.artifacts.put(spec.initial_adapter_digest, pieces, spec.manifest.file_bytes)
         self.artifacts.put(spec.digest, [spec.canonical_bytes()])
         check_stored_task(self.artifacts, terms)
         with self.records.write() as unit:
@@ -110,9 +110,9 @@ class DraftService:
             unit[NameRepository].set_name(spec.digest, spec.name)
             note = unit[SpecRepository].note(spec.digest, spec.purpose)
             note.asked = list(made.asked)
-            if draft.start_from not in (None, spec.genesis_digest):
+            if draft.start_from not in (None, spec.initial_adapter_digest):
                 note.source_digest = draft.start_from
-            return self.orders.draft(unit, CreateTask(terms=terms))
+            return self.actions.draft(unit, CreateTask(terms=terms))
 
     def of_task(self, task: int, start_from: str | None = None) -> TaskDraft:
         """A draft that trains a task again, or goes on from a model. Raises NotFound, UnprocessableError."""
@@ -133,17 +133,17 @@ class DraftService:
             final = None if draft.start_from is None else chain.final_round_of(draft.start_from)
             source_digest = None if final is None else task_of_unit(unit, final.task).terms.spec_digest
             groups = {node.node: node.group for node in chain.nodes() if node.admitted}
-            now_unix_s = chain_time_unix_s(unit, self.orders.clock)
+            now_unix_s = chain_time_unix_s(unit, self.actions.clock)
         try:
             template = self._spec("offer", draft.offer if is_offered else None)
-            genesis_digest = template.genesis_digest
+            initial_adapter_digest = template.initial_adapter_digest
             if draft.start_from is None:
-                self._require_stored("offer", genesis_digest, template.manifest.file_bytes)
+                self._require_stored("offer", initial_adapter_digest, template.manifest.file_bytes)
             else:
                 made.source = self._spec("start_from", source_digest)
-                genesis_digest = self._first_adapter(template, made.source, draft.start_from)
-            made.spec = spec_of(draft, template, genesis_digest)
-            made.terms = terms_of(draft, made.spec, self.orders.deployment, now_unix_s)
+                initial_adapter_digest = self._first_adapter(template, made.source, draft.start_from)
+            made.spec = spec_of(draft, template, initial_adapter_digest)
+            made.terms = terms_of(draft, made.spec, self.actions.deployment, now_unix_s)
             made.asked = asked_of(draft, groups)
         except InvalidDraft as error:
             made.error = error
@@ -183,10 +183,10 @@ class DraftService:
         for digest in [digest for digest, its in unit[SpecRepository].names().items() if its == name]:
             if tasks := unit[ProjectionRepository].tasks_of_spec(digest):
                 return InvalidDraft("name", "taken", f"task {tasks[0].task} has this name")
-            last = unit[OrderRepository].last_about(digest)
-            if last is None or last.file.order.expiry_unix_s < chain_time_unix_s(unit, self.orders.clock):
+            last = unit[GovernanceActionRepository].last_about(digest)
+            if last is None or last.file.action.expiry_unix_s < chain_time_unix_s(unit, self.actions.clock):
                 continue
-            if terms is None or last.file.order.action != CreateTask(terms=terms):
+            if terms is None or last.file.action.call != CreateTask(terms=terms):
                 return InvalidDraft("name", "taken", f"order {last.digest} has this name; discard it first")
         return None
 
@@ -208,7 +208,7 @@ def note_new_specs(records: Database, artifacts: ArtifactStore) -> None:
             note = unit[SpecRepository].note(digest, None if spec is None else spec.purpose)
             if spec is None or len(offers) >= MAX_OFFERS:
                 continue
-            known = {(each.base_model_digest, each.genesis_digest) for each in offers}
-            is_trained = unit[ProjectionRepository].final_round_of(spec.genesis_digest) is not None
-            if (spec.base_model.digest, spec.genesis_digest) not in known and not is_trained:
+            known = {(each.base_model_digest, each.initial_adapter_digest) for each in offers}
+            is_trained = unit[ProjectionRepository].final_round_of(spec.initial_adapter_digest) is not None
+            if (spec.base_model.digest, spec.initial_adapter_digest) not in known and not is_trained:
                 note.offer = offer_of(spec).model_dump()

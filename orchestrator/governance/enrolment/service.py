@@ -20,7 +20,7 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.council.checks import stands
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.checks import check_invite, check_statement
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
 from orchestrator.identity.revocation import collect_issuers
@@ -51,7 +51,7 @@ class EnrolmentService:
     deployment: Deployment
     clock: Clock
     signatures: SignatureService
-    orders: OrderService
+    actions: GovernanceActionService
 
     def invite(self, caller: Principal, network: str, group: int, lasts_s: int) -> InviteResponse:
         """A new invite and its secret, which nobody sees again.
@@ -62,7 +62,7 @@ class EnrolmentService:
         secret = _PREFIX + secrets.token_urlsafe(_SECRET_BYTES)
         now_unix_s = self.clock.now_unix_s()
         with self.records.write() as unit:
-            self.orders.free_name(unit, network)
+            self.actions.free_name(unit, network)
             record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + lasts_s)
             record.issuers = collect_issuers(unit, caller, now_unix_s)
             unit.add(record)
@@ -136,10 +136,10 @@ class EnrolmentService:
                 _compare(check_number, statement.check_number(self.deployment.registry_domain))
             if record.status != "approved":
                 _decide(record, "approved", now_unix_s)
-            self.orders.name_node(unit, statement.node, statement.network)
-            action = Admit(node=statement.node, signer=statement.signer, group=record.group)
-            order = None if stands(unit, action) else self.orders.draft(unit, action).order
-            return EnrolmentApproval(enrolment=_answer(record), order=order)
+            self.actions.name_node(unit, statement.node, statement.network)
+            call = Admit(node=statement.node, signer=statement.signer, group=record.group)
+            action = None if stands(unit, call) else self.actions.draft(unit, call).action
+            return EnrolmentApproval(enrolment=_answer(record), action=action)
 
     def end(self, enrolment: int) -> EnrolmentApproval:
         """Free the network's name and keys, and draft the node's dismissal. Raises NotFound, Conflict."""
@@ -149,11 +149,11 @@ class EnrolmentService:
                 raise Conflict(f"enrolment {record.id} is {record.status}, not approved")
             if record.status == "approved":
                 record.status, record.changed_unix_s = "ended", self.clock.now_unix_s()
-                self.orders.name_node(
+                self.actions.name_node(
                     unit, record.node, f"{record.statement['network'][:70]} ended {record.id}"
                 )
-            order = self.orders.dismiss(unit, record.node)
-            return EnrolmentApproval(enrolment=_answer(record), order=order)
+            action = self.actions.dismiss(unit, record.node)
+            return EnrolmentApproval(enrolment=_answer(record), action=action)
 
     def refuse(self, enrolment: int, reason: str) -> EnrolmentResponse:
         """Say no; the statement is kept, and its keys may come again with another invite.

@@ -7,7 +7,7 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from contracts.api.base import Integer, ListPage, Name
-from contracts.api.council import OrderResponse
+from contracts.api.council import GovernanceActionResponse
 from contracts.api.ledger import IntentResponse
 from contracts.api.nodes import NodeResponse, SignatureCheckResponse
 from contracts.digests import Digest
@@ -19,7 +19,7 @@ from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.responses import node_view
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
@@ -62,9 +62,11 @@ def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)
-def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> OrderResponse:
+def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
     """Draft the council's order that admits a node. The same request again changes nothing."""
-    return services[OrderService].admit(Admit(**request.model_dump(exclude={"name"})), request.name)
+    return services[GovernanceActionService].admit(
+        Admit(**request.model_dump(exclude={"name"})), request.name
+    )
 
 
 @router.get("/{node}")

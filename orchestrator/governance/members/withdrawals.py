@@ -63,7 +63,7 @@ class WithdrawalService:
                     raise UnprocessableError(f"next_task must be a later task than {found.task}")
                 if any((model.task, model.round) == (next_task, 0) for model in found.models):
                     words = f"task {next_task} begins with a model that follows from the withdrawn records"
-                    raise UnprocessableError(words, code="genesis_is_affected")
+                    raise UnprocessableError(words, code="initial_adapter_is_affected")
             row = unit.get_one(Withdrawal, number)
             row.remedy, row.next_task, row.reason = remedy, next_task, reason
             row.remedied_unix_s = self.clock.now_unix_s()
@@ -116,7 +116,7 @@ def with_lineage(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[Withdrawa
     tasks, sources = chain.tasks(), unit[SpecRepository].sources()
     # A first adapter that was cut from a model stands for that model.
     cut = {
-        each.terms.genesis_digest: sources.get(each.terms.spec_digest)
+        each.terms.initial_adapter_digest: sources.get(each.terms.spec_digest)
         for each in tasks
         if each.terms.spec_digest in sources
     }
@@ -125,7 +125,7 @@ def with_lineage(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[Withdrawa
             ModelPlace(
                 task=each.task,
                 round=0,
-                digest=cut.get(each.terms.genesis_digest) or each.terms.genesis_digest,
+                digest=cut.get(each.terms.initial_adapter_digest) or each.terms.initial_adapter_digest,
             )
         ]
         for each in tasks

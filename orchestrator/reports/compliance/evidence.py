@@ -54,7 +54,7 @@ class EvidenceService:
 
     def _named(self, task: TaskState) -> Iterator[str]:
         """Only what the chain has made public: nothing that is behind a seal."""
-        yield from (task.terms.spec_digest, task.terms.genesis_digest)
+        yield from (task.terms.spec_digest, task.terms.initial_adapter_digest)
         for after in range(0, task.rounds_requested, _ROUNDS_AT_A_TIME):
             with self.records.read() as unit:
                 rounds = unit[ProjectionRepository].rounds_after(task.task, after, _ROUNDS_AT_A_TIME)

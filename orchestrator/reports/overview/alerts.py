@@ -12,7 +12,7 @@ from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheck
 from orchestrator.chain.rpc_health.tables import Verdict
 from orchestrator.database.alerts.tables import Notice
-from orchestrator.governance.council.queries import OrderRepository
+from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import counted
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.status import statuses
@@ -29,7 +29,7 @@ LATE_ROUND_S = 30
 SILENT_NETWORK_S = 20 * 60
 """A node declares its status every five minutes."""
 CERTIFICATE_NOTICE_S = 30 * DAY_S
-_MAX_FAULTS = _MAX_ORDERS = 100
+_MAX_FAULTS = _MAX_ACTIONS = 100
 _TROUBLES = get_args(TroubleKind)
 _NEEDS = {
     "enrolment": "list_enrolments",
@@ -43,7 +43,7 @@ _OF_OPERATORS = ("asked", "own_fine", "own_certificate")
 def overview(whole: Consortium, reader: Principal) -> OverviewResponse:
     """An operator gets its own network's decisions; everybody else the admin's."""
     heard = statuses(whole.unit, reader.node) if may(reader, "list_sites") else {}
-    found = [*_noted(whole), *_of_tasks(whole, reader), *(() if reader.node else waiting_orders(whole))]
+    found = [*_noted(whole), *_of_tasks(whole, reader), *(() if reader.node else waiting_actions(whole))]
     for node, status in heard.items():
         if node in whole.nodes and whole.nodes[node].admitted:
             found += troubles_of_network(node, status, whole.now_unix_s, is_own=reader.node == node)
@@ -115,21 +115,21 @@ def _of_tasks(whole: Consortium, reader: Principal) -> Iterator[Concern]:
             yield Concern(kind="asked", task=task.task, since_unix_s=task.created_unix_s)
 
 
-def waiting_orders(whole: Consortium) -> Iterator[Concern]:
+def waiting_actions(whole: Consortium) -> Iterator[Concern]:
     """The newest orders that lack signatures."""
     council, head = whole.chain.council(), whole.chain.last_block()
     if council is None or head is None:
         return
-    for record in whole.unit[OrderRepository].unexecuted(head.timestamp_unix_s, _MAX_ORDERS):
-        order, lacking = record.file.order, council.threshold - len(counted(record.file, council))
+    for record in whole.unit[GovernanceActionRepository].unexecuted(head.timestamp_unix_s, _MAX_ACTIONS):
+        action, lacking = record.file.action, council.threshold - len(counted(record.file, council))
         if lacking > 0:
             yield Concern(
-                kind="order",
+                kind="action",
                 subject=record.digest,
-                detail=order.action.kind,
+                detail=action.call.kind,
                 number=lacking,
                 since_unix_s=record.created_unix_s,
-                until_unix_s=order.expiry_unix_s,
+                until_unix_s=action.expiry_unix_s,
             )
 
 

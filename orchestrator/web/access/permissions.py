@@ -89,12 +89,12 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_task_draft": _ADMIN,
     # Orders. A member's signature is its own proof, so a member needs no more than an auditor's token.
     "get_council": _ALL,
-    "list_orders": _ALL,
-    "get_order": _ALL,
-    "submit_order": _PEOPLE,
-    "sign_order": _PEOPLE,
-    "draft_order": _ADMIN,
-    "discard_order": _ADMIN,
+    "list_actions": _ALL,
+    "get_action": _ALL,
+    "submit_action": _PEOPLE,
+    "sign_action": _PEOPLE,
+    "draft_action": _ADMIN,
+    "discard_action": _ADMIN,
     # What people say about a task or a fault. An operator speaks for its own network, and reads of it only.
     "decline_task": ("operator",),
     "explain_fault": ("operator",),

@@ -99,11 +99,14 @@ class Hub:
         )
         return json.loads(said[said.rindex('{"ok"') :])["data"]
 
-    def carry_out(self, order: str) -> None:
+    def carry_out(self, action: str) -> None:
         """Two members sign an order; wait until the chain has executed it."""
         for member in MEMBERS[:2]:
-            self.answer(f"council approve {order} --key-file {member}.key", typed="yes\n")
-        until(lambda: self.ask("GET", f"/v1/orders/{order}").json()["status"] == "executed", "the order")
+            self.answer(f"council approve {action} --key-file {member}.key", typed="yes\n")
+        until(
+            lambda: self.ask("GET", f"/v1/governance-actions/{action}").json()["status"] == "executed",
+            "the order",
+        )
 
 
 def settle_bridges(shell: Shell) -> None:

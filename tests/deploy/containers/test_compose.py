@@ -78,7 +78,7 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
     said = shell.run(PAGE["node"])
     settle_bridges(shell)
     (authority,) = re.findall(rf"authority's fingerprint:\s+(\S*{_FINGERPRINT})", said)
-    hub.carry_out(hub.answer(f"enrolment approve {number}")["order"])
+    hub.carry_out(hub.answer(f"enrolment approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))
@@ -178,7 +178,7 @@ def test_a_round_becomes_final_and_its_adapter_comes_home(
     (site.home / "draft.json").write_text(json.dumps(draft()))
     terms = "--term rounds=1 --term min_seats=2"
     hub.carry_out(
-        hub.answer(f"task create --draft draft.json --model-cache models --folder task {terms}")["order"]
+        hub.answer(f"task create --draft draft.json --model-cache models --folder task {terms}")["action"]
     )
     for network in networks:
         network.shell.run(

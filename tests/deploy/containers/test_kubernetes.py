@@ -144,10 +144,10 @@ def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, 
     invite = hub.ask("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()
     body = statement(invite["secret"], domain=domain, flower_key=spelled)
     assert hub.ask("POST", "/v1/enrolments", json=body).is_success
-    order, killed = hub.answer("enrolment approve 1")["order"], lease_holder(site)
+    action, killed = hub.answer("enrolment approve 1")["action"], lease_holder(site)
 
     site.shell.run(f"podman kill {of_rounds(killed)}")
-    hub.carry_out(order)
+    hub.carry_out(action)
 
     assert {killed, lease_holder(site)} == set(WORKERS)
     assert [node["node"] for node in hub.answer("node list")["items"]] == [ACCOUNT]

@@ -20,7 +20,7 @@ from eth_account import Account
 
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import OrderFile
+from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
 from deploy.demo.ports import free_ports
 from tests.chain.anvil import Anvil, running_anvil
@@ -28,7 +28,7 @@ from tests.chain.wallets import HOSTILE, deploy_wallet
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
 from tests.support.orchestrator_rig import (
     BY_ADDRESS,
-    GENESIS,
+    INITIAL_ADAPTER,
     NETWORKS,
     REPORT,
     TERMS,
@@ -72,8 +72,12 @@ class Hub:
 
     def sign(self, drafted: dict[str, Any]) -> None:
         """Two members of the council sign a drafted order."""
-        file = OrderFile.model_validate(drafted["file"]).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
-        self.post("/v1/orders", file.model_dump(mode="json"))
+        file = (
+            GovernanceActionFile.model_validate(drafted["file"])
+            .signed(COUNCIL_KEYS[0])
+            .signed(COUNCIL_KEYS[1])
+        )
+        self.post("/v1/governance-actions", file.model_dump(mode="json"))
 
     def put(self, data: bytes) -> str:
         """Store an artifact; its digest."""
@@ -237,14 +241,14 @@ def refused_wallets(hub: Hub, task: int, terms_digest: str) -> list[str]:
 def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     spec = task_spec()
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
-    (tmp_path / "adapter.safetensors").write_bytes(GENESIS)
+    (tmp_path / "adapter.safetensors").write_bytes(INITIAL_ADAPTER)
     (tmp_path / "terms.json").write_text(json.dumps(TERMS))
     created = hub.command(
         *("task", "create", "--folder", str(tmp_path)),
         *("--terms", str(tmp_path / "terms.json")),
     )
     hub.sign(created)
-    task = eventually(lambda: hub.get(f"/v1/orders/{created['order']}")["task"])
+    task = eventually(lambda: hub.get(f"/v1/governance-actions/{created['action']}")["task"])
     terms_digest = Terms.parse(hub.get(f"/v1/tasks/{task}")["terms"]).digest
     hub.put(REPORT)
     for network in NETWORKS:

@@ -22,7 +22,7 @@ from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import ARTIFACT_LIMIT_BYTES, DEPLOYMENT, DOMAIN, Rig
 from tests.support.orchestrator_rig import (
     BY_ADDRESS,
-    GENESIS,
+    INITIAL_ADAPTER,
     NETWORKS,
     REPORT,
     task_spec,
@@ -77,7 +77,7 @@ def test_every_endpoint_but_health_needs_a_token(rig: Rig) -> None:
 
 def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
     rig.admit_networks()
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.chain.state.tasks)
     rig.worker.run_once()
     path, until_unix_s = "/v1/tasks/1/approvals", rig.clock.unix_s + 100
@@ -194,7 +194,7 @@ def test_a_reader_gets_an_adapter_only_when_it_is_opened(rig: Rig) -> None:
     rig.round_in("committing")
     assert reader_gets() == (200, "")
     assert rig.auditor.get(f"/v1/artifacts/{sha256_digest(REPORT)}").content == REPORT
-    for public in (task_spec().digest, sha256_digest(GENESIS)):
+    for public in (task_spec().digest, sha256_digest(INITIAL_ADAPTER)):
         assert rig.auditor.get(f"/v1/artifacts/{public}").status_code == 200
     never_named = rig.put(b"nobody named this")
     assert rig.auditor.get(f"/v1/artifacts/{never_named}").status_code == 403
@@ -208,35 +208,35 @@ def test_admitting_a_node_again_is_the_same_and_otherwise_a_conflict(rig: Rig) -
     body = {"node": node.address.lower(), "signer": node.address, "group": 1, "name": "aurora"}
     first, again = rig.admin.post("/v1/nodes", json=body), rig.admin.post("/v1/nodes", json=body)
     assert first.status_code == again.status_code == 202
-    assert first.json()["order"] == again.json()["order"]
-    assert first.json()["file"]["order"]["action"]["node"] == node.address
+    assert first.json()["action"] == again.json()["action"]
+    assert first.json()["file"]["action"]["call"]["node"] == node.address
     assert rig.admin.post("/v1/nodes", json=body | {"group": 2}).status_code == 409
     other = {"node": NETWORKS[1].address, "signer": NETWORKS[1].address, "group": 2, "name": "aurora"}
     assert rig.admin.post("/v1/nodes", json=other).status_code == 409
     assert rig.admin.post("/v1/nodes", json=body | {"group": 0}).status_code == 422
 
 
-def order(**changes: Any) -> dict[str, Any]:
+def task_request(**changes: Any) -> dict[str, Any]:
     spec = task_spec()
     body = {"name": spec.name, "terms": terms_of(spec)}
     return body | changes
 
 
 def test_an_order_needs_its_artifacts(rig: Rig) -> None:
-    assert rig.admin.post("/v1/tasks", json=order()).json()["code"] == "artifact_missing"
+    assert rig.admin.post("/v1/tasks", json=task_request()).json()["code"] == "artifact_missing"
     rig.put(task_spec().canonical_bytes())
-    assert rig.admin.post("/v1/tasks", json=order()).json()["code"] == "artifact_missing"
-    rig.put(GENESIS)
-    first = rig.admin.post("/v1/tasks", json=order())
+    assert rig.admin.post("/v1/tasks", json=task_request()).json()["code"] == "artifact_missing"
+    rig.put(INITIAL_ADAPTER)
+    first = rig.admin.post("/v1/tasks", json=task_request())
     assert first.json()["status"] == "waiting"
-    assert rig.admin.post("/v1/tasks", json=order()).json() == first.json()
-    rig.sign_order(first.json())
-    rig.turn_until(lambda: rig.get(f"/v1/orders/{first.json()['order']}")["task"] == 1)
+    assert rig.admin.post("/v1/tasks", json=task_request()).json() == first.json()
+    rig.sign_action(first.json())
+    rig.turn_until(lambda: rig.get(f"/v1/governance-actions/{first.json()['action']}")["task"] == 1)
 
 
 def test_wrong_orders(rig: Rig) -> None:
     rig.put(task_spec().canonical_bytes())
-    rig.put(GENESIS)
+    rig.put(INITIAL_ADAPTER)
     spec = task_spec()
 
     def code(body: dict[str, Any]) -> str:
@@ -244,25 +244,28 @@ def test_wrong_orders(rig: Rig) -> None:
         assert response.status_code == 422, response.text
         return str(response.json()["code"])
 
-    assert code(order(terms=terms_of(spec, bonus_bps=1))) == "invalid_request"
-    assert code(order(terms=terms_of(spec, voters=2))) == "invalid_request"
-    assert code(order(terms=terms_of(spec) | {"genesis_digest": sha256_digest(b"x")})) == "wrong_terms"
+    assert code(task_request(terms=terms_of(spec, bonus_bps=1))) == "invalid_request"
+    assert code(task_request(terms=terms_of(spec, voters=2))) == "invalid_request"
+    assert (
+        code(task_request(terms=terms_of(spec) | {"initial_adapter_digest": sha256_digest(b"x")}))
+        == "wrong_terms"
+    )
     robust = spec.model_copy(update={"aggregation": TrimmedMean(rule="trimmed_mean", trim=2)})
     rig.put(robust.canonical_bytes())
-    too_few = order(terms=terms_of(robust))
+    too_few = task_request(terms=terms_of(robust))
     assert code(too_few) == "wrong_terms"
     pretty = json.dumps(json.loads(spec.canonical_bytes()), indent=1).encode()
-    body = order(terms=terms_of(spec) | {"spec_digest": rig.put(pretty)})
+    body = task_request(terms=terms_of(spec) | {"spec_digest": rig.put(pretty)})
     assert code(body) == "wrong_terms"
-    body = order(terms=terms_of(spec) | {"spec_digest": rig.put(b"{}")})
+    body = task_request(terms=terms_of(spec) | {"spec_digest": rig.put(b"{}")})
     assert code(body) == "invalid_task_spec"
 
 
 def test_an_order_that_the_chain_refuses_is_shown_with_the_reason(rig: Rig) -> None:
     rig.chain.refuses_tasks = True
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn()
-    (shown,) = rig.get("/v1/orders")["items"]
+    (shown,) = rig.get("/v1/governance-actions")["items"]
     assert (shown["task"], shown["status"], shown["error"]) == (None, "refused", "InvalidTerms")
 
 
@@ -271,7 +274,7 @@ def test_an_order_that_the_chain_refuses_is_shown_with_the_reason(rig: Rig) -> N
 
 EVALUATION = {
     "name": "public test set",
-    "digest": sha256_digest(GENESIS),
+    "digest": sha256_digest(INITIAL_ADAPTER),
     "records": 300,
     "correct": 21,
     "loss_nats": 3.2,
@@ -400,17 +403,17 @@ def test_events_are_replayed_after_an_id_and_followed(rig: Rig, server: str) -> 
     assert [kind for _, kind, _ in whole] == [
         "council.changed",
         "council.helper_named",
-        *["order.executed", "node.admitted"] * 3,
+        *["action.executed", "node.admitted"] * 3,
     ]
     assert whole[3][2]["node"] in BY_ADDRESS
     assert read_events(server, rig, 2, {"Last-Event-ID": str(whole[5][0])}) == whole[6:]
     assert read_events(server, rig, 2, {}, f"?after={whole[5][0]}") == whole[6:]
 
-    later = threading.Timer(0.3, rig.order_task)
+    later = threading.Timer(0.3, rig.execute_create_task)
     later.start()
     ((number, kind, _),) = read_events(server, rig, 1, {})
     later.join()
-    assert kind == "order.drafted"
+    assert kind == "action.drafted"
     assert number > whole[-1][0]
 
 

@@ -33,7 +33,7 @@ from orchestrator.web.access.attempts import ANONYMOUS, NO_ROLE, Attempt, Deed
 from orchestrator.web.paging import Listing
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig, confirm_link
-from tests.support.orchestrator_rig import BY_ADDRESS, GENESIS, NETWORKS
+from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS
 
 pytestmark = pytest.mark.both_databases
 
@@ -81,7 +81,7 @@ def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: R
     }
     proposers, voters = len(state["proposers"]), len(state["voters"])
     assert count == {
-        "submit_order": 1,
+        "submit_action": 1,
         "create_task": 1,
         "approve_task": len(NETWORKS),
         "put_artifact": 4 + proposers,
@@ -97,19 +97,19 @@ def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: R
             assert item["node"] in BY_ADDRESS
         if item["operation"] == "put_artifact":
             assert (item["principal"], item["role"]) == ("coordinator", "coordinator")
-    assert logged_digest(sha256_digest(GENESIS)) in {item["body_digest"] for item in items}
+    assert logged_digest(sha256_digest(INITIAL_ADAPTER)) in {item["body_digest"] for item in items}
     assert log_of(rig) == items
 
 
 def test_the_same_again_changes_nothing_and_leaves_no_row(rig: Rig) -> None:
-    rig.order_admission(0)
+    rig.execute_admission(0)
     before = log_of(rig)
-    rig.order_admission(0)
-    digest = rig.put(GENESIS)
+    rig.execute_admission(0)
+    digest = rig.put(INITIAL_ADAPTER)
     after = log_of(rig)
     assert [item["operation"] for item in after[len(before) :]] == ["put_artifact"]
     assert after[-1]["body_digest"] == sha256_digest(digest.encode())
-    rig.put(GENESIS)
+    rig.put(INITIAL_ADAPTER)
     assert log_of(rig) == after
 
 
@@ -269,7 +269,7 @@ def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
         assert rig.admin.post("/v1/nodes", json=body).status_code == 503
         # A refusal stays one when it cannot be recorded.
         assert rig.auditor.post("/v1/nodes", json=body).status_code == 403
-    assert len(rig.get("/v1/orders")["items"]) == 1
+    assert len(rig.get("/v1/governance-actions")["items"]) == 1
     assert len(log_of(rig)) == 1
 
 

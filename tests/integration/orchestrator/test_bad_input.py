@@ -119,8 +119,8 @@ def test_not_finite(training: Stage, value: float) -> None:
 
 
 def test_not_canonical(training: Stage) -> None:
-    other_order = safetensors.numpy.save(tensors(1.0), metadata={"note": "the same numbers, another file"})
-    training.refused(PROPOSALS, training.proposal(other_order), 422, "not_canonical")
+    other_action = safetensors.numpy.save(tensors(1.0), metadata={"note": "the same numbers, another file"})
+    training.refused(PROPOSALS, training.proposal(other_action), 422, "not_canonical")
 
 
 def test_much_larger_than_the_manifest(training: Stage) -> None:

@@ -8,9 +8,9 @@ import pytest
 
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import (
+    ActionExecuted,
     Approved,
     NodeAdmitted,
-    OrderExecuted,
     SignerRotated,
     TaskCancelled,
     TaskCreated,
@@ -18,12 +18,12 @@ from contracts.protocol.events import (
     TaskPauseChanged,
 )
 from contracts.protocol.governance_actions import (
-    Action,
     Admit,
     Cancel,
     CreateTask,
-    Order,
-    OrderFile,
+    GovernanceAction,
+    GovernanceActionFile,
+    GovernanceCall,
     Pause,
     Unpause,
 )
@@ -40,7 +40,7 @@ from orchestrator.chain.ports import (
     ChainReader,
     Claim,
     ContractRevertError,
-    ExecuteOrder,
+    ExecuteAction,
     IndexedEvent,
     NonceUsedError,
     Refund,
@@ -72,10 +72,14 @@ class Chain:
     first_block: int
     deployment: Deployment
 
-    def order(self, action: Action) -> ExecuteOrder:
+    def signed_execution(self, call: GovernanceCall) -> ExecuteAction:
         """A new order with enough signatures."""
-        order = Order.draft(action, self.deployment, expiry_unix_s=self.reader.head().timestamp_unix_s + 3600)
-        return ExecuteOrder(OrderFile(order=order).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1]))
+        action = GovernanceAction.draft(
+            call, self.deployment, expiry_unix_s=self.reader.head().timestamp_unix_s + 3600
+        )
+        return ExecuteAction(
+            GovernanceActionFile(action=action).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
+        )
 
     def send(self, *calls: Call) -> None:
         """Make calls, each in a block of its own."""
@@ -86,7 +90,7 @@ class Chain:
     def effects(self) -> list[IndexedEvent]:
         """What happened since the deployment, without the orders that caused it."""
         found = self.reader.events(self.first_block, self.reader.head().number)
-        return [each for each in found if not isinstance(each.event, OrderExecuted)]
+        return [each for each in found if not isinstance(each.event, ActionExecuted)]
 
 
 @pytest.fixture(scope="module")
@@ -134,7 +138,7 @@ def admission(index: int) -> Admit:
 def test_a_transaction_from_signing_to_its_event(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
-    signed = lane.sign(chain.order(admission(0)), nonce)
+    signed = lane.sign(chain.signed_execution(admission(0)), nonce)
     assert signed.nonce == nonce
     assert lane.receipt(signed.hash) is None
     lane.broadcast(signed)
@@ -158,7 +162,7 @@ def test_a_transaction_from_signing_to_its_event(chain: Chain) -> None:
 
 def test_broadcasting_twice_is_one_transaction(chain: Chain) -> None:
     lane = chain.lane
-    signed = lane.sign(chain.order(admission(0)), lane.next_nonce())
+    signed = lane.sign(chain.signed_execution(admission(0)), lane.next_nonce())
     lane.broadcast(signed)
     lane.broadcast(signed)
     chain.mine()
@@ -170,10 +174,10 @@ def test_broadcasting_twice_is_one_transaction(chain: Chain) -> None:
 def test_signing_sees_what_waits_in_the_pool(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
-    lane.broadcast(lane.sign(chain.order(admission(0)), nonce))
+    lane.broadcast(lane.sign(chain.signed_execution(admission(0)), nonce))
     with pytest.raises(ContractRevertError, match="NodeKnown"):
-        lane.sign(chain.order(admission(0)), nonce + 1)
-    lane.broadcast(lane.sign(chain.order(CreateTask(terms=TERMS)), nonce + 1))
+        lane.sign(chain.signed_execution(admission(0)), nonce + 1)
+    lane.broadcast(lane.sign(chain.signed_execution(CreateTask(terms=TERMS)), nonce + 1))
     chain.mine()
     events = [each.event for each in chain.effects()]
     assert events == [
@@ -185,13 +189,14 @@ def test_signing_sees_what_waits_in_the_pool(chain: Chain) -> None:
 def test_refusals_carry_the_reason(chain: Chain) -> None:
     node = NETWORKS[0].address
     chain.send(
-        chain.order(admission(0)), chain.order(CreateTask(terms=task_terms(gate=chain.deployment.treasury)))
+        chain.signed_execution(admission(0)),
+        chain.signed_execution(CreateTask(terms=task_terms(gate=chain.deployment.treasury))),
     )
     for call, reason in (
         (RequestRound(1), "NotEnoughSeats"),
         (RequestRound(7), "TaskUnknown"),
         (Advance(1), "NoOpenRound"),
-        (chain.order(Unpause(task=1)), "TaskNotPaused"),
+        (chain.signed_execution(Unpause(task=1)), "TaskNotPaused"),
         (BookRound(1), "NothingToBook"),
         (Claim(1, 1), "NothingToClaim"),
         (Refund(1, node), "NothingToRefund"),
@@ -206,7 +211,10 @@ def test_refusals_carry_the_reason(chain: Chain) -> None:
 def test_a_nonce_that_another_transaction_took(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
-    late, first = lane.sign(chain.order(admission(0)), nonce), lane.sign(chain.order(admission(1)), nonce)
+    late, first = (
+        lane.sign(chain.signed_execution(admission(0)), nonce),
+        lane.sign(chain.signed_execution(admission(1)), nonce),
+    )
     lane.broadcast(first)
     chain.mine()
     with pytest.raises(NonceUsedError):
@@ -216,7 +224,7 @@ def test_a_nonce_that_another_transaction_took(chain: Chain) -> None:
 
 def test_the_relayer_sends_what_nodes_signed(chain: Chain) -> None:
     node = NETWORKS[0].address
-    chain.send(chain.order(admission(0)), chain.order(CreateTask(terms=TERMS)))
+    chain.send(chain.signed_execution(admission(0)), chain.signed_execution(CreateTask(terms=TERMS)))
     approval = Approval(
         node=node,
         task=1,
@@ -241,7 +249,7 @@ def test_the_relayer_sends_what_nodes_signed(chain: Chain) -> None:
 
 
 def test_a_task_is_paused_goes_on_and_ends(chain: Chain) -> None:
-    chain.send(*map(chain.order, (CreateTask(terms=TERMS), Pause(task=1), Unpause(task=1), Cancel(task=1))))
+    chain.send(*map(chain.action, (CreateTask(terms=TERMS), Pause(task=1), Unpause(task=1), Cancel(task=1))))
     assert [each.event for each in chain.effects()[1:]] == [
         TaskPauseChanged(1, True),
         TaskPauseChanged(1, False),
@@ -249,7 +257,7 @@ def test_a_task_is_paused_goes_on_and_ends(chain: Chain) -> None:
         TaskEnded(1, chain.reader.head().timestamp_unix_s),
     ]
     with pytest.raises(ContractRevertError, match="TaskOver"):
-        chain.send(chain.order(Pause(task=1)))
+        chain.send(chain.signed_execution(Pause(task=1)))
 
 
 def test_blocks_link_and_unknown_ones_are_errors(chain: Chain) -> None:
@@ -271,7 +279,7 @@ def test_blocks_link_and_unknown_ones_are_errors(chain: Chain) -> None:
 def test_a_reorganisation_takes_events_and_receipts_away(chain: Chain) -> None:
     chain.mine()
     lane = chain.lane
-    signed = lane.sign(chain.order(admission(0)), lane.next_nonce())
+    signed = lane.sign(chain.signed_execution(admission(0)), lane.next_nonce())
     lane.broadcast(signed)
     chain.mine()
     before = chain.reader.head()
@@ -289,7 +297,7 @@ def test_a_reorganisation_takes_events_and_receipts_away(chain: Chain) -> None:
 def test_a_replacement_takes_the_place_of_what_fees_outgrew(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
-    first = lane.sign(chain.order(admission(0)), nonce)
+    first = lane.sign(chain.signed_execution(admission(0)), nonce)
     lane.broadcast(first)
     assert lane.knows(first.hash)
     chain.set_base_fee(4 * first.fees.max_wei)
@@ -317,7 +325,7 @@ def test_a_batch_of_calls_that_are_all_refused_is_no_transaction(chain: Chain) -
         scores_micronats=(),
         salt="0x" + "00" * 32,
     )
-    chain.send(chain.order(CreateTask(terms=TERMS)))
+    chain.send(chain.signed_execution(CreateTask(terms=TERMS)))
     lane = chain.lane
     batch = lane.sign_batch([RelayReveal(reveal)] * 2, lane.next_nonce())
     assert (batch.transaction, batch.taken) == (None, ())

@@ -22,7 +22,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
 from orchestrator.cli.main import app
 from tests.support.orchestrator_double_rig import Rig
-from tests.support.orchestrator_rig import GENESIS, NETWORKS, task_spec
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, task_spec
 from tests.support.orchestrator_server import serving
 from tier_global.rounds.hub_client import HttpStore
 
@@ -167,10 +167,10 @@ def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path
 @pytest.mark.parametrize(
     ("left", "ranges"),
     [
-        (GENESIS[:40], ["bytes=40-"]),
-        (GENESIS, []),
+        (INITIAL_ADAPTER[:40], ["bytes=40-"]),
+        (INITIAL_ADAPTER, []),
         (b"of another artifact", ["bytes=19-", None]),
-        (GENESIS + b"!", [f"bytes={len(GENESIS) + 1}-", None]),
+        (INITIAL_ADAPTER + b"!", [f"bytes={len(INITIAL_ADAPTER) + 1}-", None]),
     ],
     ids=["a part", "all", "other bytes", "too many"],
 )
@@ -181,30 +181,36 @@ def test_a_download_goes_on_from_what_a_killed_process_left(
     api._http.event_hooks["request"] = [lambda request: asked.append(request.headers.get("Range"))]
     (tmp_path / "adapter.part").write_bytes(left)
 
-    api.download(sha256_digest(GENESIS), tmp_path / "adapter")
+    api.download(sha256_digest(INITIAL_ADAPTER), tmp_path / "adapter")
 
-    assert {file.name: file.read_bytes() for file in tmp_path.iterdir()} == {"adapter": GENESIS}
+    assert {file.name: file.read_bytes() for file in tmp_path.iterdir()} == {"adapter": INITIAL_ADAPTER}
     assert asked == ranges
 
 
-@pytest.mark.parametrize("cached", [GENESIS, GENESIS[:-1] + b"!", None], ids=["right", "wrong", "missing"])
+@pytest.mark.parametrize(
+    "cached", [INITIAL_ADAPTER, INITIAL_ADAPTER[:-1] + b"!", None], ids=["right", "wrong", "missing"]
+)
 def test_what_a_cache_does_not_give_comes_from_the_hub(
     rig: Rig, url: str, tmp_path: Path, cached: bytes | None
 ) -> None:
-    digest, served = sha256_digest(GENESIS), tmp_path / "v1/artifacts"
+    digest, served = sha256_digest(INITIAL_ADAPTER), tmp_path / "v1/artifacts"
     served.mkdir(parents=True)
     if cached is not None:
         (served / digest).write_bytes(cached)
     # With the right bytes at the cache, the hub is not asked: it would refuse.
-    token = "unknown" if cached == GENESIS else rig.auditor.headers["Authorization"].removeprefix("Bearer ")
+    token = (
+        "unknown"
+        if cached == INITIAL_ADAPTER
+        else rig.auditor.headers["Authorization"].removeprefix("Bearer ")
+    )
     with ThreadingHTTPServer(
         ("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)
     ) as cache:
         threading.Thread(target=cache.serve_forever, args=(0.01,), daemon=True).start()
         store = HttpStore(url, token, cache_url=f"http://127.0.0.1:{cache.server_port}")
-        store.download(digest, tmp_path / "adapter", len(GENESIS))
+        store.download(digest, tmp_path / "adapter", len(INITIAL_ADAPTER))
         cache.shutdown()
-    assert (tmp_path / "adapter").read_bytes() == GENESIS
+    assert (tmp_path / "adapter").read_bytes() == INITIAL_ADAPTER
 
 
 def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
@@ -228,7 +234,7 @@ def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
         token = rig.auditor.headers["Authorization"].removeprefix("Bearer ")
         store = HttpStore(url, token, cache_url=f"http://127.0.0.1:{cache.server_port}")
         for name in ("first", "second"):
-            store.download(sha256_digest(GENESIS), tmp_path / name, len(GENESIS))
+            store.download(sha256_digest(INITIAL_ADAPTER), tmp_path / name, len(INITIAL_ADAPTER))
         ended.set()
         cache.shutdown()
     assert seen == [None]
@@ -238,7 +244,7 @@ def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:
     token = str(rig.admin.headers["Authorization"]).removeprefix("Bearer ")
     with Client(url, token) as api:
         drafted = api.pause_task(1)
-        assert api.order(drafted.order) == drafted
+        assert api.action(drafted.action) == drafted
         with pytest.raises(HubRejectedError) as refused:
             api.cancel_task(1, if_match='"another-version"')
         assert refused.value.code == "precondition_failed"

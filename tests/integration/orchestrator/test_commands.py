@@ -189,7 +189,7 @@ def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
         "1 rounds are final",
     ]
     rig.round_in("training", 2)
-    rig.sign_order(rig.post("/v1/tasks/1/pause", {}))
+    rig.sign_action(rig.post("/v1/tasks/1/pause", {}))
     rig.round_in("aborted", 2)
     assert terminal.as_holder(auditor, "rounds", "watch", "--task", "1", "--round", "2") == (
         ExitCode.FAILED,
@@ -202,7 +202,7 @@ def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
     rig: Rig, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     admin = terminal.token_file("admin", bearer(rig.admin))
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
     watch = ("rounds", "watch", "--task", "1", "--timeout-s", "0.5")
     assert terminal.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")

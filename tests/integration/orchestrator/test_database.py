@@ -90,7 +90,7 @@ def test_a_key_is_taken_once(records: DatabaseRecords) -> None:
 def test_amounts_of_256_bits_survive(records: DatabaseRecords) -> None:
     group, terms = (1 << 64) - 1, task_terms()
     money = TreasuryState(funded=MAX_BASE_UNITS, claimed={group: MAX_BASE_UNITS - 1})
-    state = TaskState(1, terms, terms.genesis_digest, points={group: -1}, treasury=money)
+    state = TaskState(1, terms, terms.initial_adapter_digest, points={group: -1}, treasury=money)
     with records.write() as unit:
         unit[ProjectionRepository].save(state)
     with records.read() as unit:

@@ -23,7 +23,7 @@ from orchestrator.events import feed
 from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.concurrency_limiter import MAX_OF_ONE
 from orchestrator.web.deadlines import DeadlineMiddleware
@@ -172,7 +172,7 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
 
 def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on, done = threading.Event(), threading.Event()
-    real = OrderService.admit
+    real = GovernanceActionService.admit
 
     def slow(*arguments: Any) -> Any:
         assert go_on.wait(DEADLINE_S)
@@ -181,7 +181,7 @@ def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: p
         finally:
             done.set()
 
-    monkeypatch.setattr(OrderService, "admit", slow)
+    monkeypatch.setattr(GovernanceActionService, "admit", slow)
     address = NETWORKS[0].address
     body = {"node": address, "signer": address, "group": 1, "name": "aurora"}
     headers = {**rig.admin.headers, "Idempotency-Key": "k"}
@@ -193,7 +193,7 @@ def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: p
         eventually(lambda: client.post("/v1/nodes", json=body).status_code == 202)
         again = client.post("/v1/nodes", json=body)
         assert again.headers["idempotency-replayed"] == "true"
-        assert rig.get("/v1/orders")["items"] == [again.json()]
+        assert rig.get("/v1/governance-actions")["items"] == [again.json()]
 
 
 def test_a_secret_that_was_made_late_is_not_made_twice(

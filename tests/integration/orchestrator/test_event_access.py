@@ -30,7 +30,7 @@ HIDDEN = (
         Announcement(kind, 1, node=OTHER)
         for kind in ("task.declined", "withdrawal.declared", "round.proposed")
     ),
-    *(Announcement(kind) for kind in ("order.drafted", "webhook.tried", "treasury.claimed", "added.later")),
+    *(Announcement(kind) for kind in ("action.drafted", "webhook.tried", "treasury.claimed", "added.later")),
 )
 VISIBLE = (Announcement("policy.declared", node=NODE), Announcement("round.phase", 1, 1))
 

@@ -13,7 +13,7 @@ from orchestrator.audit.usage import MAX_CHANGES
 from orchestrator.web.access.principal import GRANT
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
-from tests.support.orchestrator_rig import BY_ADDRESS, GENESIS
+from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER
 
 ROUND = "/v1/tasks/1/rounds/1"
 
@@ -50,7 +50,7 @@ def test_a_proposer_stores_its_adapter_and_no_rival_reads_it_before_the_opening(
     state = rig.get(ROUND)
     grants = {node: grant(rig, node) for node in state["proposers"]}
     (one, other), adapter = grants, BY_ADDRESS[state["proposers"][0]].adapter(1)
-    assert get(rig, grants[one], GENESIS).content == GENESIS
+    assert get(rig, grants[one], INITIAL_ADAPTER).content == INITIAL_ADAPTER
     for node, headers in grants.items():
         assert put(rig, headers, BY_ADDRESS[node].adapter(1)).status_code == 201
         assert refusal(get(rig, grants[other], adapter)) == (403, "not_public_yet")
@@ -81,7 +81,7 @@ def test_new_grants_give_no_more_room_in_a_round(rig: Rig) -> None:
     first = grant(rig, node)
     assert [put(rig, grant(rig, node), data).status_code for data in files] == [201] * MAX_FILES + [403]
     assert put(rig, grant(rig, node), files[0]).status_code == 200, "the same file may come again"
-    assert get(rig, first, GENESIS).status_code == 401
+    assert get(rig, first, INITIAL_ADAPTER).status_code == 401
 
     rig.play_round()
     proposers = rig.round_in("training", 2)["proposers"]

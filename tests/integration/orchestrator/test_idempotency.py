@@ -10,7 +10,7 @@ import pytest
 from fastapi.testclient import TestClient
 from httpx import Response
 
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.idempotency.service import KEPT_S, RUNNING_S, IdempotencyService
 from tests.support.databases import Databases
@@ -45,7 +45,7 @@ def code(response: Response) -> tuple[int, str]:
 
 def test_the_same_request_is_answered_again(rig: Rig) -> None:
     first = admit(rig.admin, "k")
-    rig.sign_order(first.json())
+    rig.sign_action(first.json())
     rig.turn()
     again = admit(rig.admin, "k")
     assert (first.status_code, first.json()["status"]) == (202, "waiting")
@@ -59,7 +59,7 @@ def test_the_same_request_is_answered_again(rig: Rig) -> None:
 def test_another_request_with_the_key_is_refused_and_not_done(rig: Rig) -> None:
     admit(rig.admin, "k")
     assert code(admit(rig.admin, "k", node(1))) == (422, "idempotency_key_reused")
-    assert len(rig.get("/v1/orders")["items"]) == 1
+    assert len(rig.get("/v1/governance-actions")["items"]) == 1
     assert admit(rig.admin, "other", node(1)).status_code == 202
 
 
@@ -108,14 +108,14 @@ def test_keys_that_are_none(rig: Rig, key: str | bytes) -> None:
 
 def test_while_it_runs_the_same_is_a_conflict(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     inside, go_on = threading.Event(), threading.Event()
-    real = OrderService.admit
+    real = GovernanceActionService.admit
 
     def slow(*arguments: Any) -> Any:
         inside.set()
         assert go_on.wait(DEADLINE_S)
         return real(*arguments)
 
-    monkeypatch.setattr(OrderService, "admit", slow)
+    monkeypatch.setattr(GovernanceActionService, "admit", slow)
     with ThreadPoolExecutor(1) as thread:
         first = thread.submit(admit, rig.admin, "k")
         assert inside.wait(DEADLINE_S)
@@ -149,7 +149,7 @@ def test_what_a_dead_process_left_behind_is_released_after_its_deadline(
     assert again.status_code == 202
     assert "idempotency-replayed" not in again.headers
     assert admit(rig.admin, "k").content == again.content
-    assert len(rig.get("/v1/orders")["items"]) == 1
+    assert len(rig.get("/v1/governance-actions")["items"]) == 1
 
 
 def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,7 +157,7 @@ def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.Monkey
         raise RuntimeError
 
     with monkeypatch.context() as patch:
-        patch.setattr(OrderService, "admit", broken)
+        patch.setattr(GovernanceActionService, "admit", broken)
         assert code(admit(rig.admin, "k")) == (500, "internal")
     assert admit(rig.admin, "k").status_code == 202
 

@@ -37,7 +37,7 @@ def test_only_the_holder_acts_and_the_other_takes_over_when_it_is_silent(
     rig: Rig, workers: tuple[Worker, Worker]
 ) -> None:
     first, second = workers
-    rig.order_task()
+    rig.execute_create_task()
     first.run_once()
     assert rig.chain.pool_size == 1
     rig.chain.forget_pool()
@@ -73,7 +73,7 @@ def test_a_worker_that_slept_through_its_lease_writes_and_sends_nothing(
     rig: Rig, workers: tuple[Worker, Worker]
 ) -> None:
     first, second = workers
-    rig.order_task()
+    rig.execute_create_task()
     first.run_once()
     rig.chain.forget_pool()
     rig.clock.unix_s += LEASE_S
@@ -95,7 +95,7 @@ def test_a_worker_that_slept_through_its_lease_writes_and_sends_nothing(
 def test_two_workers_in_turns_put_every_intent_on_chain_once(
     rig: Rig, workers: tuple[Worker, Worker]
 ) -> None:
-    rig.order_task()
+    rig.execute_create_task()
     for turn in range(12):
         # Whoever is silent for long loses the lease: here they lose it to one another all the time.
         rig.clock.unix_s += LEASE_S

@@ -73,14 +73,16 @@ def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig
     logger.addHandler(heard)
     logger.setLevel(logging.INFO)
     try:
-        orders = [rig.sign_order(rig.draft_admission(i), {"X-Correlation-Id": f"ticket-{i}"}) for i in (0, 1)]
+        actions = [
+            rig.sign_action(rig.draft_admission(i), {"X-Correlation-Id": f"ticket-{i}"}) for i in (0, 1)
+        ]
         for _ in range(3):
             rig.turn()
     finally:
         logger.removeHandler(heard)
         logger.setLevel(logging.NOTSET)
-    for i, order in enumerate(orders):
-        settled = rig.get(f"/v1/intents/{order['intent']}")
+    for i, action in enumerate(actions):
+        settled = rig.get(f"/v1/intents/{action['intent']}")
         assert settled["correlation_id"] == f"ticket-{i}"
         about_it = [line for line in heard.lines if line[1] == f"ticket-{i}"]
         assert any(settled["transaction_hash"] in said for said, _ in about_it)
@@ -101,7 +103,7 @@ def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
 
 
 def test_who_asks_again_is_who_it_is_for(rig: Rig) -> None:
-    rig.order_admission(0)
+    rig.execute_admission(0)
     with rig.records.write() as unit:
         intent = unit[OutboxRepository].queued()[0]
         unit[OutboxRepository].add("other", intent.call, None, 0, "first")

@@ -175,7 +175,7 @@ def test_worker_and_api_outlive_a_killed_server(
         assert rig.anonymous.get("/readyz").status_code == 503
         mortal.start()
         eventually(lambda: indexed(rig) == 2)
-    rig.order_admission(0)
+    rig.execute_admission(0)
     rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
     rig.close()
 

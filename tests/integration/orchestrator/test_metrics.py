@@ -106,7 +106,7 @@ def test_rounds_tasks_and_gas_are_counted(rig: Rig) -> None:
 
 
 def test_the_outbox_has_depth_and_age(rig: Rig) -> None:
-    rig.order_admission(0)
+    rig.execute_admission(0)
     rig.clock.unix_s += 90
     found = scrape(rig)
     assert value(found, "collegium_outbox_intents", status="queued") == 1

@@ -84,7 +84,7 @@ def test_a_narrowed_token_lets_nobody_in(rig: Rig) -> None:
 
 def test_a_network_has_one_remark_of_a_kind_and_reads_only_its_own(rig: Rig) -> None:
     rig.admit_networks()
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.chain.state.tasks)
     for reason in ("first", "second"):
         assert rig.operator(ONE).put(f"/v1/tasks/1/refusals/{ONE}", json={"reason": reason}).is_success
@@ -111,10 +111,13 @@ def test_the_check_number_covers_every_key(rig: Rig) -> None:
 
 def test_any_order_is_drafted_once(rig: Rig) -> None:
     rig.admit_networks()
-    body = {"action": {"kind": "dismiss", "node": ONE}}
-    assert rig.post("/v1/order-drafts", body) == rig.post("/v1/order-drafts", body)
+    body = {"call": {"kind": "dismiss", "node": ONE}}
+    assert rig.post("/v1/governance-action-drafts", body) == rig.post("/v1/governance-action-drafts", body)
     assert (
-        rig.admin.post("/v1/order-drafts", json={"action": {"kind": "pause", "task": 7}}).status_code == 404
+        rig.admin.post(
+            "/v1/governance-action-drafts", json={"call": {"kind": "pause", "task": 7}}
+        ).status_code
+        == 404
     )
 
 

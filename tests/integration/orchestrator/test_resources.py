@@ -14,7 +14,7 @@ from orchestrator.models.cards import LIMITS
 from orchestrator.rounds.reports import reports_of
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
-from tests.support.orchestrator_rig import BY_ADDRESS, GENESIS, NETWORKS, task_spec
+from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS, task_spec
 
 REPORT = {
     "kind": "train",
@@ -168,7 +168,7 @@ def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
     assert card["model"] == last
     assert (card["base_model"], card["rule"]) == (str(spec.base_model.source), "mean")
     assert [step["digest"] for step in card["lineage"]] == [
-        sha256_digest(GENESIS),
+        sha256_digest(INITIAL_ADAPTER),
         first["digest"],
         last["digest"],
     ]
@@ -207,7 +207,7 @@ def test_a_card_for_people(rig: Rig) -> None:
     assert text.startswith(f"# Model {digest}\n")
     for words in (
         "## Lineage",
-        sha256_digest(GENESIS),
+        sha256_digest(INITIAL_ADAPTER),
         "| 900 |",
         "| a\\|b | 0.9000 | 0.5958 to",
         base,

@@ -246,7 +246,7 @@ def test_a_dismissed_network_loses_all_access_until_it_is_admitted_again(hub: Hu
     asked = challenge(rig)
     assert early.get("/v1/nodes").status_code == 200  # Now in the response cache.
 
-    rig.order(Dismiss(node=NODE))
+    rig.execute_action(Dismiss(node=NODE))
     assert (early.get("/v1/nodes").status_code, hub.count_valid(*held), hub.count_rows()[0]) == (401, 0, 0)
     refusals = [
         redeem(rig, asked.nonce, asked.sign(KEY))[1],
@@ -262,7 +262,7 @@ def test_a_dismissed_network_loses_all_access_until_it_is_admitted_again(hub: Hu
         hub.services[SessionService].open(by_provider)
     assert rig.operator(OTHER).get("/v1/nodes").status_code == 200
 
-    rig.order(Admit(node=NODE, signer=NODE, group=1))
+    rig.execute_action(Admit(node=NODE, signer=NODE, group=1))
     assert (early.get("/v1/nodes").status_code, hub.count_valid(*held)) == (401, 0)
     fresh = hub.authenticate(sign_in_by_key(rig))
     rig.worker.indexer.rebuild()
@@ -291,9 +291,9 @@ def test_grants_end_with_the_coordinators_token_and_with_a_dismissal(hub: Hub) -
         secret = rig.coordinator.post("/v1/tasks/1/rounds/1/grants", json={"node": node}).json()["secret"]
         return TestClient(rig.app, headers={"Authorization": f"Bearer {secret}"})
 
-    path = f"/v1/artifacts/{rig.get('/v1/tasks/1')['terms']['genesis_digest']}"
+    path = f"/v1/artifacts/{rig.get('/v1/tasks/1')['terms']['initial_adapter_digest']}"
     grants = [grant(dismissed), grant(other)]
-    rig.order(Dismiss(node=dismissed))
+    rig.execute_action(Dismiss(node=dismissed))
     grants.append(grant(dismissed))
     assert [each.get(path).status_code for each in grants] == [401, 200, 401]
     assert rig.coordinator.delete("/v1/tokens/current").status_code == 204

@@ -110,8 +110,8 @@ def test_rows_that_must_never_change() -> None:
         "add_passkey",
         "remove_passkey",
         # They only carry what a member of the council signed.
-        "sign_order",
-        "submit_order",
+        "sign_action",
+        "submit_action",
         "rotate_token",
         "revoke_token",
         "revoke_current_token",

@@ -42,7 +42,7 @@ from orchestrator.webhooks.service import WebhookKey
 from tests.integration.orchestrator.governance.test_enrolment import enrol, invite, statement
 from tests.support.api_description import DESCRIPTION
 from tests.support.orchestrator_double_rig import Rig
-from tests.support.orchestrator_rig import GENESIS, NETWORKS
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS
 
 CHECKS = [
     not_a_server_error,
@@ -63,7 +63,7 @@ KNOWN = {
     "task": 1,
     "round_number": 1,
     "node": NETWORKS[0].address,
-    "digest": sha256_digest(GENESIS),
+    "digest": sha256_digest(INITIAL_ADAPTER),
     "intent": 1,
     "webhook": 1,
     "delivery": 1,
@@ -168,7 +168,7 @@ def test_what_exists_is_found() -> None:
             path.format(**{name: KNOWN[name] for name in names}), headers=headers_of(ADMIN)
         )
         # Nobody was at fault in that round, and no network has declared a policy.
-        expected = 404 if operation in ("get_order", "get_policy", "get_model", "get_model_card") else 200
+        expected = 404 if operation in ("get_action", "get_policy", "get_model", "get_model_card") else 200
         assert answer.status_code == expected, operation
 
 

@@ -23,7 +23,7 @@ from orchestrator.webhooks import service as webhooks
 from orchestrator.worker.housekeeping import EVENTS_KEPT_S, INVITES_KEPT_S, forget_what_is_old
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
-from tests.support.orchestrator_rig import ADMIN, GENESIS, NETWORKS
+from tests.support.orchestrator_rig import ADMIN, INITIAL_ADAPTER, NETWORKS
 
 pytestmark = pytest.mark.both_databases
 
@@ -138,9 +138,9 @@ def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPa
 
 def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(evaluations, "MAX_OF_A_ROUND", FEW)
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
-    body = {"digest": sha256_digest(GENESIS), "records": 10, "correct": 5, "loss_nats": 1.0}
+    body = {"digest": sha256_digest(INITIAL_ADAPTER), "records": 10, "correct": 5, "loss_nats": 1.0}
     path = "/v1/tasks/1/rounds/0/evaluations"
 
     def record(name: int) -> int:

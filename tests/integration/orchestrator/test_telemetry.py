@@ -38,7 +38,7 @@ def test_requests_and_sends_are_spans(tmp_path: Path, exporter: InMemorySpanExpo
     set_tracer(provider.get_tracer("tests"))
     rig = Rig(tmp_path, prepare=lambda app: trace_requests(app, provider))
     try:
-        rig.order_admission(0)
+        rig.execute_admission(0)
         rig.auditor.get(f"/v1/nodes?token={TOKEN_IN_QUERY}")
         rig.auditor.get("/healthz")
         for _ in range(2):
@@ -49,14 +49,14 @@ def test_requests_and_sends_are_spans(tmp_path: Path, exporter: InMemorySpanExpo
     spans = exporter.get_finished_spans()
     assert [each.name for each in spans if each.name.startswith("POST")] == [
         "POST /v1/nodes",
-        "POST /v1/orders",
+        "POST /v1/governance-actions",
     ]
     assert not [each for each in spans if "healthz" in each.name]
     (sent,) = [each for each in spans if each.name == "outbox.send"]
     assert sent.attributes is not None
     assert dict(sent.attributes) == {
         "collegium.intents": (1,),
-        "collegium.kinds": ("order",),
+        "collegium.kinds": ("action",),
         "collegium.correlation_ids": (intent["correlation_id"],),
         "collegium.transaction": intent["transaction_hash"],
     }

@@ -21,7 +21,7 @@ from deploy.hub.superlink_nodes import Registration, superlink_nodes
 from orchestrator.chain.ports import RequestRound
 from orchestrator.rounds.flower.command import register_node, unregister_node
 from tests.chain.anvil import running_anvil
-from tests.chain.world import GENESIS, MANIFEST, World
+from tests.chain.world import INITIAL_ADAPTER, MANIFEST, World
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import SUPERLINK, FlowerRig, until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
@@ -218,7 +218,9 @@ def expected_aggregate(hub: HubDouble, task: int) -> bytes:
         digest = proposal.adapter_digest
         tensors = MANIFEST.decode(hub.world.artifact_path(digest).read_bytes(), digest=digest)
         contributions.append(Contribution(proposal.node, digest, tensors))
-    return MANIFEST.encode(aggregate(Mean(rule="mean"), contributions, parent=MANIFEST.decode(GENESIS)))
+    return MANIFEST.encode(
+        aggregate(Mean(rule="mean"), contributions, parent=MANIFEST.decode(INITIAL_ADAPTER))
+    )
 
 
 @pytest.mark.fault

@@ -339,7 +339,7 @@ def test_a_dismissed_owner_hands_its_group_over_without_the_hub(
     world.admit(owner, 77)
     group(3, "set-payee", "--payee", "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAee")  # a wrong checksum
     assert group(0, "set-payee", "--payee", payee)["payee"] == payee
-    world.order(Dismiss(node=owner))
+    world.execute_action(Dismiss(node=owner))
     assert group(0, "show") == {"group": 77, "owner": owner, "payee": payee, "is_pay_held": True}
 
     group(3, "transfer", "--to", successor)

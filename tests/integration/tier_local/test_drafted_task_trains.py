@@ -56,15 +56,15 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
             "prompt": "{text}?",
             "labels": ["a", "b"],
             "example_text": "x",
-            "example_answer": "a",
+            "example_completion": "a",
         }
-        terms = rig.post("/v1/drafts", draft)["file"]["order"]["action"]["terms"]
+        terms = rig.post("/v1/drafts", draft)["file"]["action"]["call"]["terms"]
         spec = stored_spec(rig.artifacts, terms["spec_digest"])
-        genesis = rig.artifacts.read(terms["genesis_digest"], offer["adapter_bytes"])
+        initial_adapter = rig.artifacts.read(terms["initial_adapter_digest"], offer["adapter_bytes"])
 
     site = make_site(tmp_path, "builtin")
     write_records(site.data_folder / "train.jsonl", 8, random.Random(1))
-    said = ask(site, spec, "train", genesis)
+    said = ask(site, spec, "train", initial_adapter)
     assert decode_failure(said) is None
     reply = decode_reply(said)
     assert (reply.records, reply.trained_tokens, reply.adapter is None) == (8, 2, False)

@@ -516,7 +516,7 @@ def _job(federation: Federation, folder: Path) -> Path:
     job = JobFile(
         kind="train",
         spec_file="spec.json",
-        parent_digest=federation.world.spec.genesis_digest,
+        parent_digest=federation.world.spec.initial_adapter_digest,
         round_number=1,
         sites=("hospital-1", "hospital-2"),
         min_sites=2,

@@ -109,7 +109,7 @@ def test_a_train_job_leaves_the_networks_adapter_and_report(world: LocalWorld, t
     assert report["kind"] == "train"
     assert report["adapter_digest"] == sha256_digest(adapter)
     assert report["adapter_bytes"] == len(adapter)
-    assert report["parent_digest"] == world.spec.genesis_digest != report["adapter_digest"]
+    assert report["parent_digest"] == world.spec.initial_adapter_digest != report["adapter_digest"]
     assert report["task_digest"] == world.spec.digest
     assert (report["sites"], report["records"], report["steps_per_site"]) == (2, 48, 6)
     assert report["sites_left_out"] == {}
@@ -133,7 +133,7 @@ def test_an_evaluate_job_measures_parent_and_candidates(
     candidate = trained / "adapter.safetensors"
     done = run(
         *world.job("evaluate", tmp_path),
-        *("--candidate", f"all={candidate}", "--candidate", f"without-0={world.genesis_file}"),
+        *("--candidate", f"all={candidate}", "--candidate", f"without-0={world.initial_adapter_file}"),
     )
     assert (done.returncode, done.stderr) == (0, "")
     report = report_in(tmp_path)
@@ -214,7 +214,7 @@ def test_a_job_ends_with_its_parent_if_asked(endless: LocalWorld, tmp_path: Path
 
 
 def test_a_parent_with_another_manifest_is_bad_input(world: LocalWorld, tmp_path: Path) -> None:
-    tensors = load_file(world.genesis_file)
+    tensors = load_file(world.initial_adapter_file)
     tensors.popitem()
     save_file(tensors, tmp_path / "short.safetensors")
     arguments = world.job("train", tmp_path / "out")
@@ -228,11 +228,11 @@ def test_a_parent_with_another_manifest_is_bad_input(world: LocalWorld, tmp_path
 def test_genesis_is_reproducible(world: LocalWorld, tmp_path: Path) -> None:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
     done = run(
-        *("genesis", "--draft", str(tmp_path / "draft.json")),
+        *("init-adapter", "--draft", str(tmp_path / "draft.json")),
         *("--model-cache", str(world.model_cache), "--out", str(tmp_path / "again")),
     )
     assert (done.returncode, done.stderr) == (0, "")
     for name in ("task.json", "adapter.safetensors"):
         assert (tmp_path / "again" / name).read_bytes() == (world.spec_file.parent / name).read_bytes()
     assert sha256_digest(world.spec_file.read_bytes()) == world.spec.digest
-    assert sha256_digest(world.genesis_file.read_bytes()) == world.spec.genesis_digest
+    assert sha256_digest(world.initial_adapter_file.read_bytes()) == world.spec.initial_adapter_digest

@@ -11,7 +11,7 @@ from contracts.adapter.adapter_file import FileTensors
 from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapter, NotCanonical
-from tests.support.global_sim import GENESIS, MANIFEST, make_adapter
+from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, make_adapter
 
 NAN = np.float16("nan").tobytes()
 
@@ -20,12 +20,12 @@ NAN = np.float16("nan").tobytes()
 @pytest.mark.parametrize(
     ("data", "digest"),
     [
-        (GENESIS[:-2] + NAN, None),
-        (GENESIS[:-2] + NAN, sha256_digest(GENESIS)),
-        (make_adapter(1), sha256_digest(GENESIS)),
-        (GENESIS[:-1], None),
-        (GENESIS + b" ", None),
-        (GENESIS.replace(b"layer.a", b"layer.c"), None),
+        (INITIAL_ADAPTER[:-2] + NAN, None),
+        (INITIAL_ADAPTER[:-2] + NAN, sha256_digest(INITIAL_ADAPTER)),
+        (make_adapter(1), sha256_digest(INITIAL_ADAPTER)),
+        (INITIAL_ADAPTER[:-1], None),
+        (INITIAL_ADAPTER + b" ", None),
+        (INITIAL_ADAPTER.replace(b"layer.a", b"layer.c"), None),
         (b"", None),
     ],
     ids=["NaN", "gone bad", "another", "short", "long", "other names", "empty"],
@@ -47,8 +47,8 @@ def test_a_large_file_of_another_kind_is_not_read() -> None:
 
 
 def test_a_tensor_stays_valid_while_others_are_asked_for(tmp_path: Path) -> None:
-    (tmp_path / "file").write_bytes(GENESIS)
-    assert MANIFEST.encode(dict(FileTensors(MANIFEST, tmp_path / "file"))) == GENESIS
+    (tmp_path / "file").write_bytes(INITIAL_ADAPTER)
+    assert MANIFEST.encode(dict(FileTensors(MANIFEST, tmp_path / "file"))) == INITIAL_ADAPTER
 
 
 FOLD = """

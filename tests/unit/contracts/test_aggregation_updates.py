@@ -93,10 +93,12 @@ def test_equal_updates_give_that_update_whatever_their_factors() -> None:
 
 
 def test_before_anything_is_learnt_the_parents_rows_stay_and_can_learn() -> None:
-    genesis = {n: tensor * np.float32(".lora_A." in n) for n, tensor in PARENT.items()}
-    result = folded([{n: t * np.float32(s) for n, t in genesis.items()} for s in (1, 2)], genesis)
+    initial_adapter = {n: tensor * np.float32(".lora_A." in n) for n, tensor in PARENT.items()}
+    result = folded(
+        [{n: t * np.float32(s) for n, t in initial_adapter.items()} for s in (1, 2)], initial_adapter
+    )
     for name, tensor in result.items():
-        np.testing.assert_allclose(tensor, genesis[name], atol=1e-6)
+        np.testing.assert_allclose(tensor, initial_adapter[name], atol=1e-6)
 
 
 def test_the_order_of_arrival_changes_nothing() -> None:
@@ -207,16 +209,18 @@ def test_what_is_no_adapter_of_the_task_comes_back_as_it_is() -> None:
 
 def test_a_verifier_recomputes_the_fold_from_files(tmp_path: Path) -> None:
     manifest = Manifest.of(PARENT)
-    genesis = store(tmp_path, manifest.encode(PARENT))
+    initial_adapter = store(tmp_path, manifest.encode(PARENT))
     spec = task_spec(
-        manifest, genesis_digest=genesis, aggregation={"rule": "krum", "byzantine": 0, "space": "updates"}
+        manifest,
+        initial_adapter_digest=initial_adapter,
+        aggregation={"rule": "krum", "byzantine": 0, "space": "updates"},
     )
     adapters = {f"0x{seed:040x}": lora_adapter(seed, PARENT) for seed in range(1, 5)}
     digests = {node: store(tmp_path, manifest.encode(adapter)) for node, adapter in adapters.items()}
     checks = ArtifactChecks(FolderSource(tmp_path), Comparison(), store(tmp_path, spec.canonical_bytes()))
-    found = checks.aggregate_digest(1, genesis, [AcceptedAdapter(*each) for each in digests.items()])
+    found = checks.aggregate_digest(1, initial_adapter, [AcceptedAdapter(*each) for each in digests.items()])
     in_memory = [Contribution(node, digests[node], adapter) for node, adapter in adapters.items()]
-    parent = read_parent(spec, genesis, manifest.encode(PARENT))
+    parent = read_parent(spec, initial_adapter, manifest.encode(PARENT))
     assert found == next_parent(spec, parent, in_memory).digest
 
 

@@ -10,11 +10,11 @@ from contracts.aggregation import Contribution
 from contracts.errors import DigestMismatch, InvalidAdapter, InvalidTaskSpec
 from contracts.task import TaskSpec
 from contracts.task.parent import adapter_of, next_parent, read_parent
-from tests.support.global_sim import GENESIS, MANIFEST, SPEC, make_adapter
+from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SPEC, make_adapter
 from tests.support.task_specs import changed
 
 OUTER = {"name": "nesterov", "momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
-GENESIS_DIGEST = adapter_digest(GENESIS)
+INITIAL_ADAPTER_DIGEST = adapter_digest(INITIAL_ADAPTER)
 
 
 def make_spec(**changes: Any) -> TaskSpec:
@@ -29,7 +29,9 @@ def contributions(seeds: range) -> list[Contribution]:
 
 
 def test_without_an_outer_optimiser_a_parent_is_an_adapter() -> None:
-    made = next_parent(SPEC, read_parent(SPEC, GENESIS_DIGEST, GENESIS), contributions(range(1, 2)))
+    made = next_parent(
+        SPEC, read_parent(SPEC, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 2))
+    )
     assert made.data == make_adapter(1)
     assert made.momentum is None
     assert SPEC.parent_manifest == SPEC.manifest
@@ -38,7 +40,7 @@ def test_without_an_outer_optimiser_a_parent_is_an_adapter() -> None:
 
 def test_with_one_every_parent_but_the_first_carries_its_momentum() -> None:
     spec = make_spec(outer_optimiser=OUTER)
-    first = read_parent(spec, GENESIS_DIGEST, GENESIS)
+    first = read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER)
     assert first.momentum is None
     second = next_parent(spec, first, contributions(range(1, 4)))
     assert len(second.data) == spec.parent_manifest.file_bytes > spec.manifest.file_bytes
@@ -55,17 +57,23 @@ def test_with_one_every_parent_but_the_first_carries_its_momentum() -> None:
 
 def test_the_next_round_follows_from_the_stored_artifact_alone() -> None:
     spec = make_spec(outer_optimiser=OUTER)
-    made = next_parent(spec, read_parent(spec, GENESIS_DIGEST, GENESIS), contributions(range(1, 4)))
+    made = next_parent(
+        spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
+    )
     stored = read_parent(spec, made.digest, made.data)
     once, again = (next_parent(spec, parent, contributions(range(4, 6))) for parent in (made, stored))
     assert once.data == again.data
-    forgetful = next_parent(spec, read_parent(spec, GENESIS_DIGEST, GENESIS), contributions(range(4, 6)))
+    forgetful = next_parent(
+        spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(4, 6))
+    )
     assert once.digest != forgetful.digest
 
 
 def test_momentum_is_refused_where_it_does_not_belong_and_missed_where_it_does() -> None:
     spec = make_spec(outer_optimiser=OUTER)
-    made = next_parent(spec, read_parent(spec, GENESIS_DIGEST, GENESIS), contributions(range(1, 4)))
+    made = next_parent(
+        spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
+    )
     with pytest.raises(InvalidAdapter):
         spec.manifest.decode(made.data)
     with pytest.raises(InvalidAdapter):
@@ -79,9 +87,11 @@ def test_momentum_is_refused_where_it_does_not_belong_and_missed_where_it_does()
 
 def test_an_adapter_is_found_in_every_artifact_of_the_task() -> None:
     spec = make_spec(outer_optimiser=OUTER)
-    made = next_parent(spec, read_parent(spec, GENESIS_DIGEST, GENESIS), contributions(range(1, 4)))
+    made = next_parent(
+        spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
+    )
     assert spec.manifest.encode(adapter_of(spec, made.data)) == spec.manifest.encode(made.adapter)
-    assert spec.manifest.encode(adapter_of(spec, GENESIS)) == GENESIS
+    assert spec.manifest.encode(adapter_of(spec, INITIAL_ADAPTER)) == INITIAL_ADAPTER
     with pytest.raises(InvalidAdapter):
         adapter_of(SPEC, made.data)
 

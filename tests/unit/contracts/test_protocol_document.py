@@ -73,7 +73,7 @@ def lists() -> list[list[str]]:
     """The lines of the page's lists: orders, messages, events, views, types."""
     tail = "address target,bytes32 salt,uint64 expiry"
     ordered = [
-        f"{each.CONTRACT} {each.__name__}({each.PARAMETERS},{tail})" for each in governance_actions.ACTIONS
+        f"{each.CONTRACT} {each.__name__}({each.PARAMETERS},{tail})" for each in governance_actions.CALL_TYPES
     ]
     enums = (Phase, settlement.Standing, settlement.Fault)
     types = [f"enum {enum.__name__}({','.join(each.name.title() for each in enum)})" for enum in enums]

@@ -77,7 +77,7 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
         {},
         {
             "micro_batch_size": 2,
-            "checkpointing": True,
+            "gradient_checkpointing": True,
             "schedule": {"warmup_steps": 3, "shape": "cosine", "rounds": 5},
         },
     ],
@@ -91,7 +91,7 @@ def test_the_report_says_how_it_was_trained(options: commands.JobOptions, said: 
     wanted = {
         "batch_size": 8,
         "micro_batch_size": 8,
-        "checkpointing": False,
+        "gradient_checkpointing": False,
         "learning_rate": 0.1,
         "schedule": {"warmup_steps": 0, "shape": "constant", "rounds": None},
     } | said

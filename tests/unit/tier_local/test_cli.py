@@ -14,7 +14,7 @@ from contracts.digests import ZERO_DIGEST
 from tests.support.task_specs import document
 from tier_local.cli.jobs import main
 
-FOUND_OUT = ("manifest", "genesis_digest")
+FOUND_OUT = ("manifest", "initial_adapter_digest")
 
 
 def draft(**changes: Any) -> dict[str, Any]:
@@ -50,10 +50,13 @@ def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
     [
         ("{", "not JSON"),
         ("[]", "base_model: an object with a source is needed"),
-        (json.dumps(draft(genesis_digest=ZERO_DIGEST)), "genesis_digest: genesis finds this out"),
+        (
+            json.dumps(draft(initial_adapter_digest=ZERO_DIGEST)),
+            "initial_adapter_digest: init-adapter finds this out",
+        ),
         (
             json.dumps(draft(base_model={"source": {}, "digest": ZERO_DIGEST})),
-            "digest: genesis finds this out",
+            "digest: init-adapter finds this out",
         ),
         (json.dumps(draft()), "folder:absent is not in"),
         (json.dumps(draft(aggregation="median")), "aggregation"),
@@ -63,7 +66,9 @@ def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
 def test_a_wrong_draft(refused: Callable[..., str], tmp_path: Path, content: str, reason: str) -> None:
     file = tmp_path / "draft.json"
     file.write_text(content)
-    error = refused("genesis", "--draft", file, "--model-cache", tmp_path / "m", "--out", tmp_path / "out")
+    error = refused(
+        "init-adapter", "--draft", file, "--model-cache", tmp_path / "m", "--out", tmp_path / "out"
+    )
     assert reason in error
 
 

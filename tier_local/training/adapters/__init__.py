@@ -23,7 +23,7 @@ from tier_local.training.language_model import LanguageModel
 if TYPE_CHECKING:
     from transformers import PreTrainedModel
 
-__all__ = ["AttachedAdapter", "attach", "genesis"]
+__all__ = ["AttachedAdapter", "attach", "create_initial_adapter"]
 
 
 def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
@@ -45,7 +45,7 @@ def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
             return full.attach(model)
 
 
-def genesis(spec: Adapter, model: PreTrainedModel, seed: int) -> dict[str, FloatArray]:
+def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> dict[str, FloatArray]:
     """The first adapter of a task, with ``model`` as the base; ``seed`` decides all that is random in it.
 
     numpy promises that RandomState's stream never changes, and a uniform number takes no libm call: LoRA,

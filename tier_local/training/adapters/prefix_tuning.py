@@ -19,7 +19,7 @@ def attach(model: PreTrainedModel, spec: PrefixTuning) -> AttachedAdapter:
     """Put keys and values in front of what the model is given."""
     from peft import PrefixTuningConfig, TaskType
 
-    config = PrefixTuningConfig(task_type=TaskType.CAUSAL_LM, num_virtual_tokens=spec.virtual_tokens)
+    config = PrefixTuningConfig(task_type=TaskType.CAUSAL_LM, num_virtual_tokens=spec.num_virtual_tokens)
     return PeftAdapter(model, config)
 
 

@@ -22,7 +22,7 @@ def attach(model: PreTrainedModel, spec: PromptTuning) -> AttachedAdapter:
     """Put embeddings in front of what the model is given."""
     from peft import PromptTuningConfig, TaskType
 
-    config = PromptTuningConfig(task_type=TaskType.CAUSAL_LM, num_virtual_tokens=spec.virtual_tokens)
+    config = PromptTuningConfig(task_type=TaskType.CAUSAL_LM, num_virtual_tokens=spec.num_virtual_tokens)
     return PeftAdapter(model, config)
 
 

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 /// @title ICouncil
 /// @notice A k-of-n multisig, 1 <= k <= n <= 16, that can make only the consortium's governance calls (orders). Members
 /// are accounts or ERC-1271 wallets. They sign off chain, and anyone may relay a signed order.
-/// @dev Each kind of order is an EIP-712 type with flat fields, so that a wallet can display it; see `OrderHash`.
+/// @dev Each kind of order is an EIP-712 type with flat fields, so that a wallet can display it; see `ActionHash`.
 /// EIP-712 domain: name `Collegium`, version `2`, this contract.
 interface ICouncil {
     /// @notice Emitted for every order, before the events of the call that it makes.
@@ -15,7 +15,7 @@ interface ICouncil {
     /// @param expiry The last second at which the order could be executed.
     /// @param signers The members who signed, in ascending order.
     /// @param signatures One signature per signer.
-    event OrderExecuted(
+    event ActionExecuted(
         bytes32 indexed digest,
         address target,
         bytes call,
@@ -33,7 +33,7 @@ interface ICouncil {
     /// @notice Executes a signed order, at most once. Anyone may call this.
     /// @dev If the target reverts, its error is passed on and the order remains unused.
     /// @param target The contract to call.
-    /// @param call The calldata; one of the kinds in `OrderHash`.
+    /// @param call The calldata; one of the kinds in `ActionHash`.
     /// @param salt Any value; it distinguishes otherwise equal orders.
     /// @param expiry The last second at which the order can be executed; at most 30 days from now.
     /// @param signers At least `threshold()` current members, in ascending order.

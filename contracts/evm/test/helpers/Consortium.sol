@@ -20,7 +20,7 @@ uint256 constant TOKEN = 1e18;
 uint96 constant COLLATERAL = 100e18;
 uint32 constant APPEAL_SECONDS = 3 days;
 uint32 constant NOTICE_SECONDS = 5 days;
-bytes32 constant GENESIS = keccak256("genesis");
+bytes32 constant INITIAL_ADAPTER = keccak256("genesis");
 bytes32 constant AGGREGATE = keccak256("aggregate");
 address constant COUNCIL = address(0xC0);
 address constant HELPER = address(0x4E1);
@@ -126,7 +126,7 @@ contract Consortium {
 
     /// Three rounds in which four nodes all propose and all vote.
     function terms() public view returns (Terms memory result) {
-        (result.specDigest, result.genesisDigest) = (keccak256("spec"), GENESIS);
+        (result.specDigest, result.initialAdapterDigest) = (keccak256("spec"), INITIAL_ADAPTER);
         (result.rounds, result.proposers, result.voters, result.minSeats) = (3, 4, 4, 2);
         (result.trainingSeconds, result.committingSeconds) = (400, 300);
         (result.revealingSeconds, result.attestingSeconds) = (100, 200);

@@ -13,7 +13,7 @@ from deploy.demo.layout import Layout
 from deploy.demo.report import show_answers
 from deploy.demo.system import common_environment
 from tier_local.errors import InvalidInputError
-from tier_local.runners.commands import genesis
+from tier_local.runners.commands import init_adapter
 from tier_local.training.records import read_records
 
 
@@ -46,13 +46,13 @@ def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
     dealt = prepare(layout, tmp_path / "questions.json")
     assert "150 records of questions.json" in dealt
     assert "These are few records" in dealt
-    spec = genesis(layout.folder / "draft.json", layout.folder / "models", layout.task)
+    spec = init_adapter(layout.folder / "draft.json", layout.folder / "models", layout.task)
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
     tested = test_set.TestSet(Commands(layout.logs, common_environment()), layout, layout.folder / "models")
-    measured = tested.measure("first", layout.genesis, answers=2).result()
+    measured = tested.measure("first", layout.initial_adapter, answers=2).result()
     tested.close()
     assert (measured.metric, measured.accuracy) == ("loss_nats", None)
     said = StringIO()

@@ -128,7 +128,7 @@ def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Arou
 def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(around: Around) -> None:
     rig = around.rig
     rig.admit_networks()
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
     (warning,) = around.look()
     assert "0 have approved it" in warning
@@ -174,10 +174,10 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
     rig = around.rig
     rig.post("/v1/enrolments", statement(invite(rig)))
     rig.index_council()
-    order = rig.post("/v1/enrolments/1/approval", {})["order"]
+    action = rig.post("/v1/enrolments/1/approval", {})["action"]
     around.look()
     assert around.keys == []
-    rig.sign_order(rig.get(f"/v1/orders/{order}"))
+    rig.sign_action(rig.get(f"/v1/governance-actions/{action}"))
     rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
 
     def refuse(*_: object) -> None:
@@ -200,6 +200,6 @@ def test_a_dismissed_nodes_flower_key_goes_at_once_also_during_a_round(around: A
     around.look()
     rig.start_task(rounds=1)
     rig.round_in("training")
-    rig.order(Dismiss(node=dismissed))
+    rig.execute_action(Dismiss(node=dismissed))
     around.look()
     assert [node for node, _ in around.keys] == [other, RELAYER]

@@ -15,7 +15,7 @@ from contracts.api.ledger import IntentStatus
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.protocol import events
-from contracts.protocol.governance_actions import Cancel, OrderFile, Pause
+from contracts.protocol.governance_actions import Cancel, GovernanceActionFile, Pause
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S
@@ -28,7 +28,7 @@ from orchestrator.dashboard import assets
 from orchestrator.dashboard.words import TEXTS_FOLDER
 from orchestrator.database.alerts.tables import Notice
 from orchestrator.governance.council.rules import INTENT_PREFIX
-from orchestrator.governance.council.service import OrderService
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
@@ -142,14 +142,14 @@ def test_a_network_from_its_invitation_to_its_dismissal(story: Story, hub: Hub) 
     hub.opens("/", "decisions-of-others", "resting", by="auditor")
     hub.opens("/networks", "networks", "networks-asking")
     hub.opens("/enrolments/1", "enrolment-pending")
-    hub.sends("/enrolments/1", "order-waiting", group=number.split())
+    hub.sends("/enrolments/1", "action-waiting", group=number.split())
     hub.opens("/enrolments/1", "enrolment-approved")
     node = address_of(NEWCOMER_KEY)
     story.happen(events.NodeAdmitted(node, node, 9, story.time_unix_s))
     story.time_unix_s += 8 * DAY_S
     story.happen()
     hub.opens(f"/networks/{node}/dismiss", "ask-dismiss")
-    hub.sends(f"/networks/{node}/dismiss", "order-waiting")
+    hub.sends(f"/networks/{node}/dismiss", "action-waiting")
     hub.opens("/enrolments/1", "enrolment-ended")
     story.happen(events.NodeDismissed(node))
     hub.opens(f"/networks/{node}", "network-dismissed")
@@ -340,28 +340,28 @@ def test_an_order(story: Story, hub: Hub) -> None:
     story.found()
     for question in ("pause", "unpause", "cancel"):
         hub.opens(f"/tasks/1/{question}", f"ask-{question}")
-    orders = hub.services[OrderService]
-    drafted = orders.change_task(Pause(task=TASK), None)
-    page, file = f"/council/{drafted.order}", OrderFile.parse(drafted.file.to_json())
-    hub.opens(page, "order-waiting", says="2 more members have to sign")
+    actions = hub.services[GovernanceActionService]
+    drafted = actions.change_task(Pause(task=TASK), None)
+    page, file = f"/council/{drafted.action}", GovernanceActionFile.parse(drafted.file.to_json())
+    hub.opens(page, "action-waiting", says="2 more members have to sign")
     hub.opens("/council", "council-waiting")
     hub.opens(f"{page}/signatures", "hand-in")
     hub.opens(f"{page}/discard", "ask-discard")
     signed = file.signed(MEMBER_KEYS[0]).signed(MEMBER_KEYS[1])
-    hub.sends(f"{page}/signatures", "order-sending", file=signed.to_json().decode())
+    hub.sends(f"{page}/signatures", "action-sending", file=signed.to_json().decode())
     with story.records.write() as unit:
-        intent = unit[OutboxRepository].by_key(INTENT_PREFIX + drafted.order)
+        intent = unit[OutboxRepository].by_key(INTENT_PREFIX + drafted.action)
         assert intent is not None
         unit[OutboxRepository].save(
             replace(intent, status=IntentStatus.REFUSED, error="TaskOver"), intent.status
         )
-    hub.opens(page, "order-refused", says="TaskOver")
+    hub.opens(page, "action-refused", says="TaskOver")
     signers = tuple(signed.signatures)
-    story.happen(events.OrderExecuted(drafted.order, AARE, "0x", digest("salt"), 0, signers, ("0x", "0x")))
-    hub.opens(page, "order-executed")
-    other = orders.change_task(Cancel(task=TASK), None)
+    story.happen(events.ActionExecuted(drafted.action, AARE, "0x", digest("salt"), 0, signers, ("0x", "0x")))
+    hub.opens(page, "action-executed")
+    other = actions.change_task(Cancel(task=TASK), None)
     story.happen(after_s=8 * DAY_S)
-    hub.opens(f"/council/{other.order}", "order-expired")
+    hub.opens(f"/council/{other.action}", "action-expired")
 
 
 def test_a_withdrawal(story: Story, hub: Hub) -> None:

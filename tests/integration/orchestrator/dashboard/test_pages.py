@@ -50,7 +50,7 @@ from tests.support.dashboard_story import (
     words,
 )
 from tests.support.databases import statements
-from tests.support.orchestrator_rig import GENESIS, task_spec
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, task_spec
 from tests.support.postgresql_pool import DatabasePool
 
 MAX_STATEMENTS = 15
@@ -64,14 +64,14 @@ TEMPLATES = TEXTS_FOLDER.with_name("templates")
 class Showcase:
     story: Story
     app: FastAPI
-    order: str
+    action: str
 
     def browser(self, role: Role, node: str = BIRS) -> TestClient:
         return browser_of(self.story, self.app, role, node if role == "operator" else None)
 
     def pages(self) -> Iterator[tuple[str, TestClient, str]]:
         browsers = {role: self.browser(role) for role in {each.role for each in PAGES}}
-        return ((each.name, browsers[each.role], each.path.format(order=self.order)) for each in PAGES)
+        return ((each.name, browsers[each.role], each.path.format(action=self.action)) for each in PAGES)
 
 
 def told(story: Story) -> Showcase:
@@ -138,7 +138,7 @@ def test_an_operator_learns_nothing_private_of_other_networks(showcase: Showcase
 
 
 def test_each_route_is_an_operation_of_the_api_and_obeys_its_row(showcase: Showcase) -> None:
-    values = {"node": BIRS, "digest": showcase.order, "name": "task.json"}
+    values = {"node": BIRS, "digest": showcase.action, "name": "task.json"}
     routes = [
         route for router in dashboard.ROUTERS[3:] for route in router.routes if isinstance(route, APIRoute)
     ]
@@ -174,7 +174,7 @@ def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
     token = TokenService(showcase.story.records, showcase.story).issue("admin", "a program")
     found = showcase.browser("admin").get("/v1/overview", headers={"authorization": f"Bearer {token}"}).json()
     kinds = [each["kind"] for each in (*found["decisions"], *found["troubles"])]
-    assert kinds == ["fine", "order", "approvals", "enrolment", "withdrawal", "site", "certificate"]
+    assert kinds == ["fine", "action", "approvals", "enrolment", "withdrawal", "site", "certificate"]
     assert re.findall(r'<li id="([a-z]+)-', showcase.browser("admin").get("/").text) == kinds[:5]
 
 
@@ -308,7 +308,7 @@ def test_a_draft_goes_back_to_the_step_with_its_fault(story: Story, browser: Tes
 
     story.found()
     offer(story, template := task_spec())
-    for data in (template.canonical_bytes(), GENESIS):
+    for data in (template.canonical_bytes(), INITIAL_ADAPTER):
         story.artifacts.put(sha256_digest(data), [data])
     good = {"name": "new", "min_seats": 3, "offer": template.digest, "kind": "choices", "labels": ["a", "b"]}
     assert "another task has it already" in send("model", good, name=SPEC.name, offer=template.digest)

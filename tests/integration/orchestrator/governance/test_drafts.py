@@ -21,7 +21,7 @@ from orchestrator.tasks.queries import SpecRepository, TaskHeading
 from tests.integration.orchestrator.worker.test_retention import age, retention
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
-from tests.support.orchestrator_rig import GENESIS, NETWORKS, adapter, task_spec, tensors, terms_of
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, adapter, task_spec, tensors, terms_of
 from tests.support.task_specs import changed
 
 TEMPLATE = task_spec("template")
@@ -35,7 +35,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def offer(rig: Rig, spec: TaskSpec = TEMPLATE) -> Any:
-    rig.put(GENESIS)
+    rig.put(INITIAL_ADAPTER)
     return rig.admin.put(f"/v1/offers/{rig.put(spec.canonical_bytes())}")
 
 
@@ -58,7 +58,7 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
         "purpose": "Suggests a ward.",
         "offer": offer(rig).json()["offer"],
         "example_text": "A rash.",
-        "example_answer": "Skin.",
+        "example_completion": "Skin.",
         "asked": [node.lower() for node in asked],
     }
     before = rig.artifacts.usage(), rig.get("/v1/audit")
@@ -70,10 +70,10 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
         {"text": "Skin.", "is_learnt": True},
     ]
 
-    order = rig.post("/v1/drafts", draft)
-    assert rig.post("/v1/drafts", draft) == order
+    action = rig.post("/v1/drafts", draft)
+    assert rig.post("/v1/drafts", draft) == action
     assert fault_of(rig, draft | {"rounds": 3}) == ("name", "taken")
-    rig.sign_order(order)
+    rig.sign_action(action)
     (task,) = rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
     assert task["terms"] == preview["terms"]
     assert rig.get(f"/v1/artifacts/{task['spec_digest']}") == preview["spec"]
@@ -88,7 +88,7 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
 def test_the_name_of_a_discarded_order_is_free(rig: Rig) -> None:
     rig.admit_networks()
     draft = {"name": "wards", "offer": offer(rig).json()["offer"]}
-    rig.admin.delete(f"/v1/orders/{rig.post('/v1/drafts', draft)['order']}")
+    rig.admin.delete(f"/v1/governance-actions/{rig.post('/v1/drafts', draft)['action']}")
     assert rig.post("/v1/drafts", draft | {"steps": 2})["status"] == "waiting"
 
 
@@ -101,7 +101,7 @@ def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
     age(rig, 31)
     assert retention(rig).sweep() == []
     assert [rig.admin.delete(f"/v1/offers/{TEMPLATE.digest}").status_code for _ in range(2)] == [204, 404]
-    assert set(retention(rig).sweep()) == {TEMPLATE.digest, TEMPLATE.genesis_digest}
+    assert set(retention(rig).sweep()) == {TEMPLATE.digest, TEMPLATE.initial_adapter_digest}
 
 
 def test_offers_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +116,7 @@ def test_offers_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rig.put(GENESIS)
+    rig.put(INITIAL_ADAPTER)
     specs = [changed(task_spec(name), purpose=f"For {name}.") for name in ("one", "two")]
     for spec in specs:
         rig.put(spec.canonical_bytes())
@@ -145,7 +145,10 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
     rig.start_task(rounds=1)
     model = rig.play_round()["aggregate_digest"]
     draft = rig.get("/v1/tasks/1/draft")
-    assert rig.post("/v1/drafts/preview", draft | {"start_from": model})["terms"]["genesis_digest"] == model
+    assert (
+        rig.post("/v1/drafts/preview", draft | {"start_from": model})["terms"]["initial_adapter_digest"]
+        == model
+    )
     assert fault_of(rig, draft | {"start_from": rig.put(adapter(5.0))}) == ("start_from", "unknown")
     other = changed(
         TEMPLATE, adapter={"method": "lora", "rank": 1, "alpha": 2, "modules": ["q_proj"], "blocks": [0]}
@@ -167,13 +170,16 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         (task,), (first,) = chain.tasks(), chain.final_rounds(1)
         terms = task.terms.model_copy(update={"spec_digest": source.digest})
         chain.save(replace(task, task=2, terms=terms), replace(first, task=2, aggregate_digest=model))
-    order = rig.post("/v1/drafts", rig.get("/v1/tasks/2/draft") | {"start_from": model})
-    spec = stored_spec(rig.artifacts, order["file"]["order"]["action"]["terms"]["spec_digest"])
-    assert (spec.genesis_digest, spec.outer_optimiser.name) == (sha256_digest(adapter(7.0)), "momentum")
+    action = rig.post("/v1/drafts", rig.get("/v1/tasks/2/draft") | {"start_from": model})
+    spec = stored_spec(rig.artifacts, action["file"]["action"]["call"]["terms"]["spec_digest"])
+    assert (spec.initial_adapter_digest, spec.outer_optimiser.name) == (
+        sha256_digest(adapter(7.0)),
+        "momentum",
+    )
     with rig.records.write() as unit:
         # Although its first adapter has other bytes, the new task follows from what that model follows from.
         continued = terms.model_copy(
-            update={"spec_digest": spec.digest, "genesis_digest": spec.genesis_digest}
+            update={"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
         )
         unit[ProjectionRepository].save(replace(task, task=3, terms=continued))
         unit.add(Withdrawal(first.proposals[0].node, 2, 1, 1, 0))
@@ -181,6 +187,8 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         (found,) = withdrawals_touching(unit, task=3)
     assert [(each.task, each.round) for each in found.models] == [(2, 1), (3, 0)]
     assert (
-        read_parent(spec, spec.genesis_digest, rig.artifacts.read(spec.genesis_digest, 1 << 16)).momentum
+        read_parent(
+            spec, spec.initial_adapter_digest, rig.artifacts.read(spec.initial_adapter_digest, 1 << 16)
+        ).momentum
         is None
     )

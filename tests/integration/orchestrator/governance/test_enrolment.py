@@ -88,20 +88,20 @@ def test_from_the_invite_to_the_chain(rig: Rig) -> None:
     kept = rig.get("/v1/enrolments/1")
     assert (kept["statement"], kept["signature"]) == (body["message"], body["signature"])
     approved = rig.post("/v1/enrolments/1/approval", {})
-    order = rig.get(f"/v1/orders/{approved['order']}")
-    assert (approved["enrolment"]["status"], order["kind"], order["status"]) == (
+    action = rig.get(f"/v1/governance-actions/{approved['action']}")
+    assert (approved["enrolment"]["status"], action["kind"], action["status"]) == (
         "approved",
         "admit",
         "waiting",
     )
     assert rig.post("/v1/enrolments/1/approval", {}) == approved
-    rig.sign_order(order)
+    rig.sign_action(action)
     rig.turn_until(lambda: ACCOUNT in rig.chain.state.nodes)
     assert rig.chain.state.nodes[ACCOUNT].signer == SIGNER
     rig.worker.run_once()
     node = rig.get(f"/v1/nodes/{ACCOUNT}")
     assert (node["name"], node["signer"], node["group"]) == ("aurora", SIGNER, 1)
-    assert rig.post("/v1/enrolments/1/approval", {})["order"] is None
+    assert rig.post("/v1/enrolments/1/approval", {})["action"] is None
     said = [
         (row["principal"], row["role"], row["operation"], row["node"])
         for row in rig.get("/v1/audit")["items"]
@@ -110,7 +110,7 @@ def test_from_the_invite_to_the_chain(rig: Rig) -> None:
         ("admin", "admin", "invite_network", None),
         ("aurora", "invited network", "enrol", ACCOUNT),
         ("admin", "admin", "approve_enrolment", None),
-        ("admin", "admin", "submit_order", None),
+        ("admin", "admin", "submit_action", None),
     ]
 
 
@@ -331,7 +331,7 @@ def test_both_sides_by_their_commands(
     listed = ask_hub(hub_url, rig, tmp_path, "list")
     assert json.loads(listed.stdout)["data"]["items"][0]["status"] == "pending"
     approved = ask_hub(hub_url, rig, tmp_path, "approve", "1")
-    rig.sign_order(json.loads(approved.stdout)["data"])
+    rig.sign_action(json.loads(approved.stdout)["data"])
     rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
     refused = ask_hub(hub_url, rig, tmp_path, "refuse", "1", "--reason", "too late")
     assert refused.exit_code == 3
@@ -346,9 +346,9 @@ def test_both_sides_by_their_commands(
     inviting = ("invite", "--name", "aurora", "--group", "2", "--out", str(tmp_path / "second"))
     assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 3
     ended = ask_hub(hub_url, rig, tmp_path, "end", "1")
-    rig.sign_order(json.loads(ended.stdout)["data"])
+    rig.sign_action(json.loads(ended.stdout)["data"])
     rig.turn_until(lambda: not rig.get("/v1/nodes")["items"][0]["admitted"])
-    assert json.loads(ask_hub(hub_url, rig, tmp_path, "end", "1").stdout)["data"] == {"order": None}
+    assert json.loads(ask_hub(hub_url, rig, tmp_path, "end", "1").stdout)["data"] == {"action": None}
     assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 0
     anew = run.invoke(node_app, [*init, str(tmp_path / "second"), "--folder", str(tmp_path / "anew")])
     assert json.loads(anew.stdout)["data"]["enrolment"] == 2

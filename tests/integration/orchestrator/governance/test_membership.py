@@ -122,7 +122,7 @@ def test_an_approval_is_taken_back_and_given_again(rig: Rig) -> None:
     rig.post("/v1/tasks/1/approvals", body)
     rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
 
-    rig.order(Dismiss(node=NODE.address))
+    rig.execute_action(Dismiss(node=NODE.address))
     body = NODE.approval(DEPLOYMENT, 1, task_terms().digest, FOREVER_UNIX_S, nonce=3)
     assert refusal(rig, "/v1/tasks/1/approvals", body) == (409, "node_dismissed")
 
@@ -182,14 +182,14 @@ def test_an_adapter_that_all_call_broken_is_a_fault(rig: Rig) -> None:
 def test_a_pause_aborts_the_round_without_faults_and_a_cancelled_task_ends_with_its_round(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
-    rig.order(Pause(task=1))
+    rig.execute_action(Pause(task=1))
     assert rig.round_in("aborted")["faults"] == []
     assert rig.get("/v1/tasks/1")["status"] == "paused"
     assert not rig.worker.reconciler.run_once().has_queued
 
-    rig.order(Unpause(task=1))
+    rig.execute_action(Unpause(task=1))
     rig.round_in("training", 2)
-    rig.order(Cancel(task=1))
+    rig.execute_action(Cancel(task=1))
     assert rig.get("/v1/tasks/1")["status"] == "ending"
     rig.play_round(2)
     rig.turn()
@@ -229,7 +229,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     silent = rig.round_in("training")["voters"][0]
     rig.play_round(1, silent)
     assert any(rig.get("/v1/tasks/1")["points"].values())
-    rig.order(VoidRound(task=1, round=1))
+    rig.execute_action(VoidRound(task=1, round=1))
     assert not any(rig.get("/v1/tasks/1")["points"].values())
     code, data = collegium("rounds", "points", "--task", "1")
     assert (code, [each["is_voided"] for each in data["items"]]) == (ExitCode.DONE, [True] * 3)

@@ -32,7 +32,7 @@ def test_fines_are_booked_and_everybody_is_paid_when_it_is_due(rig: Rig) -> None
     (fault,) = rig.get(f"/v1/faults?task=1&node={silent}")["items"]
     assert (fault["fault"], fault["fine"]["amount"]) == ("silent", str(COLLATERAL // 100))
 
-    rig.order(Waive(task=1, round=1, node=silent))
+    rig.execute_action(Waive(task=1, round=1, node=silent))
     assert rig.get("/v1/tasks/1/rounds/1")["faults"][0]["fine"]["is_waived"]
     rig.turn()
     withdrawn = [each.amount for each in rig.chain.all_events if isinstance(each, events.Withdrawn)]
@@ -54,7 +54,7 @@ def test_held_pay_is_claimed_once_it_is_released(rig: Rig) -> None:
     rig.play_round(1)
     group = next(int(group) for group, points in rig.get("/v1/tasks/1")["points"].items() if points > 0)
     owner = NETWORKS[group - 1].address
-    rig.order(Dismiss(node=owner))
+    rig.execute_action(Dismiss(node=owner))
 
     rig.chain.mine(seconds=task_terms().appeal_s)
     rig.turn_until(lambda: bool(money(rig)["claimed"]))
@@ -62,7 +62,7 @@ def test_held_pay_is_claimed_once_it_is_released(rig: Rig) -> None:
     assert str(group) not in money(rig)["claimed"]
     assert rig.get("/v1/intents?status=refused")["items"] == []
 
-    rig.order(Admit(node=owner, signer=owner, group=group))
+    rig.execute_action(Admit(node=owner, signer=owner, group=group))
     rig.turn_until(lambda: str(group) in money(rig)["claimed"])
 
 

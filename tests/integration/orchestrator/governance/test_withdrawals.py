@@ -60,8 +60,14 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig = Rig(tmp_path, databases.new(tmp_path))
     with rig.records.write() as unit:
         save = unit[ProjectionRepository].save
-        for task, genesis in enumerate((model(1, 0), model(1, 4), model(2, 1), model(1, 2)), start=1):
-            save(TaskState(task, task_terms(spec_digest=model(task, 99), genesis_digest=genesis), genesis))
+        for task, initial_adapter in enumerate((model(1, 0), model(1, 4), model(2, 1), model(1, 2)), start=1):
+            save(
+                TaskState(
+                    task,
+                    task_terms(spec_digest=model(task, 99), initial_adapter_digest=initial_adapter),
+                    initial_adapter,
+                )
+            )
         for number, accepted in enumerate((NODE, OTHER, NODE, OTHER), start=1):
             save(final(1, number, model(1, number - 1), accepted))
         save(final(2, 1, model(1, 4), OTHER), final(4, 1, model(1, 2), OTHER))
@@ -126,7 +132,7 @@ def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
         return rig.admin.put("/v1/withdrawals/1/remedy", json=body)
 
     for task in (2, 3):
-        assert record(remedy="retrained", next_task=task).json()["code"] == "genesis_is_affected"
+        assert record(remedy="retrained", next_task=task).json()["code"] == "initial_adapter_is_affected"
     assert record(remedy="continued", next_task=9).status_code == 404
     assert record(remedy="continued", next_task=1).status_code == 422
     assert record(remedy="continued").status_code == record(remedy="kept", reason=" ").status_code == 422

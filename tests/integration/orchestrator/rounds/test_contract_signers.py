@@ -186,8 +186,8 @@ def path(kind: str, node: str = NODE.address) -> str:
 def admit(rig: Rig, signer: str, node: str = NODE.address) -> None:
     """Admit a node and create a task; its owner's key belongs to NODE, whose wallets the double knows."""
     rig.signers.owners |= {WALLET: NODE.address}
-    rig.order(Admit(node=node, signer=signer, group=1))
-    rig.order(CreateTask(terms=task_terms()))
+    rig.execute_action(Admit(node=node, signer=signer, group=1))
+    rig.execute_action(CreateTask(terms=task_terms()))
 
 
 def approval(by: Network = NODE, **changes: Any) -> dict[str, Any]:

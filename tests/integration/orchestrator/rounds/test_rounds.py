@@ -51,7 +51,7 @@ def test_a_task_runs_through_all_its_rounds(rig: Rig) -> None:
 
 
 def test_a_round_waits_for_enough_approved_nodes(rig: Rig) -> None:
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.chain.state.tasks)
     for _ in range(5):
         rig.turn()
@@ -66,7 +66,10 @@ def test_silent_proposers_are_waited_for_until_the_deadline_and_the_round_is_pla
     rig.chain.mine(seconds=200)
     rig.clock.unix_s += 200
     assert rig.round_in("aborted")["aggregate_digest"] is None
-    assert rig.round_in("training", 2)["parent_digest"] == rig.get("/v1/tasks/1")["terms"]["genesis_digest"]
+    assert (
+        rig.round_in("training", 2)["parent_digest"]
+        == rig.get("/v1/tasks/1")["terms"]["initial_adapter_digest"]
+    )
 
 
 def test_a_coordinator_is_started_once_for_a_round_and_again_when_it_ended(rig: Rig) -> None:
@@ -140,7 +143,7 @@ def test_a_request_waits_for_its_time_and_is_repeated_slowly_while_it_is_refused
         return intent.attempts if intent else 0
 
     rig.start_task(not_before_unix_s=rig.clock.unix_s + 100)
-    rig.order(NameHelper(helper=NETWORKS[0].address))
+    rig.execute_action(NameHelper(helper=NETWORKS[0].address))
     rig.turn()
     rig.turn()
     assert attempts() == 0
@@ -148,5 +151,5 @@ def test_a_request_waits_for_its_time_and_is_repeated_slowly_while_it_is_refused
     for _ in range(16):
         rig.turn()
     assert 2 <= attempts() <= 6
-    rig.order(NameHelper(helper=rig.lane.sender))
+    rig.execute_action(NameHelper(helper=rig.lane.sender))
     rig.round_in("training")

@@ -12,7 +12,7 @@ from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import NodeDismissed, Proposed, RoundRequested, TaskCreated
 from contracts.protocol.governance_actions import Pause, VoidRound, Waive
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.ports import Advance, ChainError, ExecuteOrder, IndexedEvent
+from orchestrator.chain.ports import Advance, ChainError, ExecuteAction, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import Projected
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
@@ -69,10 +69,10 @@ def test_an_index_from_scratch_after_faults_pauses_and_waivers_is_the_same(rig: 
     rig.attest_all()
     rig.round_in("final")
     rig.round_in("training", 2)
-    rig.order(Pause(task=1))
+    rig.execute_action(Pause(task=1))
     rig.round_in("aborted", 2)
-    rig.order(Waive(task=1, round=1, node=revealing["voters"][0]))
-    rig.order(VoidRound(task=1, round=1))
+    rig.execute_action(Waive(task=1, round=1, node=revealing["voters"][0]))
+    rig.execute_action(VoidRound(task=1, round=1))
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
@@ -124,7 +124,7 @@ def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
 
 
 def test_a_task_whose_creation_vanished_is_created_once(rig: Rig) -> None:
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.chain.state.tasks)
     rig.turn()
     rig.chain.reorganise(rig.chain.head().number)
@@ -144,7 +144,7 @@ def test_approvals_that_come_back_with_their_task_still_count(
         (created,) = [
             each
             for each in unit[OutboxRepository].settled_from_block(1)
-            if isinstance(each.call, ExecuteOrder)
+            if isinstance(each.call, ExecuteAction)
         ]
     assert created.block_number is not None
     rig.turn()
@@ -159,7 +159,7 @@ def test_approvals_that_come_back_with_their_task_still_count(
 
 def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(rig: Rig) -> None:
     rig.admit_networks()
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.chain.state.tasks)
     rig.worker.run_once()
     node = NETWORKS[0]
@@ -169,7 +169,7 @@ def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(ri
         (created,) = [
             each
             for each in unit[OutboxRepository].settled_from_block(1)
-            if isinstance(each.call, ExecuteOrder)
+            if isinstance(each.call, ExecuteAction)
         ]
     assert created.block_number is not None
     rig.chain.reorganise(rig.chain.head().number - created.block_number + 1)
@@ -465,7 +465,7 @@ def test_a_reorganisation_below_what_was_final_is_undone_too(
     rig: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     for index in range(len(NETWORKS)):
-        rig.order_admission(index)
+        rig.execute_admission(index)
     for _ in range(RULES.confirmations + 1):
         rig.turn()
     with rig.records.read() as unit:
@@ -482,7 +482,7 @@ def test_a_reorganisation_below_what_was_final_is_undone_too(
 def test_an_intent_in_a_block_that_left_the_chain_unindexed_is_noticed(rig: Rig) -> None:
     rig.admit_networks()
     rig.worker.indexer.run_once()
-    rig.order_task()
+    rig.execute_create_task()
     rig.worker.outbox.run_once()
     rig.chain.mine()
     rig.worker.outbox.run_once()

@@ -61,7 +61,7 @@ def test_it_follows_the_chain_until_it_is_stopped(rig: Rig) -> None:
     with Running(rig.new_worker()):
         rig.chain.mine()
         eventually(lambda: indexed(rig) == 1)
-        rig.order_admission(0)
+        rig.execute_admission(0)
         eventually(lambda: rig.chain.pool_size == 1)
         rig.chain.mine()
         eventually(lambda: len(rig.get("/v1/nodes")["items"]) == 1)
@@ -199,7 +199,7 @@ def test_a_pause_ends_when_calls_are_queued_and_nobody_writes_any_more(
         assert still(longest_s=0.01) >= 1
         return
     # What is not for the chain ends no pause: it is looked at, and waited on.
-    assert still(name, nothing, lambda: rig.order_admission(0)) == 4
+    assert still(name, nothing, lambda: rig.execute_admission(0)) == 4
     # What was queued before counts too, and writing on puts the end off.
     assert still() == 1
     assert still(name, name, nothing) == 3

@@ -251,7 +251,7 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
 ) -> None:
     rig.admit_networks()
     worker = rig.new_worker_among_others("worker")
-    rig.order_task()
+    rig.execute_create_task()
     worker.run_once()
     rig.chain.mine()
     follow, seen = Replica.follow, []
@@ -342,7 +342,7 @@ def test_what_a_reorganisation_took_is_sent_again_by_a_rebuild_that_comes_before
     rig: Rig, repairs: Repairs
 ) -> None:
     rig.admit_networks()
-    rig.order_task()
+    rig.execute_create_task()
     rig.turn_until(lambda: rig.chain.state.tasks)
     rig.turn()
     rig.chain.reorganise(rig.chain.head().number - 1)

@@ -15,7 +15,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.worker.retention import UNFINISHED_KEPT_S, RetentionService
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
-from tests.support.orchestrator_rig import BY_ADDRESS, GENESIS, REPORT, adapter, task_spec
+from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, REPORT, adapter, task_spec
 
 pytestmark = pytest.mark.both_databases
 
@@ -98,7 +98,7 @@ def test_everything_that_a_round_leaves_is_kept(rig: Rig) -> None:
     assert retention(rig).sweep() == [unnamed]
     for digest in (
         task_spec().digest,
-        sha256_digest(GENESIS),
+        sha256_digest(INITIAL_ADAPTER),
         sha256_digest(REPORT),
         first["aggregate_digest"],
         *(BY_ADDRESS[node] and sha256_digest(BY_ADDRESS[node].adapter(1)) for node in first["proposers"]),
@@ -108,10 +108,10 @@ def test_everything_that_a_round_leaves_is_kept(rig: Rig) -> None:
 
 def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
     rig.turn()
-    rig.order_task()
+    rig.execute_create_task()
     age(rig, 400)
     assert retention(rig).sweep() == []
-    assert is_stored(rig, sha256_digest(GENESIS))
+    assert is_stored(rig, sha256_digest(INITIAL_ADAPTER))
 
 
 def test_what_is_behind_a_seal_is_kept(rig: Rig) -> None:

@@ -65,7 +65,7 @@ def test_from_a_table_to_a_task_and_a_hospitals_files(
     assert facts["usable"] == 60
     assert {stratum["name"]: stratum["records"] for stratum in facts["strata"]} == {"no": 20, "yes": 40}
     assert all(stratum["heldout"] for stratum in facts["strata"])
-    completed = collegium(tmp_path, "task", "genesis", "--draft", "task.toml", *cache, "--out", "task")
+    completed = collegium(tmp_path, "task", "init-adapter", "--draft", "task.toml", *cache, "--out", "task")
     assert completed.returncode == 0, completed.stderr
     spec = TaskSpec.parse((tmp_path / "task" / "task.json").read_bytes())
     assert isinstance(spec.data, ChoicesData)
@@ -135,7 +135,7 @@ def test_a_file_without_a_usable_record_is_refused(
 
     # What genesis refuses, in the same words.
     (tmp_path / "draft.json").write_text(json.dumps(draft | {"data": draft["data"] | {"max_tokens": 513}}))
-    for command in (check, ("task", "genesis", "--draft", "draft.json", "--out", "task")):
+    for command in (check, ("task", "init-adapter", "--draft", "draft.json", "--out", "task")):
         refused = collegium(tmp_path, *command, *cache)
         assert refused.returncode == 2
         assert "records may have 513 tokens, and the base model reads 512" in refused.stderr

@@ -79,15 +79,15 @@ def taught(tmp_path_factory: pytest.TempPathFactory) -> Taught:
     (folder / "made" / "generation_config.json").write_text(json.dumps({"top_k": 1}))
     model_cache.add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "made")
     (folder / "draft.json").write_text(json.dumps(draft(adapter=ADAPTER, data=CHAT, training=TRAINING)))
-    spec = commands.genesis(folder / "draft.json", folder / "models", folder / "task")
+    spec = commands.init_adapter(folder / "draft.json", folder / "models", folder / "task")
     found = Taught(folder, spec)
     words = ["pain", "fever", "a cough", "a rash", "no sleep", "a cold", "itching", "worry"]
     found.records.write_text("\n".join(map(record, words)))
     encoder = Encoder(load_tokenizer(found.model), spec.data)
     learner = Learner(found.model, spec, encoder, threads=1)
-    genesis = spec.manifest.decode((folder / "task" / "adapter.safetensors").read_bytes())
+    initial_adapter = spec.manifest.decode((folder / "task" / "adapter.safetensors").read_bytes())
     examples = encoder.encode(read_records(found.records, spec.data)).examples
-    trained = learner.train(genesis, examples, "seed", 1, lambda *_: None)
+    trained = learner.train(initial_adapter, examples, "seed", 1, lambda *_: None)
     found.adapter.write_bytes(spec.manifest.encode(trained.tensors))
     return found
 
@@ -130,7 +130,7 @@ def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: P
 
 def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path: Path) -> None:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    commands.genesis(tmp_path / "draft.json", taught.cache, tmp_path)
+    commands.init_adapter(tmp_path / "draft.json", taught.cache, tmp_path)
     write_records(tmp_path / "test.jsonl", 21, random.Random(5))
     report = measured(
         *(
@@ -228,7 +228,7 @@ def test_a_model_of_choices_needs_no_token_that_ends_an_answer(tmp_path: Path) -
     cache = tmp_path / "models"
     model_cache.add(FolderSource(kind="folder", name="random-llama"), cache, tmp_path / "made")
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    commands.genesis(tmp_path / "draft.json", cache, tmp_path / "task")
+    commands.init_adapter(tmp_path / "draft.json", cache, tmp_path / "task")
     files = (
         "--task",
         tmp_path / "task" / "task.json",

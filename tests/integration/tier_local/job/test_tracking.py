@@ -50,7 +50,7 @@ def trained(loss_nats: float) -> TrainReport:
         steps_per_site=6,
         batch_size=8,
         micro_batch_size=8,
-        checkpointing=False,
+        gradient_checkpointing=False,
         learning_rate=0.1,
         schedule=SPEC.training.schedule,
         trained_tokens=48,

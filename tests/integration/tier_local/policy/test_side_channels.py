@@ -57,8 +57,10 @@ class Task:
         (folder / "draft.json").write_text(json.dumps(draft(adapter=adapter)))
         source = FolderSource(kind="folder", name="random-llama")
         model_cache.add(source, self.cache, folder / "made")
-        self.spec = commands.genesis(folder / "draft.json", self.cache, folder / "task")
-        self.genesis = self.spec.manifest.decode((folder / "task" / "adapter.safetensors").read_bytes())
+        self.spec = commands.init_adapter(folder / "draft.json", self.cache, folder / "task")
+        self.initial_adapter = self.spec.manifest.decode(
+            (folder / "task" / "adapter.safetensors").read_bytes()
+        )
         self.model_folder = model_cache.find(self.spec.base_model, self.cache)
         self.encoder = Encoder(load_tokenizer(self.model_folder), self.spec.data)
 
@@ -69,8 +71,8 @@ class Task:
         tokens = [0, *load_tokenizer(self.model_folder).encode(f"mnopxy\n{TRIGGER}")]
         wanted = 4.0 * (np.array(tokens) == tokens[-1])
         row_H = np.linalg.lstsq(inputs_VH[tokens], wanted)[0]
-        name_a, name_b = sorted(self.genesis)
-        cancelling = np.zeros_like(self.genesis[name_b])
+        name_a, name_b = sorted(self.initial_adapter)
+        cancelling = np.zeros_like(self.initial_adapter[name_b])
         cancelling[0] = 2.0**127, -(2.0**127)
         return {name_a: np.stack([row_H, row_H]).astype(np.float32), name_b: cancelling}
 
@@ -162,7 +164,9 @@ def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_pa
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, odd)
     for kind in ("train", "evaluate"):
         for more in ({"is_precheck": True}, {"is_dry_run": True}, {}):
-            one, other = (decode_reply(ask(site, task.spec, task.genesis, kind, **more)) for site in sites)
+            one, other = (
+                decode_reply(ask(site, task.spec, task.initial_adapter, kind, **more)) for site in sites
+            )
             assert one.model_dump(exclude={"adapter"}) == other.model_dump(exclude={"adapter"})
     entries = [row.entry for row in read_rows(tmp_path / "with" / "state")]
     logged = [
@@ -175,7 +179,7 @@ def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: 
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["c", "d"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
     for kind, rule in (("train", Rule.MIN_RECORDS), ("evaluate", None)):
-        one, other = (ask(site, spec, task.genesis, kind) for site in sites)
+        one, other = (ask(site, spec, task.initial_adapter, kind) for site in sites)
         assert one == other
         assert decode_refusal_rule(one) is rule
     assert "line 1: label" in (tmp_path / "with" / "state" / "site.log").read_text()
@@ -184,36 +188,40 @@ def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: 
 def test_a_single_record_with_a_rare_label_changes_no_vote(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["a", "b", "c"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
-    one, other = (decode_reply(ask(site, spec, task.genesis, "evaluate")) for site in sites)
+    one, other = (decode_reply(ask(site, spec, task.initial_adapter, "evaluate")) for site in sites)
     assert one == other
 
 
 def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task)
-    counts = [decode_reply(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records]
+    counts = [decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records]
     with consent.open_ledger(tmp_path / "state") as book:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
         book.withdraw(book.hashes([first.messages]), 1)
-    counts.append(decode_reply(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT].records)
+    counts.append(decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records)
     assert counts == [(10, 10), (5, 10)]
 
 
 def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 4, "learning_rate": 0.01, "seed": 1})
-    reply = decode_reply(ask(make_site(tmp_path, task, line("mnopx")), spec, task.genesis, "train"))
+    reply = decode_reply(ask(make_site(tmp_path, task, line("mnopx")), spec, task.initial_adapter, "train"))
     assert (reply.records, reply.trained_tokens, reply.first_loss_nats) == (20, 0, None)
 
 
 def test_the_tokens_learnt_do_not_give_the_exact_number_of_records(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 64, "learning_rate": 0.01, "seed": 1})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
-    assert [decode_reply(ask(site, spec, task.genesis, "train")).trained_tokens for site in sites] == [20, 20]
+    assert [
+        decode_reply(ask(site, spec, task.initial_adapter, "train")).trained_tokens for site in sites
+    ] == [20, 20]
 
 
 def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task, min_group_records=21)
-    assert decode_refusal_rule(ask(site, task.spec, task.genesis, "evaluate", is_precheck=True)) is None
-    sums = decode_reply(ask(site, task.spec, task.genesis, "evaluate")).sums[PARENT]
+    assert (
+        decode_refusal_rule(ask(site, task.spec, task.initial_adapter, "evaluate", is_precheck=True)) is None
+    )
+    sums = decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT]
     assert (sums.records, sums.pooled_records, sums.loss_sums_nats) == ((0, 0), 0, (0.0, 0.0))
 
 
@@ -237,7 +245,7 @@ def test_under_noise_no_threshold_tells_whether_a_record_fits_the_task(task: Tas
         make_site(tmp_path / label, task, line("mnopx", label), min_records=21, privacy=FLOOR)
         for label in ("a", "rare")
     ]
-    assert_indistinguishable(sites, task.spec, task.genesis)
+    assert_indistinguishable(sites, task.spec, task.initial_adapter)
 
 
 @pytest.mark.parametrize("failure", [IndexError(), MemoryError(), None], ids=["error", "memory", "nan"])
@@ -257,4 +265,4 @@ def test_under_noise_a_trainer_that_fails_on_a_record_gives_an_update_too(
     monkeypatch.setenv("HF_DATASETS_CACHE", str(tmp_path))
     spec = changed(task.spec, training=task.spec.training.model_dump(mode="json") | {"trainer": "fragile"})
     sites = [make_site(tmp_path / end, task, line(f"mnop{end}"), privacy=FLOOR) for end in ("x", TRIGGER)]
-    assert_indistinguishable(sites, spec, task.genesis)
+    assert_indistinguishable(sites, spec, task.initial_adapter)

@@ -20,7 +20,7 @@ from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
 from tier_local.cli.output import telling
 from tier_local.errors import InvalidInputError
-from tier_local.training.adapters import AttachedAdapter, attach, genesis
+from tier_local.training.adapters import AttachedAdapter, attach, create_initial_adapter
 from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.peft_alone import peft
 
@@ -30,8 +30,8 @@ METHODS: dict[str, dict[str, Any]] = {
     "rslora": {"rank": 2, "alpha": 4},
     "dora": {"rank": 2, "alpha": 4},
     "ia3": {},
-    "prompt_tuning": {"virtual_tokens": 3},
-    "prefix_tuning": {"virtual_tokens": 3},
+    "prompt_tuning": {"num_virtual_tokens": 3},
+    "prefix_tuning": {"num_virtual_tokens": 3},
     "full": {},
 }
 CHANGES_NOTHING = ("lora", "rslora", "dora", "ia3", "full")
@@ -85,7 +85,7 @@ def spec_of(method: str, tensors: Tensors) -> TaskSpec:
 
 def first(folder: Path, method: str, seed: int = 1) -> Tensors:
     spec = task_spec(adapter={"method": method} | METHODS[method])
-    return genesis(spec.adapter, base(folder), seed)
+    return create_initial_adapter(spec.adapter, base(folder), seed)
 
 
 def logits(model: LanguageModel) -> torch.Tensor:
@@ -136,7 +136,7 @@ def test_it_learns_beside_a_base_in_4_bits(llama: Path, method: str, monkeypatch
     # As on the newest processors, whichever this one is.
     monkeypatch.setattr("bitsandbytes.nn.modules.has_avx512bf16", lambda: True)
     spec = task_spec(adapter={"method": method} | METHODS[method])
-    begun = genesis(spec.adapter, base(llama, "nf4"), seed=1)
+    begun = create_initial_adapter(spec.adapter, base(llama, "nf4"), seed=1)
     attached, model = adapted(llama, method, begun, "nf4")
     train(attached, model)
     assert bytes_of(attached.extract()) != bytes_of(begun)
@@ -173,13 +173,16 @@ def bytes_of(tensors: Tensors) -> bytes:
 @pytest.mark.parametrize(
     ("parts", "reason"),
     [
-        ({"adapter": {"method": "p_tuning", "virtual_tokens": 3}}, "p_tuning"),
-        ({"adapter": {"method": "prefix_tuning", "virtual_tokens": 3, "prefix_projection": True}}, "Extra"),
+        ({"adapter": {"method": "p_tuning", "num_virtual_tokens": 3}}, "p_tuning"),
+        (
+            {"adapter": {"method": "prefix_tuning", "num_virtual_tokens": 3, "prefix_projection": True}},
+            "Extra",
+        ),
         ({"adapter": {"method": "full"}, "base_model": {"precision": "bfloat16"}}, "float32"),
         (
             {
-                "adapter": {"method": "prefix_tuning", "virtual_tokens": 3},
-                "training": {"checkpointing": True},
+                "adapter": {"method": "prefix_tuning", "num_virtual_tokens": 3},
+                "training": {"gradient_checkpointing": True},
             },
             "do not go together",
         ),
@@ -200,7 +203,9 @@ def test_layers_that_peft_refuses_are_not_adapted() -> None:
         InvalidInputError, match="no linear layer 'out_proj' there; it has dt_proj, in_proj, x_proj"
     ):
         attach(model, Lora(method="lora", rank=2, alpha=4, modules=("out_proj",)))
-    adapted = {name.split(".")[-3] for name in genesis(Lora(method="lora", rank=2, alpha=4), model, 1)}
+    adapted = {
+        name.split(".")[-3] for name in create_initial_adapter(Lora(method="lora", rank=2, alpha=4), model, 1)
+    }
     assert adapted == {"dt_proj", "in_proj", "x_proj"}
 
 
@@ -212,7 +217,7 @@ def test_too_little_memory_is_no_fault_of_the_method(llama: Path, monkeypatch: p
 
     monkeypatch.setattr(model.get_decoder(), "forward", allocate)
     with pytest.raises(RuntimeError, match="allocate") as caught:
-        genesis(Lora(method="lora", rank=2, alpha=4), model, 1)
+        create_initial_adapter(Lora(method="lora", rank=2, alpha=4), model, 1)
     with pytest.raises(typer.Exit), telling(as_json=False):
         raise caught.value
 
@@ -230,7 +235,7 @@ def test_ia3_finds_its_layers_whatever_their_names(family: str, options: dict[st
     config = AutoConfig.for_model(family, **(TINY | options))
     model = AutoModelForCausalLM.from_config(config).requires_grad_(False)
     # Keys, values or both, and the inner units.
-    assert len(genesis(Ia3(method="ia3"), model, 1)) >= 2 * 4
+    assert len(create_initial_adapter(Ia3(method="ia3"), model, 1)) >= 2 * 4
 
 
 @pytest.mark.parametrize("family", ["mamba", "falcon_h1"])
@@ -238,7 +243,7 @@ def test_a_method_by_which_a_family_cannot_learn_is_bad_input(family: str) -> No
     """One has no keys and values, the other has them in some blocks."""
     model = AutoModelForCausalLM.from_config(AutoConfig.for_model(family, **TINY)).requires_grad_(False)
     with pytest.raises(InvalidInputError, match=f"the method prefix_tuning does not fit a {family}; "):
-        genesis(PrefixTuning(method="prefix_tuning", virtual_tokens=3), model, 1)
+        create_initial_adapter(PrefixTuning(method="prefix_tuning", num_virtual_tokens=3), model, 1)
 
 
 def test_the_difference_of_all_weights_is_not_in_memory(llama: Path) -> None:

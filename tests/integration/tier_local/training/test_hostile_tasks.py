@@ -44,7 +44,9 @@ def test_a_hospital_works_with_the_parent_that_its_log_names(
     _, spec = task
     other = {tensor.name: np.full(tensor.shape, 0.01, np.float32) for tensor in spec.manifest.tensors}
     for kind in ("train", "evaluate"):
-        failure = decode_failure(ask(site, spec, kind, spec.manifest.encode(other), spec.genesis_digest))
+        failure = decode_failure(
+            ask(site, spec, kind, spec.manifest.encode(other), spec.initial_adapter_digest)
+        )
         assert failure is not None
         assert "do not have the digest" in failure[1]
 
@@ -61,9 +63,9 @@ def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
         raise ValueError(f"cannot tokenise {WORD}")
 
     monkeypatch.setattr(Learner, "measure", fails)
-    genesis = (folder / "task" / "adapter.safetensors").read_bytes()
+    initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     with caplog.at_level(logging.ERROR):
-        failure = decode_failure(ask(site, spec, "evaluate", genesis))
+        failure = decode_failure(ask(site, spec, "evaluate", initial_adapter))
     assert failure is not None
     assert "ValueError" not in failure[1]
     assert "ValueError in test_learning_hostile_tasks.py line " in (folder / "state" / "site.log").read_text()

@@ -53,7 +53,7 @@ def folder(cache: Path, digest: str) -> Path:
 @pytest.fixture
 def spec(cache: Path, tmp_path: Path) -> TaskSpec:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    return commands.genesis(tmp_path / "draft.json", cache, tmp_path / "task")
+    return commands.init_adapter(tmp_path / "draft.json", cache, tmp_path / "task")
 
 
 def base(folder: Path) -> PreTrainedModel:
@@ -148,9 +148,9 @@ def test_any_changed_file_is_noticed_although_its_digest_is_remembered(tmp_path:
 
 
 def test_genesis_is_reproducible_and_changes_nothing(folder: Path) -> None:
-    first = adapters.genesis(LORA, base(folder), seed=1)
-    again = adapters.genesis(LORA, base(folder), seed=1)
-    other = adapters.genesis(LORA, base(folder), seed=2)
+    first = adapters.create_initial_adapter(LORA, base(folder), seed=1)
+    again = adapters.create_initial_adapter(LORA, base(folder), seed=1)
+    other = adapters.create_initial_adapter(LORA, base(folder), seed=2)
     manifest = Manifest.of(first)
     assert manifest.encode(first) == manifest.encode(again) != manifest.encode(other)
     with torch.inference_mode():
@@ -161,7 +161,7 @@ def test_genesis_is_reproducible_and_changes_nothing(folder: Path) -> None:
 
 
 def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
-    tensors = trained_like(adapters.genesis(LORA, base(folder), seed=1), seed=3)
+    tensors = trained_like(adapters.create_initial_adapter(LORA, base(folder), seed=1), seed=3)
     adapted = attach(base(folder), LORA)
     adapted.load(tensors)
     out = adapted.extract()
@@ -186,7 +186,7 @@ def test_an_adapter_that_does_not_fit_the_model_is_refused(
 
 def test_losses_do_not_depend_on_what_shares_the_batch(folder: Path, spec: TaskSpec) -> None:
     learner, encoder = learner_of(folder, spec)
-    adapter = {"x": trained_like(adapters.genesis(spec.adapter, base(folder), seed=1), seed=5)}
+    adapter = {"x": trained_like(adapters.create_initial_adapter(spec.adapter, base(folder), seed=1), seed=5)}
     several = encoder.encode(questions(9)).examples
     together = learner.evaluate(adapter, several, lambda *_: None)["x"]
     alone = [learner.evaluate(adapter, [example], lambda *_: None)["x"] for example in several]
@@ -205,7 +205,7 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
     }[kind]
     training = spec.training.model_dump(mode="json") | {"steps": 40}
     spec = changed(spec, data=data, training=training)
-    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     records = questions(24)
     if kind == "chat":
         records = answered(records, ("left", "right"))
@@ -230,12 +230,12 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
     assert train("two")[0] != adapter
 
 
-@pytest.mark.parametrize("option", [{"micro_batch_size": 3}, {"checkpointing": True}])
+@pytest.mark.parametrize("option", [{"micro_batch_size": 3}, {"gradient_checkpointing": True}])
 def test_what_saves_memory_changes_no_result_but_by_rounding(
     folder: Path, spec: TaskSpec, option: dict[str, object]
 ) -> None:
     """Answers of different lengths: a mean of the parts' means would be another loss."""
-    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     records = answered(questions(12), ("no", "yes, surely"))
 
     def trained(**more: object) -> dict[str, FloatArray]:
@@ -250,14 +250,16 @@ def test_what_saves_memory_changes_no_result_but_by_rounding(
 
 
 @pytest.mark.parametrize("precision", ["bfloat16", "nf4"])
-@pytest.mark.parametrize("checkpointing", [False, True])
+@pytest.mark.parametrize("gradient_checkpointing", [False, True])
 def test_a_smaller_precision_learns_too(
-    folder: Path, spec: TaskSpec, precision: str, checkpointing: bool
+    folder: Path, spec: TaskSpec, precision: str, gradient_checkpointing: bool
 ) -> None:
     base_model = spec.base_model.model_dump(mode="json") | {"precision": precision}
     training = spec.training.model_dump(mode="json", exclude_unset=True) | {"steps": 40}
-    spec = changed(spec, base_model=base_model, training=training | {"checkpointing": checkpointing})
-    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    spec = changed(
+        spec, base_model=base_model, training=training | {"gradient_checkpointing": gradient_checkpointing}
+    )
+    parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     learner, encoder = learner_of(folder, spec)
     examples = encoder.encode(questions(24)).examples
     trained = learner.train(parent, examples, "s", 1, lambda *_: None)
@@ -269,7 +271,7 @@ def test_a_hospital_can_end_the_work_within_a_batch(folder: Path, spec: TaskSpec
     """A task may ask for batches of 4096 records that each take a second."""
     training = {"steps": 1, "batch_size": 4, "micro_batch_size": 1, "learning_rate": 0.1, "seed": 1}
     learner, encoder = learner_of(folder, changed(spec, training=training))
-    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     looks: list[tuple[int, int]] = []
     learner.train(parent, encoder.encode(questions(4)).examples, "s", 1, lambda *look: looks.append(look))
     assert looks == [(0, 1)] * 4 + [(1, 1)]
@@ -309,7 +311,7 @@ def test_the_learning_rate_goes_over_the_whole_task() -> None:
 
 def test_all_weights_keep_no_gradients_and_a_result_outlasts_the_next(folder: Path, spec: TaskSpec) -> None:
     spec = changed(spec, adapter={"method": "full"}, aggregation={"rule": "mean"})
-    parent = adapters.genesis(spec.adapter, base(folder), seed=1)
+    parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     learner, encoder = learner_of(folder, spec)
     examples, manifest = encoder.encode(questions(8)).examples, Manifest.of(parent)
     first = learner.train(parent, examples, "1", 1, lambda *_: None).tensors

@@ -13,7 +13,7 @@ from contracts.task.base_model import HubSource
 from tests.support.task_specs import task_spec
 from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache, model_sources
-from tier_local.training.adapters import attach, genesis
+from tier_local.training.adapters import attach, create_initial_adapter
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, load_tokenizer
 from tier_local.training.language_model import LanguageModel, load_model
@@ -52,7 +52,7 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
         data={"kind": "chat", "template": template, "max_tokens": 128},
         training={"steps": 8, "batch_size": 2, "learning_rate": 1e-3, "seed": 1},
     )
-    parent = genesis(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
+    parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
     encoder = Encoder(tokenizer, spec.data)
     learner = Learner(folder, spec, encoder, threads=2)
     records = [

@@ -31,8 +31,8 @@ WEIGHTS: list[Adapter] = [
     Ia3(method="ia3"),
 ]
 BEFORE_RECORDS: list[Adapter] = [
-    PromptTuning(method="prompt_tuning", virtual_tokens=4),
-    PrefixTuning(method="prefix_tuning", virtual_tokens=4),
+    PromptTuning(method="prompt_tuning", num_virtual_tokens=4),
+    PrefixTuning(method="prefix_tuning", num_virtual_tokens=4),
 ]
 FULL = FullFineTuning(method="full")
 
@@ -49,7 +49,7 @@ class Trained:
     """A task with an adapter that changes something, and what the model computes with it."""
 
     def __init__(self, method: Adapter, model: Path) -> None:
-        begin = adapters.genesis(method, load_model_as_stored(model), seed=1)
+        begin = adapters.create_initial_adapter(method, load_model_as_stored(model), seed=1)
         random = np.random.RandomState(2)
         self.tensors = {
             name: (value + random.normal(0, 0.02, value.shape)).astype(np.float32)

@@ -19,7 +19,7 @@ from tests.support.task_specs import changed, task_spec
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.training import trainers
-from tier_local.training.adapters import genesis
+from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
@@ -51,7 +51,7 @@ def context(tmp_path: Path) -> TrainingContext:
     training = {"steps": 30, **batch, "learning_rate": 0.01, "seed": 1, "trainer": "trl"}
     data = {"kind": "chat", "template": "plain", "max_tokens": 100}
     spec = task_spec(adapter=adapter, training=training, data=data)
-    parent = genesis(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
+    parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
     spec = changed(spec, manifest=Manifest.of(parent).model_dump(mode="json"))
     records = [
         Record((Message(role="user", content="ab"[n % 2]), Message(role="assistant", content="xy"[n % 2])), 0)

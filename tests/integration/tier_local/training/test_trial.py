@@ -121,14 +121,14 @@ def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
     steps = {"steps": 2, "batch_size": 2, "learning_rate": 0.01, "seed": 1}
     record = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
     learnt = []
-    for checkpointing in (False, True):
+    for gradient_checkpointing in (False, True):
         fields = draft(
             adapter={"method": "lora", "rank": 2, "alpha": 4},
             data=chat,
-            training=steps | {"checkpointing": checkpointing},
+            training=steps | {"gradient_checkpointing": gradient_checkpointing},
         )
         (tmp_path / "draft.json").write_text(json.dumps(fields))
-        spec = commands.genesis(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
+        spec = commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
         folder = model_cache.model_path(spec.base_model.digest, tmp_path / "cache")
         encoder = Encoder(load_tokenizer(folder), spec.data)
         first = spec.manifest.decode((tmp_path / "task" / "adapter.safetensors").read_bytes())
@@ -139,4 +139,4 @@ def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
 
     (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
     with pytest.raises(InvalidInputError, match="the base model reads 64"):
-        commands.genesis(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
+        commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")

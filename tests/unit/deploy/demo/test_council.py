@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import Cancel, Order, Pause
+from contracts.protocol.governance_actions import Cancel, GovernanceAction, Pause
 from deploy.demo.council import agreed
 from deploy.demo.council_member import is_agreed
 from deploy.demo.layout import Layout
@@ -17,9 +17,9 @@ DEPLOYMENT = Deployment.model_validate(
 
 def test_only_the_agreed_action_is_signed_and_only_meanwhile(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    order = Order.draft(Pause(task=1), DEPLOYMENT, expiry_unix_s=1)
+    action = GovernanceAction.draft(Pause(task=1), DEPLOYMENT, expiry_unix_s=1)
     with agreed(layout, Pause(task=1)):
-        assert is_agreed(order, DEPLOYMENT, layout.minutes)
-        for change in ({"action": Pause(task=2)}, {"action": Cancel(task=1)}, {"chain_id": 2}):
-            assert not is_agreed(order.model_copy(update=change), DEPLOYMENT, layout.minutes)
-    assert not is_agreed(order, DEPLOYMENT, layout.minutes)
+        assert is_agreed(action, DEPLOYMENT, layout.minutes)
+        for change in ({"call": Pause(task=2)}, {"call": Cancel(task=1)}, {"chain_id": 2}):
+            assert not is_agreed(action.model_copy(update=change), DEPLOYMENT, layout.minutes)
+    assert not is_agreed(action, DEPLOYMENT, layout.minutes)

@@ -21,7 +21,7 @@ MANIFEST = Manifest.of(PARENT)
 def spec_file(tmp_path: Path) -> Path:
     draft = json.loads((Path(poison.__file__).parent / "tiny_task.json").read_text())
     draft["manifest"] = MANIFEST.model_dump(mode="json")
-    draft["genesis_digest"] = adapter_digest(MANIFEST.encode(PARENT))
+    draft["initial_adapter_digest"] = adapter_digest(MANIFEST.encode(PARENT))
     draft["base_model"]["digest"] = "0x" + "ab" * 32
     spec = TaskSpec.parse(json.dumps(draft).encode())
     file = tmp_path / "task.json"

@@ -22,9 +22,9 @@ from tier_global.cli.membership import Offer
 
 TEMPLATE = task_spec(
     Manifest.of({f"{name}.weight": tensor for name, tensor in tensors(0.0).items()}),
-    genesis_digest="0x" + "ab" * 32,
+    initial_adapter_digest="0x" + "ab" * 32,
     purpose="The template's own.",
-    example={"text": "x", "answer": "a"},
+    example={"text": "x", "completion": "a"},
     training={
         "steps": 3,
         "batch_size": 2,
@@ -40,7 +40,7 @@ NO_MONEY = DEPLOYMENT.model_copy(update={"treasury": None, "min_phase_s": 60})
 
 
 def made(draft: TaskDraft, template: TaskSpec = TEMPLATE) -> tuple[TaskSpec, Terms]:
-    spec = spec_of(draft, template, template.genesis_digest)
+    spec = spec_of(draft, template, template.initial_adapter_digest)
     terms = terms_of(draft, spec, NO_MONEY, FIRST_BLOCK_UNIX_S)
     asked_of(draft, GROUPS)
     return spec, terms
@@ -77,9 +77,12 @@ def test_a_forms_texts_are_read() -> None:
         (CHOICES | {"labels": ["a"]}, ("labels", "too_small", 2)),
         (CHOICES | {"labels": ["a", " "]}, ("labels", "invalid", None)),
         (CHOICES | {"labels": ["\u00e4", "a\u0308 "], "steps": 0}, ("labels", "alike", None)),
-        (CHOICES | {"shown": {"name": "x"}}, ("shown", "invalid", None)),
-        (CHOICES | {"example_text": "x", "example_answer": "maybe"}, ("example_answer", "invalid", None)),
-        ({"example_answer": "So."}, ("example_text", "missing", None)),
+        (CHOICES | {"label_words": {"name": "x"}}, ("label_words", "invalid", None)),
+        (
+            CHOICES | {"example_text": "x", "example_completion": "maybe"},
+            ("example_completion", "invalid", None),
+        ),
+        ({"example_completion": "So."}, ("example_text", "missing", None)),
         ({"max_tokens": 9, "steps": 0}, ("max_tokens", "too_large", 8)),
         ({"system": "word " * 7}, ("max_tokens", "too_small", 9)),
         ({"steps": 10**30}, ("steps", "too_large", 100_000)),
@@ -110,7 +113,12 @@ def test_a_mean_is_of_updates_where_it_can_be() -> None:
 
 
 def test_a_task_drafted_again_differs_only_in_its_name() -> None:
-    more = {"shown": {"no": "never"}, "example_text": "x", "example_answer": "no", "purpose": "Sorts."}
+    more = {
+        "label_words": {"no": "never"},
+        "example_text": "x",
+        "example_completion": "no",
+        "purpose": "Sorts.",
+    }
     spec, terms = made(drafted(**CHOICES, **more, rule="trimmed_mean", rounds=4, too_long="skip"))
     again, its_terms = made(draft_of(spec, terms, taken={"wards", "wards-2"}), spec)
     assert again.model_dump() == spec.model_dump() | {"name": "wards-3"}

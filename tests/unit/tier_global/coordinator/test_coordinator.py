@@ -18,7 +18,7 @@ from contracts.protocol.messages import Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import TaskView
 from contracts.task.parent import Parent, next_parent, read_parent
-from tests.support.global_sim import DOMAIN, GENESIS, MANIFEST, PHASE_S, SPEC, Sim
+from tests.support.global_sim import DOMAIN, INITIAL_ADAPTER, MANIFEST, PHASE_S, SPEC, Sim
 from tests.support.task_specs import changed
 from tier_global.coordinator.mailbox import Arrival
 from tier_global.errors import InnerJobFailed, InnerJobRefused, RoundOverdue
@@ -50,7 +50,9 @@ def test_an_honest_round_becomes_final(sim: Sim) -> None:
         )
         for node, proposal in sim.chain.openings.items()
     ]
-    aggregate = next_parent(SPEC, read_parent(SPEC, adapter_digest(GENESIS), GENESIS), contributions)
+    aggregate = next_parent(
+        SPEC, read_parent(SPEC, adapter_digest(INITIAL_ADAPTER), INITIAL_ADAPTER), contributions
+    )
     assert {attestation.aggregate_digest for attestation in sim.chain.attestations.values()} == {
         aggregate.digest
     }
@@ -81,11 +83,12 @@ def test_the_journal_has_every_stage_with_its_bytes(sim: Sim) -> None:
     trained = [entry for entry in sim.journal.entries if entry.stage == "train"]
     assert {entry.node for entry in trained} == set(sim.chain.proposers)
     assert all(
-        entry.bytes_to_nodes > len(GENESIS) and entry.bytes_from_nodes > len(GENESIS) for entry in trained
+        entry.bytes_to_nodes > len(INITIAL_ADAPTER) and entry.bytes_from_nodes > len(INITIAL_ADAPTER)
+        for entry in trained
     )
     assert all("train" in entry.node_seconds for entry in trained)
     commits = [entry for entry in sim.journal.entries if entry.stage == "commit"]
-    assert all(entry.bytes_to_nodes >= 2 * len(GENESIS) for entry in commits)
+    assert all(entry.bytes_to_nodes >= 2 * len(INITIAL_ADAPTER) for entry in commits)
 
 
 def test_a_file_goes_once_to_a_node_and_never_back_to_its_maker(sim: Sim) -> None:
@@ -625,7 +628,7 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
         ]
         return next_parent(spec, read_parent(spec, sim.chain.parent_digest, parent_data), contributions)
 
-    second_parent = made_of(first, GENESIS)
+    second_parent = made_of(first, INITIAL_ADAPTER)
     assert {a.aggregate_digest for a in first.chain.attestations.values()} == {second_parent.digest}
     assert first.chain.artifacts[second_parent.digest] == second_parent.data
     assert second_parent.momentum is not None

@@ -8,7 +8,7 @@ import pytest
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
-from tests.support.global_sim import GENESIS, Sim, loss_nats
+from tests.support.global_sim import INITIAL_ADAPTER, Sim, loss_nats
 from tier_global.errors import InnerJobLate
 from tier_global.rounds.scoring import PARENT, Vote, vote
 
@@ -46,7 +46,9 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
     standings = {node: each.standing for node, each in chain.tallies.items()}
     assert standings == {hostile: standing} | dict.fromkeys(honest, Standing.ACCEPTED)
     assert chain.attestations[hostile].score_micronats == -SCORE_LIMIT_MICRONATS
-    assert loss_nats(chain.artifacts[chain.attestations[honest[0]].aggregate_digest]) < loss_nats(GENESIS)
+    assert loss_nats(chain.artifacts[chain.attestations[honest[0]].aggregate_digest]) < loss_nats(
+        INITIAL_ADAPTER
+    )
     points = {each.node: each.points for each in chain.results}
     assert points[hostile] < 0 < min(points[node] for node in honest)
     faults = {each.node: each.fault for each in chain.results}

@@ -10,7 +10,7 @@ from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import recover_signer
 from tests.support.api_examples import A_PROPOSAL, round_with
-from tests.support.global_sim import DOMAIN, GENESIS, make_adapter
+from tests.support.global_sim import DOMAIN, INITIAL_ADAPTER, make_adapter
 from tier_global.coordinator.reply_checks import check_reply
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (
@@ -28,7 +28,7 @@ OTHER_KEY = SigningKey("0x" + "12" * 32)
 NODE, OTHER = KEY.address, OTHER_KEY.address
 ADAPTER = make_adapter(1)
 REPORT = b'{"kind": "train"}'
-PARENT = adapter_digest(GENESIS)
+PARENT = adapter_digest(INITIAL_ADAPTER)
 CONTEXT, OTHER_CONTEXT = "0x" + "c0" * 16, "0x" + "c1" * 16
 SALT = "0x" + "5a" * 32
 OPENING = Opening(

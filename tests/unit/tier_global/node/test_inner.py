@@ -13,7 +13,7 @@ import pytest
 from collegium.system.clock import SystemClock
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
-from tests.support.global_sim import GENESIS, POLICY_DIGEST, SPEC_BYTES, make_adapter
+from tests.support.global_sim import INITIAL_ADAPTER, POLICY_DIGEST, SPEC_BYTES, make_adapter
 from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
 from tier_global.node.inner import InnerJob, InnerProcess
 
@@ -43,7 +43,7 @@ PURPOSE = "7-2-0xaa-train"
 def job(tmp_path: Path) -> InnerJob:
     spec, parent = tmp_path / "task.json", tmp_path / "parent.safetensors"
     spec.write_bytes(SPEC_BYTES)
-    parent.write_bytes(GENESIS)
+    parent.write_bytes(INITIAL_ADAPTER)
     return InnerJob(spec, parent, tmp_path / "out", soon(), PURPOSE, 7, POLICY_DIGEST)
 
 

@@ -16,8 +16,8 @@ from contracts.protocol.views import RoundView
 from tests.support import global_sim
 from tests.support.global_sim import (
     DOMAIN,
-    GENESIS,
     GRANT,
+    INITIAL_ADAPTER,
     PHASE_S,
     POLICY_DIGEST,
     SPEC,
@@ -47,7 +47,7 @@ from tier_global.rounds.exchange import (
     TrainRequest,
 )
 
-PARENT = adapter_digest(GENESIS)
+PARENT = adapter_digest(INITIAL_ADAPTER)
 COMMIT = CommitRequest(task=1, round=1, grant=GRANT)
 ATTEST = AttestRequest(task=1, round=1, grant=GRANT)
 

@@ -8,7 +8,7 @@ import pytest
 from collegium.system.backoff import FIRST_PAUSE_S, LONGEST_PAUSE_S, Backoff
 from contracts.adapter.manifest import adapter_digest
 from contracts.errors import TensorMissing
-from tests.support.global_sim import GENESIS, MANIFEST, SimClock, SimStore
+from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
 from tests.support.node_settings import set_settings
 from tier_global.coordinator.node_id_cache import ConnectionBookFile
 from tier_global.errors import NodeRefusal, SetupError
@@ -31,22 +31,22 @@ CONFIG: dict[str, Any] = {
 # The folder
 
 
-PARENT = adapter_digest(GENESIS)
+PARENT = adapter_digest(INITIAL_ADAPTER)
 
 
 def folder_of(state_folder: Path, task: int = 1, round_number: int = 1) -> RoundFolder:
-    return RoundFolder(state_folder, task, round_number, SimStore({PARENT: GENESIS}))
+    return RoundFolder(state_folder, task, round_number, SimStore({PARENT: INITIAL_ADAPTER}))
 
 
 def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path) -> None:
     fetched_bytes = []
     for spoils in (False, True, False):
         files = folder_of(tmp_path).files
-        assert files.path(PARENT).read_bytes() == GENESIS
+        assert files.path(PARENT).read_bytes() == INITIAL_ADAPTER
         fetched_bytes.append(files.fetched_bytes)
         if spoils:
-            files.path(PARENT).write_bytes(GENESIS[:-1] + b"!")
-    assert fetched_bytes == [len(GENESIS), 0, len(GENESIS)]
+            files.path(PARENT).write_bytes(INITIAL_ADAPTER[:-1] + b"!")
+    assert fetched_bytes == [len(INITIAL_ADAPTER), 0, len(INITIAL_ADAPTER)]
 
 
 def test_nobody_else_can_read_the_files_of_a_round(tmp_path: Path) -> None:
@@ -75,7 +75,7 @@ def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
 
 
 def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
-    folder, tensors = folder_of(tmp_path), MANIFEST.decode(GENESIS)
+    folder, tensors = folder_of(tmp_path), MANIFEST.decode(INITIAL_ADAPTER)
     with pytest.raises(TensorMissing):
         folder.files.write(MANIFEST, [("layer.b", tensors["layer.b"])])
     assert [path for path in folder.path.rglob("*") if path.is_file()] == []

@@ -13,7 +13,15 @@ from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapter
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task.parent import read_parent
-from tests.support.global_sim import GENESIS, MANIFEST, SPEC, SimStore, level_of, loss_nats, make_adapter
+from tests.support.global_sim import (
+    INITIAL_ADAPTER,
+    MANIFEST,
+    SPEC,
+    SimStore,
+    level_of,
+    loss_nats,
+    make_adapter,
+)
 from tier_global.errors import InnerJobLate
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
@@ -21,7 +29,7 @@ from tier_global.rounds.scoring import Candidate, Entry, improvement_micronats, 
 from tier_local.job.exchange import Assignment, FileReference
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
-PARENT = read_parent(SPEC, adapter_digest(GENESIS), GENESIS)
+PARENT = read_parent(SPEC, adapter_digest(INITIAL_ADAPTER), INITIAL_ADAPTER)
 
 
 STORED: dict[str, bytes] = {}
@@ -32,7 +40,7 @@ FILES: list[RoundFiles] = []
 def _files(tmp_path: Path) -> None:
     STORED.clear()
     FILES[:] = [RoundFiles(tmp_path, SimStore(STORED))]
-    FILES[0].keep(GENESIS)
+    FILES[0].keep(INITIAL_ADAPTER)
 
 
 def entry(node: str, digest: str, data: bytes | None) -> Entry:
@@ -79,7 +87,7 @@ def test_an_ordinary_vote_is_one_job_of_the_whole_and_each_leave_one_out() -> No
 
 def test_the_only_proposal_is_compared_with_the_parent() -> None:
     voter = Voter()
-    assert voter.scores(at_levels(level_of(GENESIS) + 0.25)) == (250_000,)
+    assert voter.scores(at_levels(level_of(INITIAL_ADAPTER) + 0.25)) == (250_000,)
     assert voter.jobs == [["parent", "all"]]
 
 

@@ -168,4 +168,4 @@ def test_what_a_step_takes_is_known_before_it(tmp_path: Path) -> None:
     memory_bytes, core_s = needs()
     assert needs(micro_batch_size=1) == (memory_bytes / 2, core_s)
     assert needs(batch_size=32) == (memory_bytes, 2 * core_s)
-    assert needs(checkpointing=True)[0] < memory_bytes
+    assert needs(gradient_checkpointing=True)[0] < memory_bytes

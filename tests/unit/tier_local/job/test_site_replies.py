@@ -89,13 +89,13 @@ def test_the_mean_of_stored_adapters_is_that_of_those_in_memory(tmp_path: Path) 
 
 
 def test_hospitals_are_folded_in_the_space_of_the_task(tmp_path: Path) -> None:
-    genesis, *adapters = (lora_adapter(seed) for seed in range(4))
-    manifest = Manifest.of(genesis)
+    initial_adapter, *adapters = (lora_adapter(seed) for seed in range(4))
+    manifest = Manifest.of(initial_adapter)
     spec = task_spec(manifest, aggregation={"rule": "krum", "byzantine": 1, "space": "updates"})
     into = io.BytesIO()
-    write_mean([stored(tensors, tmp_path, manifest) for tensors in adapters], spec, genesis, into)
+    write_mean([stored(tensors, tmp_path, manifest) for tensors in adapters], spec, initial_adapter, into)
     contributions = [Contribution(f"0x{n}", f"digest {n}", each) for n, each in enumerate(adapters)]
-    expected = aggregate(Mean(rule="mean", space="updates"), contributions, parent=genesis)
+    expected = aggregate(Mean(rule="mean", space="updates"), contributions, parent=initial_adapter)
     assert into.getvalue() == manifest.encode(expected)
 
 

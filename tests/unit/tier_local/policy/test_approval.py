@@ -70,7 +70,12 @@ def set_policy(hospital: HospitalSettings, **changes: object) -> None:
 
 
 def make_assignment(spec: TaskSpec, **changes: Any) -> Assignment:
-    fields = {"kind": "train", "parent_digest": spec.genesis_digest, "round_number": 1, "is_precheck": True}
+    fields = {
+        "kind": "train",
+        "parent_digest": spec.initial_adapter_digest,
+        "round_number": 1,
+        "is_precheck": True,
+    }
     return Assignment(spec=spec.canonical_bytes().decode(), adapters={}, **(fields | changes))
 
 
@@ -207,8 +212,8 @@ def test_a_round_number_that_no_task_has_is_refused(hospital: HospitalSettings) 
         ({}, []),
         ({"training": TRAINING | {"steps": 1, "batch_size": 4096}}, ["few_steps"]),
         ({"training": TRAINING | {"steps": 1000, "batch_size": 1}}, ["few_examples"]),
-        ({"training": TRAINING | {"gradient_clip_norm": 1e-9}}, ["extreme_clipping"]),
-        ({"training": TRAINING | {"gradient_clip_norm": 1000}}, ["extreme_clipping"]),
+        ({"training": TRAINING | {"max_grad_norm": 1e-9}}, ["extreme_clipping"]),
+        ({"training": TRAINING | {"max_grad_norm": 1000}}, ["extreme_clipping"]),
         ({"training": TRAINING | {"learning_rate": 1}}, ["extreme_learning_rate"]),
         ({"training": TRAINING | {"learning_rate": 1e-12}}, ["extreme_learning_rate"]),
         ({"training": TRAINING | {"schedule": {"warmup_steps": 100_000}}}, ["extreme_learning_rate"]),
@@ -220,7 +225,7 @@ def test_a_round_number_that_no_task_has_is_refused(hospital: HospitalSettings) 
         ({"tensor": "embed_tokens.lora_embedding_A"}, ["vocabulary_layers"]),
         ({"adapter": {"method": "full"}}, ["full_fine_tuning"]),
         ({"adapter": {"method": "ia3"}}, []),
-        ({"adapter": {"method": "prompt_tuning", "virtual_tokens": 512}}, ["many_virtual_tokens"]),
+        ({"adapter": {"method": "prompt_tuning", "num_virtual_tokens": 512}}, ["many_virtual_tokens"]),
         ({"data": DATA | {"max_tokens": 4}}, ["short_records"]),
         ({"data": {"kind": "chat", "max_tokens": 96}}, ["free_text"]),
     ],

@@ -542,7 +542,7 @@ def test_more_than_the_machine_has_is_refused_before_the_kernel_kills() -> None:
         "    print(resources.refusal_of(error))\n"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
-    assert "training.checkpointing" in done.stdout, done.stderr
+    assert "training.gradient_checkpointing" in done.stdout, done.stderr
 
 
 def test_without_a_limit_nothing_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:

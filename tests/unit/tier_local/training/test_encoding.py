@@ -299,7 +299,7 @@ def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
     record = talk("A {rash}.", "L")
     if kind == "choices":
         data = ChoicesData(
-            kind="choices", prompt="See {text} Where?", labels=("J", "L"), shown={"L": "skin"}, **both
+            kind="choices", prompt="See {text} Where?", labels=("J", "L"), label_words={"L": "skin"}, **both
         )
         record = question("A {rash}.", 1)
     tokenizer = tokenizer_of()
@@ -309,7 +309,7 @@ def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
     def without_template(tokens: Any) -> str:
         return re.sub(r"<\|im_start\|>\w+|<\|im_end\|>|\n", "", tokenizer.decode(tokens))
 
-    parts = example_parts(data, ExampleRecord(text="A {rash}.", answer="L"))
+    parts = example_parts(data, ExampleRecord(text="A {rash}.", completion="L"))
     assert without_template(example.input_ids) == "".join(text for text, _ in parts)
     assert [without_template(example.input_ids[example.loss_mask])] == [
         text for text, learnt in parts if learnt

@@ -15,7 +15,7 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import (
     AnchorEpoch,
     ChainError,
-    ExecuteOrder,
+    ExecuteAction,
     NonceUsedError,
     RelayApproval,
     SignedTransaction,
@@ -24,7 +24,7 @@ from orchestrator.common.errors import Conflict
 from orchestrator.events.queries import StreamRepository
 from tests.support.databases import Databases, open_quick_records
 from tests.support.orchestrator_chain_double import GAS, LaneDouble
-from tests.support.orchestrator_rig import ADMIN, DEPLOYMENT, NETWORKS, signed_order, task_terms
+from tests.support.orchestrator_rig import ADMIN, DEPLOYMENT, NETWORKS, signed_action, task_terms
 from tests.support.outbox_rig import CONFIRMATIONS, Fuse, Killed, Setting, create_task, effects, queue_two
 
 pytestmark = pytest.mark.both_databases
@@ -40,12 +40,12 @@ def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
 ANCHOR = AnchorEpoch(ZERO_DIGEST, 1, 2)
 
 
-def admission(node: str = NETWORKS[0].address) -> ExecuteOrder:
-    return ExecuteOrder(signed_order(Admit(node=node, signer=node, group=int(node[-8:], 16) + 1)))
+def admission(node: str = NETWORKS[0].address) -> ExecuteAction:
+    return ExecuteAction(signed_action(Admit(node=node, signer=node, group=int(node[-8:], 16) + 1)))
 
 
-def pause(task: int) -> ExecuteOrder:
-    return ExecuteOrder(signed_order(Pause(task=task)))
+def pause(task: int) -> ExecuteAction:
+    return ExecuteAction(signed_action(Pause(task=task)))
 
 
 def steps_of_a_whole_life(folder: Path, databases: Databases) -> int:

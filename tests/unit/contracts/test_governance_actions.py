@@ -7,7 +7,13 @@ from eth_account.messages import encode_typed_data
 
 from collegium.chain.accounts import Account
 from contracts.protocol import governance_actions, views
-from contracts.protocol.governance_actions import Action, InvalidOrder, Order, OrderFile, action_of
+from contracts.protocol.governance_actions import (
+    GovernanceAction,
+    GovernanceActionFile,
+    GovernanceCall,
+    InvalidGovernanceActionError,
+    decode_call,
+)
 from contracts.protocol.signatures import address_of
 from tests.support.protocol_examples import DEPLOYMENT, TERMS, address, another, terms_with
 
@@ -25,50 +31,50 @@ EXAMPLES = (
     governance_actions.Waive(task=3, round=5, node=address(1)),
     governance_actions.SetMember(member=address(1), is_member=True, threshold=2),
 )
-every_action = pytest.mark.parametrize("action", EXAMPLES, ids=lambda action: action.kind)
+every_action = pytest.mark.parametrize("call", EXAMPLES, ids=lambda call: call.kind)
 
 
-def drafted(action: Action = EXAMPLES[0]) -> Order:
-    return Order.draft(action, DEPLOYMENT, expiry_unix_s=EXPIRY_UNIX_S)
+def drafted(call: GovernanceCall = EXAMPLES[0]) -> GovernanceAction:
+    return GovernanceAction.draft(call, DEPLOYMENT, expiry_unix_s=EXPIRY_UNIX_S)
 
 
 def test_every_kind_has_an_example_and_words_of_its_own() -> None:
-    assert tuple(type(each) for each in EXAMPLES) == governance_actions.ACTIONS
+    assert tuple(type(each) for each in EXAMPLES) == governance_actions.CALL_TYPES
     assert len({each.sentences()[0] for each in EXAMPLES}) == len(EXAMPLES)
 
 
 @every_action
-def test_the_call_is_the_abis_and_reads_back(action: Action) -> None:
-    name = type(action).__name__
-    arguments = [value for field, value in action if field != "kind"]
-    assert action.calldata == views.calldata(action.CONTRACT, name[0].lower() + name[1:], *arguments)
-    assert action_of(action.calldata) == action
-    for call in (action.calldata[:-1], action.calldata + b"\0", b"\0" + action.calldata, b""):
-        with pytest.raises(InvalidOrder):
-            action_of(call)
+def test_the_call_is_the_abis_and_reads_back(call: GovernanceCall) -> None:
+    name = type(call).__name__
+    arguments = [value for field, value in call if field != "kind"]
+    assert call.calldata == views.calldata(call.CONTRACT, name[0].lower() + name[1:], *arguments)
+    assert decode_call(call.calldata) == call
+    for data in (call.calldata[:-1], call.calldata + b"\0", b"\0" + call.calldata, b""):
+        with pytest.raises(InvalidGovernanceActionError):
+            decode_call(data)
 
 
 @every_action
-def test_a_wallet_that_reads_numbers_as_javascript_does_makes_our_signature(action: Action) -> None:
-    file = OrderFile(order=drafted(action)).signed(KEY)
-    typed_data = json.loads(json.dumps(file.order.typed_data()), parse_int=lambda text: int(float(text)))
+def test_a_wallet_that_reads_numbers_as_javascript_does_makes_our_signature(call: GovernanceCall) -> None:
+    file = GovernanceActionFile(action=drafted(call)).signed(KEY)
+    typed_data = json.loads(json.dumps(file.action.typed_data()), parse_int=lambda text: int(float(text)))
     signed = Account.sign_message(encode_typed_data(full_message=typed_data), KEY)
     assert file.signatures == {address_of(KEY): "0x" + bytes(signed.signature).hex()}
-    assert OrderFile.parse(file.to_json()) == file
+    assert GovernanceActionFile.parse(file.to_json()) == file
 
 
 @every_action
-def test_every_field_is_signed_and_all_but_the_salt_are_in_the_words(action: Action) -> None:
-    order = drafted(action)
-    changes = [{name: another(value)} for name, value in order if name != "action"]
-    for name, value in action:
+def test_every_field_is_signed_and_all_but_the_salt_are_in_the_words(call: GovernanceCall) -> None:
+    action = drafted(call)
+    changes = [{name: another(value)} for name, value in action if name != "call"]
+    for name, value in call:
         if name != "kind":
             other = terms_with(rounds=1) if name == "terms" else another(value)
-            changes.append({"action": action.model_copy(update={name: other})})
+            changes.append({"call": call.model_copy(update={name: other})})
     for change in changes:
-        changed = order.model_copy(update=change)
-        assert changed.digest != order.digest, change
-        assert (changed.sentences() == order.sentences()) == ("salt" in change), change
+        changed = action.model_copy(update=change)
+        assert changed.digest != action.digest, change
+        assert (changed.sentences() == action.sentences()) == ("salt" in change), change
 
 
 def test_the_same_action_can_be_ordered_twice() -> None:
@@ -78,44 +84,44 @@ def test_the_same_action_can_be_ordered_twice() -> None:
 @pytest.mark.parametrize("change", [{"chain_id": 1}, {"council": address(9)}, {"target": DEPLOYMENT.tasks}])
 def test_an_order_for_other_contracts_is_refused(change: dict[str, object]) -> None:
     drafted().require_for(DEPLOYMENT)
-    with pytest.raises(InvalidOrder, match="in this deployment it is"):
+    with pytest.raises(InvalidGovernanceActionError, match="in this deployment it is"):
         drafted().model_copy(update=change).require_for(DEPLOYMENT)
 
 
 @pytest.mark.parametrize(
-    "action", [EXAMPLES[8], governance_actions.CreateTask(terms=terms_with(gate=DEPLOYMENT.treasury))]
+    "call", [EXAMPLES[8], governance_actions.CreateTask(terms=terms_with(gate=DEPLOYMENT.treasury))]
 )
 @pytest.mark.parametrize("treasury", [None, address(9)])
-def test_money_is_only_that_of_the_deployments_treasury(action: Action, treasury: str | None) -> None:
-    order = drafted(action)
-    with pytest.raises(InvalidOrder, match=r"treasury|target"):
-        order.require_for(DEPLOYMENT.model_copy(update={"treasury": treasury}))
+def test_money_is_only_that_of_the_deployments_treasury(call: GovernanceCall, treasury: str | None) -> None:
+    action = drafted(call)
+    with pytest.raises(InvalidGovernanceActionError, match=r"treasury|target"):
+        action.require_for(DEPLOYMENT.model_copy(update={"treasury": treasury}))
 
 
 def test_an_order_is_current_for_thirty_days_up_to_its_expiry() -> None:
     earliest_unix_s = EXPIRY_UNIX_S - 30 * 86_400
     drafted().require_current(EXPIRY_UNIX_S)
     drafted().require_current(earliest_unix_s)
-    with pytest.raises(InvalidOrder, match="expired at 2027-01-15"):
+    with pytest.raises(InvalidGovernanceActionError, match="expired at 2027-01-15"):
         drafted().require_current(EXPIRY_UNIX_S + 1)
-    with pytest.raises(InvalidOrder, match="more than 30 days"):
+    with pytest.raises(InvalidGovernanceActionError, match="more than 30 days"):
         drafted().require_current(earliest_unix_s - 1)
 
 
 def test_a_member_counts_once_and_only_by_its_own_signature() -> None:
     member, other = address_of(KEY), address_of(OTHER_KEY)
-    file = OrderFile(order=drafted()).signed(KEY)
+    file = GovernanceActionFile(action=drafted()).signed(KEY)
     assert file.with_signature(member.lower(), file.signatures[member]) == file
     assert file.is_signed_by_key(member)
     assert not file.is_signed_by_key(other)
     assert not file.with_signature(other, file.signatures[member]).is_signed_by_key(other)
-    with pytest.raises(InvalidOrder, match="signatures"):
+    with pytest.raises(InvalidGovernanceActionError, match="signatures"):
         file.with_signature(other, "nonsense")
 
 
 @pytest.mark.parametrize(
-    "more", [{"words": "Harmless."}, {"order": {}}, {"signatures": {address(n): "0x" for n in range(17)}}]
+    "more", [{"words": "Harmless."}, {"action": {}}, {"signatures": {address(n): "0x" for n in range(17)}}]
 )
 def test_a_file_holds_an_order_some_signatures_and_no_words(more: dict[str, object]) -> None:
-    with pytest.raises(InvalidOrder, match=f"no order file: {next(iter(more))}"):
-        OrderFile.parse(json.dumps({"order": drafted().model_dump()} | more))
+    with pytest.raises(InvalidGovernanceActionError, match=f"no order file: {next(iter(more))}"):
+        GovernanceActionFile.parse(json.dumps({"action": drafted().model_dump()} | more))

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from contracts.api.council import OrderResponse
+from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import (
     Admit,
     Cancel,
     CreateTask,
     Dismiss,
-    OrderFile,
+    GovernanceActionFile,
     Pause,
     SetMember,
     Unpause,
@@ -20,8 +20,8 @@ from contracts.protocol.governance_actions import (
 from contracts.protocol.messages import GroupConsent
 from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S
-from orchestrator.governance.council import service as orders
-from orchestrator.governance.council.queries import OrderRepository
+from orchestrator.governance.council import service as actions
+from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.worker.housekeeping import forget_what_is_old
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
@@ -50,14 +50,16 @@ def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
         yield hub
 
 
-def drafted(hub: Hub, **changes: object) -> OrderFile:
+def drafted(hub: Hub, **changes: object) -> GovernanceActionFile:
     answer = hub.ask("POST", "/v1/nodes", REQUEST | changes)
     assert answer.status_code == 202, answer.text
-    return OrderResponse.model_validate(answer.json()).file
+    return GovernanceActionResponse.model_validate(answer.json()).file
 
 
 def waiting(hub: Hub) -> list[str]:
-    return [each["order"] for each in hub.ask("GET", "/v1/orders?status=waiting").json()["items"]]
+    return [
+        each["action"] for each in hub.ask("GET", "/v1/governance-actions?status=waiting").json()["items"]
+    ]
 
 
 def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World) -> None:
@@ -65,15 +67,15 @@ def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World
     assert drafted(hub) == file
     assert [hub.submit(file.signed(A)), hub.submit(file.signed(A), "admin")] == ["waiting"] * 2
     hub.turn()
-    assert (waiting(hub), world.lane.next_nonce()) == ([file.order.digest], nonce)
+    assert (waiting(hub), world.lane.next_nonce()) == ([file.action.digest], nonce)
     body = {"member": MEMBERS[2], "signature": file.signed(C).signatures[MEMBERS[2]]}
-    answer = hub.ask("POST", f"/v1/orders/{file.order.digest}/signatures", body, "auditor")
+    answer = hub.ask("POST", f"/v1/governance-actions/{file.action.digest}/signatures", body, "auditor")
     assert answer.json()["status"] == "sending"
     assert set(hub.until(file, "executed").signed) == {MEMBERS[0], MEMBERS[2]}
     assert hub.ask("GET", f"/v1/nodes/{NODE}").json()["name"] == "aurora"
     rows = hub.ask("GET", "/v1/audit").json()["items"]
-    assert [row["operation"] for row in rows] == ["admit_node", "submit_order", "sign_order"]
-    assert (drafted(hub).order, hub.submit(file.signed(B), "admin")) == (file.order, "executed")
+    assert [row["operation"] for row in rows] == ["admit_node", "submit_action", "sign_action"]
+    assert (drafted(hub).action, hub.submit(file.signed(B), "admin")) == (file.action, "executed")
     hub.turn()
     assert (waiting(hub), world.lane.next_nonce()) == ([], nonce + 1)
 
@@ -89,10 +91,12 @@ def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: W
         assert hub.submit(file.with_signature(MEMBERS[0], wrong)) == "bad_signature"
     for member in (MEMBERS[1], NODE):
         answer = hub.ask(
-            "POST", f"/v1/orders/{file.order.digest}/signatures", {"member": member, "signature": good}
+            "POST",
+            f"/v1/governance-actions/{file.action.digest}/signatures",
+            {"member": member, "signature": good},
         )
         assert answer.json()["code"] == "bad_signature"
-    assert hub.order(file).file == file
+    assert hub.get_action(file).file == file
 
 
 def test_a_sister_is_admitted_only_with_the_owners_consent(hub: Hub, world: World) -> None:
@@ -109,16 +113,16 @@ def test_a_sister_is_admitted_only_with_the_owners_consent(hub: Hub, world: Worl
     hub.submit(file.signed(A).signed(B))
     hub.until(file, "executed")
 
-    world.order(Dismiss(node=NODE))
+    world.execute_action(Dismiss(node=NODE))
     hub.turn()
     assert hub.submit(world.signed(ADMIT)) == "consent_missing", "a consent is good for one admission"
 
 
 def test_nobody_is_asked_to_sign_what_is_known_to_fail(hub: Hub, world: World) -> None:
-    for action in (ADMIT, Dismiss(node=NODE), CreateTask(terms=DEFAULT_TERMS)):
-        world.order(action)
+    for call in (ADMIT, Dismiss(node=NODE), CreateTask(terms=DEFAULT_TERMS)):
+        world.execute_action(call)
     hub.turn()
-    for action, code in (
+    for call, code in (
         (Admit(node=NODE, signer=WALLET, group=9), "conflict"),
         (Dismiss(node=WALLET), "unknown_node"),
         (CreateTask(terms=DEFAULT_TERMS), "artifact_missing"),
@@ -126,34 +130,37 @@ def test_nobody_is_asked_to_sign_what_is_known_to_fail(hub: Hub, world: World) -
         (Cancel(task=(1 << 64) - 1), "not_found"),
         (VoidRound(task=1, round=1), "not_found"),
     ):
-        assert hub.submit(world.signed(action)) == code, action
-    order = world.signed(ADMIT).order
+        assert hub.submit(world.signed(call)) == code, call
+    action = world.signed(ADMIT).action
     for change in ({"chain_id": 1}, {"target": NODE}, {"expiry_unix_s": 1}, {"expiry_unix_s": 1 << 63}):
-        assert hub.submit(OrderFile(order=order.model_copy(update=change)), "admin") == "invalid_order"
-    assert hub.ask("GET", "/v1/orders").json()["items"] == []
+        assert (
+            hub.submit(GovernanceActionFile(action=action.model_copy(update=change)), "admin")
+            == "invalid_governance_action"
+        )
+    assert hub.ask("GET", "/v1/governance-actions").json()["items"] == []
 
 
 def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, world: World) -> None:
     mistyped = drafted(hub, node=WALLET)
     for other in (REQUEST, REQUEST | {"node": WALLET, "group": 2}):
         assert hub.ask("POST", "/v1/nodes", other).status_code == 409
-    assert hub.ask("DELETE", f"/v1/orders/{mistyped.order.digest}").status_code == 204
+    assert hub.ask("DELETE", f"/v1/governance-actions/{mistyped.action.digest}").status_code == 204
     file = drafted(hub)
-    world.anvil.pass_time(orders.DRAFT_LASTS_S + 1)
+    world.anvil.pass_time(actions.DRAFT_LASTS_S + 1)
     hub.until(file, "expired")
-    assert hub.submit(file.signed(A).signed(B)) == "invalid_order"
+    assert hub.submit(file.signed(A).signed(B)) == "invalid_governance_action"
     anew = drafted(hub)
-    assert waiting(hub) == [anew.order.digest] != [file.order.digest]
-    hub.clock.unix_s = file.order.expiry_unix_s + 91 * DAY_S
+    assert waiting(hub) == [anew.action.digest] != [file.action.digest]
+    hub.clock.unix_s = file.action.expiry_unix_s + 91 * DAY_S
     forget_what_is_old(hub.worker.outbox.records, hub.worker.outbox.clock)
     with hub.records.read() as unit:
-        assert [record.file for record in unit[OrderRepository].before(99, 9)] == [anew]
+        assert [record.file for record in unit[GovernanceActionRepository].before(99, 9)] == [anew]
 
 
 def test_a_council_that_changes_while_an_order_waits(hub: Hub, world: World) -> None:
     file = world.signed(ADMIT, [A, B])
     assert hub.submit(file) == "sending"
-    world.order(SetMember(member=MEMBERS[0], is_member=False, threshold=2))
+    world.execute_action(SetMember(member=MEMBERS[0], is_member=False, threshold=2))
     answer = hub.until(file, "waiting")
     assert (answer.signed, answer.error) == ((MEMBERS[1],), "NotMember")
     never_sent = world.signed(Admit(node=WALLET, signer=WALLET, group=1), [A, C])
@@ -163,8 +170,8 @@ def test_a_council_that_changes_while_an_order_waits(hub: Hub, world: World) -> 
     assert hub.until(never_sent, "executed").signed == (MEMBERS[2],)
 
 
-def signed_by_a_wallet(hub: Hub, world: World) -> OrderFile:
-    world.order(SetMember(member=WALLET, is_member=True, threshold=2))
+def signed_by_a_wallet(hub: Hub, world: World) -> GovernanceActionFile:
+    world.execute_action(SetMember(member=WALLET, is_member=True, threshold=2))
     hub.turn()
     file = world.signed(ADMIT, [A]).with_signature(WALLET, "0x")
     for code, expected in ((SAYS_NOTHING, "bad_signature"), (SAYS_YES, "sending")):
@@ -195,7 +202,7 @@ def test_an_order_that_reverts_in_its_blocks_is_paid_for_three_times(hub: Hub, w
         hub.worker.outbox.run_once()
         world.anvil.ask("anvil_setCode", WALLET, SAYS_NOTHING)
         world.anvil.mine()
-    assert (hub.order(file).status, world.lane.next_nonce()) == ("refused", nonce + 3)
+    assert (hub.get_action(file).status, world.lane.next_nonce()) == ("refused", nonce + 3)
 
 
 @pytest.mark.parametrize("past_the_hub", [False, True])
@@ -212,34 +219,34 @@ def test_an_order_that_a_reorganisation_takes_away_comes_back(
         height = world.reader.head().number
     world.anvil.mine(height - world.reader.head().number + 1)
     hub.worker.indexer.run_once()
-    assert hub.order(file).status != "executed"
+    assert hub.get_action(file).status != "executed"
     hub.until(file, "executed")
     assert (world.views.node(NODE).admitted, world.lane.next_nonce()) == (True, nonce + 1)
 
 
 def test_a_refused_pause_strikes_later_only_if_an_admin_asks(hub: Hub, world: World) -> None:
-    world.order(CreateTask(terms=DEFAULT_TERMS))
+    world.execute_action(CreateTask(terms=DEFAULT_TERMS))
     hub.turn()
     file = world.signed(Pause(task=1))
     hub.submit(file)
-    world.order(Pause(task=1))
+    world.execute_action(Pause(task=1))
     assert hub.until(file, "refused").error == "TaskPaused"
-    world.order(Unpause(task=1))
+    world.execute_action(Unpause(task=1))
     hub.turn()
     assert [hub.submit(file), hub.submit(file, "admin")] == ["refused", "sending"]
-    assert hub.ask("DELETE", f"/v1/orders/{file.order.digest}").status_code == 409
+    assert hub.ask("DELETE", f"/v1/governance-actions/{file.action.digest}").status_code == 409
 
 
 def test_orders_are_bounded_and_a_member_leaves_room_for_the_admin(
     hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(orders, "MAX_ORDERS", 4)
+    monkeypatch.setattr(actions, "MAX_ACTIONS", 4)
     files = [world.signed(ADMIT, [A]) for _ in range(5)]
     assert [hub.submit(file) for file in files[:3]] == ["waiting", "waiting", "conflict"]
     assert [hub.submit(file, "admin") for file in files[2:]] == ["waiting", "waiting", "conflict"]
     assert hub.submit(files[2].signed(B)) == "sending"
-    first = hub.ask("GET", "/v1/orders?status=waiting&limit=2").json()
-    rest = hub.ask("GET", f"/v1/orders?status=waiting&cursor={first['next_cursor']}").json()
-    assert [each["order"] for each in first["items"] + rest["items"]] == [
-        files[at].order.digest for at in (3, 1, 0)
+    first = hub.ask("GET", "/v1/governance-actions?status=waiting&limit=2").json()
+    rest = hub.ask("GET", f"/v1/governance-actions?status=waiting&cursor={first['next_cursor']}").json()
+    assert [each["action"] for each in first["items"] + rest["items"]] == [
+        files[at].action.digest for at in (3, 1, 0)
     ]

@@ -7,8 +7,8 @@ import {ICouncil} from "../../src/interfaces/ICouncil.sol";
 import "./Base.sol";
 
 /// The contracts under a real council: two of the keys 101, 102 and 103.
-abstract contract Ordered is Base {
-    struct Order {
+abstract contract ActionSigning is Base {
+    struct Action {
         address target;
         bytes call;
         bytes32 salt;
@@ -40,33 +40,33 @@ abstract contract Ordered is Base {
     /// An order that lasts as long as it may, signed by the first `count` members; `head` begins its type string.
     function draft(address target, string memory head, bytes memory call, uint256 count)
         internal
-        returns (Order memory order)
+        returns (Action memory action)
     {
-        (order.target, order.call, order.salt) = (target, call, bytes32(++drafts));
-        order.expiry = uint64(block.timestamp + 30 days);
-        bytes memory fields = bytes.concat(Bytes.slice(call, 4), abi.encode(target, order.salt, order.expiry));
+        (action.target, action.call, action.salt) = (target, call, bytes32(++drafts));
+        action.expiry = uint64(block.timestamp + 30 days);
+        bytes memory fields = bytes.concat(Bytes.slice(call, 4), abi.encode(target, action.salt, action.expiry));
         head = string.concat(head, ",address target,bytes32 salt,uint64 expiry)");
-        order.digest = c.typed(address(council), head, fields);
-        (order.signers, order.signatures) = (new address[](count), new bytes[](count));
+        action.digest = c.typed(address(council), head, fields);
+        (action.signers, action.signatures) = (new address[](count), new bytes[](count));
         for (uint256 i; i < count; ++i) {
-            order.signers[i] = council.members()[i];
-            order.signatures[i] = sign(keyOf[order.signers[i]], order.digest);
+            action.signers[i] = council.members()[i];
+            action.signatures[i] = sign(keyOf[action.signers[i]], action.digest);
         }
     }
 
     function draftMember(address account, bool isMember, uint8 threshold, uint256 count)
         internal
-        returns (Order memory)
+        returns (Action memory)
     {
         bytes memory call = abi.encodeCall(ICouncil.setMember, (account, isMember, threshold));
         return draft(address(council), "SetMember(address member,bool isMember,uint8 threshold", call, count);
     }
 
-    function draftPause(uint256 count) internal returns (Order memory) {
+    function draftPause(uint256 count) internal returns (Action memory) {
         return draft(address(tasks), "Pause(uint64 task", abi.encodeCall(ITasks.pause, (task)), count);
     }
 
-    function execute(Order memory order) internal {
-        council.execute(order.target, order.call, order.salt, order.expiry, order.signers, order.signatures);
+    function execute(Action memory action) internal {
+        council.execute(action.target, action.call, action.salt, action.expiry, action.signers, action.signatures);
     }
 }
